@@ -13,10 +13,8 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -27,6 +25,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -55,6 +54,8 @@ const stopLimit = 25 * time.Second
 // Main runs the command and returns the process's exit code, at the latest stopLimit after
 // ctx is done.
 func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int {
+	// Any output, errors included, may quote stored text.
+	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
 	err := within(ctx, clock.Real{}, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
 	if err == nil {
 		return 0
@@ -62,10 +63,10 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	var many utilerrors.Aggregate
 	if errors.As(err, &many) {
 		for _, e := range many.Errors() {
-			fmt.Fprintf(stderr, "error: %s\n", visible(e))
+			fmt.Fprintf(stderr, "error: %s\n", e)
 		}
 	} else {
-		fmt.Fprintf(stderr, "error: %s\n", visible(err))
+		fmt.Fprintf(stderr, "error: %s\n", err)
 	}
 	if errors.As(err, &usageError{}) {
 		fmt.Fprintln(stderr, "see pebbledash --help")
@@ -75,20 +76,6 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return exitUsage
 	}
 	return exitFailed
-}
-
-// visible returns the text of an error, with control characters in Go's notation: it may repeat what
-// somebody else has written, and a terminal obeys them.
-func visible(err error) string {
-	var text strings.Builder
-	for _, r := range err.Error() {
-		if r == '\n' || r == '\t' || !unicode.IsControl(r) {
-			text.WriteRune(r)
-		} else {
-			text.WriteString(strings.Trim(strconv.QuoteRune(r), "'"))
-		}
-	}
-	return text.String()
 }
 
 // within returns what fn returns, or an error stopLimit after ctx is done.

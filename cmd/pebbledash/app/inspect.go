@@ -1,7 +1,6 @@
 package app
 
 import (
-	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,12 +10,11 @@ import (
 	"strings"
 	"syscall"
 	"text/tabwriter"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 )
 
@@ -60,9 +58,13 @@ func newLook(
 		if err != nil {
 			return err
 		}
-		out := bufio.NewWriterSize(cmd.OutOrStdout(), 64<<10)
-		err = look(cmd, dir, out, *format, args)
-		return errors.Join(withoutPipe(err), withoutPipe(out.Flush()), dir.Close())
+		err = buffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
+			if *format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
+				return look(cmd, dir, out.To, *format, args) // A pipe or a file gets the exact bytes.
+			}
+			return look(cmd, dir, out, *format, args)
+		})
+		return errors.Join(err, dir.Close())
 	}
 	return cmd
 }
@@ -142,14 +144,8 @@ func (t *tabs) flush() error {
 	return t.Flush()
 }
 
-// printable returns text as it is if a terminal shows it in one line, else quoted.
-func printable(b []byte) string {
-	s := string(b)
-	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		return strconv.Quote(s)
-	}
-	return s
-}
+// printable is terminal.Line for keys and values.
+func printable(b []byte) string { return terminal.Line(string(b)) }
 
 // keyJSON is as etcdctl writes a key; bytes are in base64.
 type keyJSON struct {

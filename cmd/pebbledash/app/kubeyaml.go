@@ -10,6 +10,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // writeYAML writes a key as one document: what is known of it as comments, and the
@@ -37,7 +38,7 @@ func valueYAML(value []byte) []byte {
 	obj, err := objects.Decode(value)
 	note := ""
 	if err != nil && !errors.Is(err, objects.ErrNoObject) {
-		note = "# " + err.Error() + "\n"
+		note = "# " + terminal.Line(err.Error()) + "\n"
 	}
 	if obj != nil {
 		if doc, err := yaml.Marshal(obj.Object); err == nil {
@@ -50,7 +51,7 @@ func valueYAML(value []byte) []byte {
 	}
 	doc, err := yaml.Marshal(plain)
 	if err != nil {
-		return []byte("# it can't be written as YAML: " + err.Error() + "\n")
+		return []byte("# it can't be written as YAML: " + terminal.Line(err.Error()) + "\n")
 	}
 	return append([]byte(note), doc...)
 }

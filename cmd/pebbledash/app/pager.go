@@ -14,6 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
+
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // screen is a terminal that shows what a command writes.
@@ -24,9 +26,14 @@ type screen struct {
 	environ []string
 }
 
+func isTerminal(out io.Writer) bool {
+	f, ok := terminal.Raw(out).(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
 // screenOf returns what is known of a command's output, nil if that is no terminal.
 func screenOf(out io.Writer, environ []string) *screen {
-	if f, ok := out.(*os.File); !ok || !term.IsTerminal(int(f.Fd())) {
+	if !isTerminal(out) {
 		return nil
 	}
 	env := func(name string) (string, bool) {
@@ -61,37 +68,45 @@ func isColoured(out io.Writer, environ []string) bool {
 
 // Colours, as terminals name them.
 const (
-	red, green, cyan = "31", "32", "36"
+	red, green, cyan, uncoloured = "31", "32", "36", "0"
 )
+
+func style(code string) string { return "\x1b[" + code + "m" }
 
 func colour(text, code string) string {
 	if code == "" {
 		return text
 	}
-	return "\x1b[" + code + "m" + text + "\x1b[0m"
+	return style(code) + text + style(uncoloured)
 }
 
-// output buffers what a command writes, and shows it in a pager if somebody looks. Who reads may
-// have seen enough.
+// output buffers and escapes a command's output, and shows it in a pager on a terminal. It is no
+// error if the reader stops early.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
-	to := cmd.OutOrStdout()
-	if s := screenOf(to, environ); s != nil && s.pager != "" {
-		return s.page(cmd, to, write)
+	to := terminal.Raw(cmd.OutOrStdout())
+	withColours := func(out *terminal.Writer) error {
+		if isColoured(to, environ) {
+			out.Allowed = []string{style(red), style(green), style(cyan), style(uncoloured)}
+		}
+		return write(out)
 	}
-	return buffered(to, write)
+	if s := screenOf(to, environ); s != nil && s.pager != "" {
+		return s.page(cmd, to, withColours)
+	}
+	return buffered(to, withColours)
 }
 
-func buffered(to io.Writer, write func(io.Writer) error) error {
-	out := bufio.NewWriterSize(to, 64<<10)
-	return errors.Join(withoutPipe(write(out)), withoutPipe(out.Flush()))
+func buffered(to io.Writer, write func(*terminal.Writer) error) error {
+	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
+	return errors.Join(withoutPipe(write(&terminal.Writer{To: out})), withoutPipe(out.Flush()))
 }
 
 // page runs the pager until whoever reads leaves it, or the command is stopped.
-func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(io.Writer) error) error {
+func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Writer) error) error {
 	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", s.pager)
 	// A pager that is killed leaves the terminal as it was in it.
 	pager.Cancel = func() error { return pager.Process.Signal(syscall.SIGTERM) }
-	pager.Env, pager.Stdout, pager.Stderr = s.environ, to, cmd.ErrOrStderr()
+	pager.Env, pager.Stdout, pager.Stderr = s.environ, to, terminal.Raw(cmd.ErrOrStderr())
 	in, err := pager.StdinPipe()
 	if err == nil {
 		err = pager.Start()

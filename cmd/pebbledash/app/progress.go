@@ -3,11 +3,10 @@ package app
 import (
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
-	"golang.org/x/term"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // liveLine says how far something is: on a terminal in one line that is drawn again
@@ -27,11 +26,7 @@ const (
 )
 
 func newLiveLine(out io.Writer) *liveLine {
-	l := &liveLine{out: out}
-	if f, ok := out.(*os.File); ok {
-		l.terminal = term.IsTerminal(int(f.Fd()))
-	}
-	return l
+	return &liveLine{out: out, terminal: isTerminal(out)}
 }
 
 // due says whether it is time to show something new.
@@ -55,7 +50,7 @@ func (l *liveLine) show(now time.Time, share float64, text string) {
 		text = "[" + strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full) + "] " + text
 	}
 	// \x1b[K clears what a longer line before has left.
-	_, _ = fmt.Fprintf(l.out, "\r%s\x1b[K", text)
+	_, _ = fmt.Fprintf(terminal.Raw(l.out), "\r%s\x1b[K", terminal.Text(text))
 	l.drawn = true
 }
 

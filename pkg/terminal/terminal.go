@@ -1,0 +1,72 @@
+// Package terminal escapes untrusted text, so that a terminal shows it and does not obey it. Keys,
+// values, and errors that quote them are untrusted.
+package terminal
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Line returns s if it is one line of printable characters, and else s as a quoted Go string.
+func Line(s string) string {
+	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return strconv.Quote(s)
+	}
+	return s
+}
+
+// Text returns s with invalid UTF-8 and all control characters but newline and tab in Go's notation.
+// The output of a JSON or YAML encoder keeps its meaning.
+func Text(s string) string { return escape(s, nil) }
+
+func escape(s string, allowed []string) string {
+	var out []byte
+	copied := 0 // out stands for s[:copied]
+	for i, r := range s {
+		invalid := r == utf8.RuneError && !strings.HasPrefix(s[i:], string(utf8.RuneError))
+		if !invalid && (!unicode.IsControl(r) || r == '\n' || r == '\t') ||
+			slices.ContainsFunc(allowed, func(sequence string) bool { return strings.HasPrefix(s[i:], sequence) }) {
+			continue
+		}
+		_, size := utf8.DecodeRuneInString(s[i:])
+		out, copied = append(out, s[copied:i]...), i+size
+		if invalid || r < ' ' {
+			out = append(out, strings.Trim(strconv.Quote(s[i:copied]), `"`)...)
+		} else {
+			out = fmt.Appendf(out, `\u%04x`, r) // encoding/json leaves these raw, and JSON has no \x.
+		}
+	}
+	if copied == 0 {
+		return s
+	}
+	return string(out) + s[copied:]
+}
+
+// Writer applies [Text] to each write. It belongs in front of any buffer, because it escapes a
+// character or an allowed sequence that is split between two writes.
+type Writer struct {
+	To io.Writer
+	// Allowed are escape sequences that pass unchanged, such as the program's own colours.
+	Allowed []string
+}
+
+// Write implements io.Writer.
+func (w *Writer) Write(p []byte) (int, error) {
+	if _, err := io.WriteString(w.To, escape(string(p), w.Allowed)); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// Raw returns the destination of w if w is a [Writer], and else w.
+func Raw(w io.Writer) io.Writer {
+	if escaping, ok := w.(*Writer); ok {
+		return escaping.To
+	}
+	return w
+}

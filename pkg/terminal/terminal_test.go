@@ -1,0 +1,34 @@
+package terminal
+
+import (
+	"encoding/json"
+	"io"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestWriter(t *testing.T) {
+	var out strings.Builder
+	w := &Writer{To: &out, Allowed: []string{"\x1b[0m"}}
+	_, err := io.WriteString(w, "ä\ufffd\t\x1b[0m\x1b[2J\r\u009b\x9b\n")
+	require.NoError(t, err)
+	require.Equal(t, "ä\ufffd\t\x1b[0m"+`\x1b[2J\r\u009b\x9b`+"\n", out.String())
+	require.Same(t, &out, Raw(w))
+}
+
+func FuzzEscape(f *testing.F) {
+	for _, seed := range []string{"", "plain ä", "\x1b]0;title\a", "a\nb\r", "\x7f\u009b\x9b", "\u202e"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, s string) {
+		require.True(t, utf8.ValidString(Text(s)) && utf8.ValidString(Line(s)))
+		require.Regexp(t, `^[\P{Cc}\n\t]*$`, Text(s))
+		require.NotRegexp(t, `[\p{Cc}\p{Cf}]`, Line(s))
+		encoded, err := json.Marshal(s)
+		require.NoError(t, err)
+		require.JSONEq(t, string(encoded), Text(string(encoded)))
+	})
+}
