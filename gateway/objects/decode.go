@@ -71,7 +71,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	case obj.Object == nil:
 		return nil, ErrNoObject
 	}
-	withoutNulls(obj.Object)
+	dropNulls(obj)
 	return obj, err
 }
 
@@ -142,6 +142,15 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 		return nil, err
 	}
 	return &unstructured.Unstructured{Object: content}, ErrPartly
+}
+
+// dropNulls removes the nulls that stand for absent fields. In a custom resource a null may be a value.
+func dropNulls(obj *unstructured.Unstructured) {
+	fields := obj.Object
+	if !scheme.Scheme.Recognizes(obj.GroupVersionKind()) {
+		fields, _ = fields["metadata"].(map[string]any)
+	}
+	withoutNulls(fields)
 }
 
 // withoutNulls removes fields that have no value.

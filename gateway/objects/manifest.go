@@ -44,11 +44,13 @@ var (
 	}
 	// ownFields are others of single kinds, by kind and API group.
 	ownFields = map[string][][]string{
-		"Namespace/":             {{"spec"}},
-		"Pod/":                   {{"spec", "nodeName"}},
-		"Service/":               {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		"PersistentVolumeClaim/": {{"spec", "volumeName"}},
-		"PersistentVolume/":      {{"spec", "claimRef"}},
+		"Namespace/": {{"spec"}},
+		"Pod/":       {{"spec", "nodeName"}},
+		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
+		// The volume stays reserved for the claim of that name. Otherwise any claim could bind it.
+		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
+		// Argo CD would repeat the sync that was under way.
+		"Application/argoproj.io": {{"operation"}},
 	}
 )
 
@@ -65,6 +67,12 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	case "Service/":
 		if headless == "None" {
 			_ = unstructured.SetNestedField(obj.Object, headless, "spec", "clusterIP") // There is a spec.
+		}
+	case "Secret/":
+		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
+			// The token controller issues a new token, and deletes a Secret that names an old UID.
+			delete(obj.Object, "data")
+			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.ServiceAccountUIDKey)
 		}
 	case "Job/batch":
 		cleanJob(obj)
@@ -89,7 +97,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj.SetFinalizers(finalizers)
 	// The owner of that name, if there is one, has another UID.
 	obj.SetOwnerReferences(nil)
-	withoutNulls(obj.Object)
+	dropNulls(obj)
 	return obj
 }
 
@@ -221,11 +229,9 @@ func rank(kind string) int {
 	return slices.Index(last, kind) + 1
 }
 
-// Sort puts objects into an order in which they can be applied.
-func Sort(all []*unstructured.Unstructured) {
-	slices.SortStableFunc(all, func(a, b *unstructured.Unstructured) int {
-		return cmp.Or(
-			cmp.Compare(rank(a.GetKind()), rank(b.GetKind())), cmp.Compare(a.GetKind(), b.GetKind()),
-			cmp.Compare(a.GetNamespace(), b.GetNamespace()), cmp.Compare(a.GetName(), b.GetName()))
-	})
+// Compare orders objects so that each can be applied after those before it.
+func Compare(a, b *unstructured.Unstructured) int {
+	return cmp.Or(
+		cmp.Compare(rank(a.GetKind()), rank(b.GetKind())), cmp.Compare(a.GetKind(), b.GetKind()),
+		cmp.Compare(a.GetNamespace(), b.GetNamespace()), cmp.Compare(a.GetName(), b.GetName()))
 }

@@ -109,6 +109,7 @@ func FuzzDecode(f *testing.F) {
 		require.Empty(t, objects.Changes(obj, obj))
 		objects.Managers(nil, obj)
 		objects.IsMade(obj)
+		objects.Losses(value)
 		objects.Manifest(obj)
 		_, err = objects.Diff(nil, obj, "a", "b")
 		require.NoError(t, err)

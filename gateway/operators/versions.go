@@ -159,6 +159,7 @@ type query struct {
 	// namespace and name are "" for all.
 	namespace, name string
 	from, to        member.Moment
+	changed         bool
 	limit           int
 	selector        labels.Selector
 	after           *bookmark
@@ -224,6 +225,8 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 			q.from, err = moment(r.Value, now)
 		case v1alpha1.FieldTo:
 			q.to, err = moment(r.Value, now)
+		case v1alpha1.FieldChanged:
+			q.changed, err = strconv.ParseBool(r.Value)
 		case "metadata.namespace":
 			if r.Value != q.namespace {
 				err = errors.New("the namespace is in the request's path")
@@ -324,7 +327,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 
 // span returns the request for the keys that a query is about.
 func (p *page) span() member.VersionsRequest {
-	r := member.VersionsRequest{From: p.from, To: p.to, Few: p.limit <= fewVersions}
+	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions}
 	path := strings.TrimSuffix(string(p.prefix), "/") + "/"
 	switch {
 	case p.path == "":
@@ -419,6 +422,9 @@ func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVers
 	if err != nil {
 		item.Raw = v.Value
 		return item, labelled, nil
+	}
+	if len(objects.Losses(v.Value)) > 0 {
+		item.Raw = v.Value
 	}
 	text, err := obj.MarshalJSON()
 	item.Object = &runtime.RawExtension{Raw: text}

@@ -6,248 +6,139 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
-	"k8s.io/apimachinery/pkg/api/meta"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime/schema"
-	_ "k8s.io/client-go/plugin/pkg/client/auth/oidc" // for kubeconfigs that say so
-	"k8s.io/client-go/rest"
-	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/client-go/dynamic"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
 	"github.com/pebbledash/pebbledash/gateway/history"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
-
-// kubeFlags are kubectl's, for commands that ask kube-apiserver.
-type kubeFlags struct{ kubeconfig, context string }
-
-func (f *kubeFlags) add(fs *pflag.FlagSet) {
-	fs.StringVar(&f.kubeconfig, "kubeconfig", "", "Kubeconfig of kube-apiserver. Empty for kubectl's: $KUBECONFIG, or ~/.kube/config.")
-	fs.StringVar(&f.context, "context", "", "Context of the kubeconfig. Empty for the current one.")
-}
-
-// Requests a second, as kubectl has them.
-const (
-	kubeRate  = 50
-	kubeBurst = 300
-)
-
-func (f *kubeFlags) load() clientcmd.ClientConfig {
-	rules := clientcmd.NewDefaultClientConfigLoadingRules()
-	rules.ExplicitPath = f.kubeconfig
-	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &clientcmd.ConfigOverrides{CurrentContext: f.context})
-}
-
-// namespace returns that of the context.
-func (f *kubeFlags) namespace() (string, error) {
-	name, _, err := f.load().Namespace()
-	if err != nil {
-		return "", fmt.Errorf("kubeconfig: %w", err)
-	}
-	return name, nil
-}
-
-// config returns how to reach kube-apiserver.
-func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
-	config, err := f.load().ClientConfig()
-	if err != nil {
-		return nil, fmt.Errorf("kubeconfig: %w", err)
-	}
-	config.QPS, config.Burst = kubeRate, kubeBurst
-	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})
-	return config, nil
-}
 
 // newHistoryApply returns "history apply".
 func newHistoryApply(environ []string) *cobra.Command {
-	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Make objects what they were at a moment, through kube-apiserver")
-	cmd.Long = `Makes objects what they were at a moment, through kube-apiserver. It first shows what will change,
-and asks for confirmation. It deletes nothing: objects that were made since stay.
+	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Put declared objects back as they were at a moment, through kube-apiserver")
+	cmd.Long = `Puts objects back as they were at a moment, through kube-apiserver. It first shows a plan with a
+reason for each object, and asks for confirmation. It deletes nothing.
 
     pebbledash history apply -n shop --at="10 minutes ago"
     pebbledash history apply deployments/web -n shop --at=14:05 --yes
 
-It leaves out objects that controllers make, and Jobs and Pods that have ended, unless you name the
-object.`
-	var f historyFlags
-	f.add(cmd, environ)
-	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
+It puts back the fields that people have declared with kubectl, Helm, Argo CD, Flux and similar
+tools. Unless you name them, it leaves out objects that belong to a controller or a node, grant
+rights, run once, or name something outside the cluster. A claim comes back with its volume, or not
+at all.`
+	u := &undoing{cmd: cmd}
+	u.flags.add(cmd, environ)
+	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	at := cmd.Flags().String("at", "", "Moment: "+history.MomentHelp+".")
 	labelled := selectorFlag(cmd)
+	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Further field managers that write on behalf of people, such as your deployment script. * matches any text.")
+	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		targets, selector, err := f.selection(args, *labelled)
-		if err != nil {
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		if u.targets, u.config.Selector, err = u.flags.selection(args, *labelled); err != nil {
 			return err
 		}
 		if *at == "" {
 			return usageError{errors.New("--at says which moment: " + history.MomentHelp)}
 		}
-		config, err := f.kube.config(cmd.ErrOrStderr())
+		kube, err := u.flags.kube.config(cmd.ErrOrStderr())
 		if err != nil {
 			return err
 		}
-		cluster, err := undo.NewCluster(config)
+		if u.config.Client, err = dynamic.NewForConfig(kube); err != nil {
+			return err
+		}
+		if u.history, err = u.flags.open(cmd, *at, "", u.targets); err != nil {
+			return err
+		}
+		defer u.history.close()
+		plan, err := u.plan()
 		if err != nil {
 			return err
 		}
-		a, err := f.open(cmd, *at, *at, targets)
-		if err != nil {
+		if err := output(cmd, environ, func(out io.Writer) error { return u.show(out, plan) }); err != nil {
 			return err
 		}
-		defer a.close()
-		all, unreadable, err := a.then(targets, selector)
-		if err != nil {
-			return err
+		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
+			return notRestored(plan.Count(undo.Refuse))
 		}
-		u := undoing{flags: &f, asked: a, cmd: cmd, environ: environ, cluster: cluster, failed: len(unreadable)}
-		if len(unreadable) > 0 {
-			fmt.Fprintln(cmd.ErrOrStderr(), leftOut(unreadable))
-		}
-		if err := u.plan(all); err != nil {
-			return err
-		}
-		if err := u.show(fmt.Sprintf("revision %d", a.head.From)); err != nil {
-			return err
-		}
-		if len(u.steps) > 0 && !*yes {
-			if err := u.confirm(config.Host); err != nil {
+		if !*yes {
+			if err := u.confirm(plan, kube.Host); err != nil {
 				return err
 			}
 		}
-		return u.do()
+		return u.do(plan)
 	}
 	return cmd
 }
 
 // undoing is a run of "history apply".
 type undoing struct {
-	flags   *historyFlags
-	asked   *askHistory
 	cmd     *cobra.Command
-	environ []string
-	cluster *undo.Cluster
-	steps   []*undo.Step
-	// definitions are those that were looked for.
-	definitions map[schema.GroupKind][]objects.Custom
-	// failed is how many objects are not what they were, and will not be.
-	failed int
+	flags   historyFlags
+	targets []target
+	history *askHistory
+	config  undo.Config
 }
 
-func (u *undoing) fail(s *undo.Step, err error) {
-	u.failed++
-	fmt.Fprintf(u.cmd.ErrOrStderr(), "%s: %s\n", nameOf(s), printable([]byte(err.Error())))
-}
-
-// nameOf names an object as kubectl's arguments do.
-func nameOf(s *undo.Step) string {
-	name := printable([]byte(s.Object))
-	if s.Namespace != "" {
-		name += " -n " + printable([]byte(s.Namespace))
+// show writes a line for each object of the plan, and then the differences.
+func (u *undoing) show(out io.Writer, plan *undo.Plan) error {
+	if plan.Count(undo.Follow) == len(plan.Steps) {
+		_, err := fmt.Fprintln(out, "Nothing differs.")
+		return err
 	}
-	return name
-}
-
-// plan finds what there is to do.
-func (u *undoing) plan(all []*unstructured.Unstructured) error {
-	var namespaces []string
-	for _, obj := range all {
-		name := obj.GetNamespace()
-		if obj.GetKind() == "Namespace" {
-			name = obj.GetName()
+	coloured := isColoured(u.cmd.OutOrStdout(), u.flags.environ)
+	table := newTabs(out)
+	table.row("PLAN", "OBJECT", "REASON")
+	for _, s := range plan.Steps {
+		action, reason := s.Action.String(), terminal.Line(s.Reason)
+		if s.Risk != "" {
+			action, reason = action+" !", reason+"; CANNOT BE UNDONE: "+s.Risk
 		}
-		if name != "" && !slices.Contains(namespaces, name) {
-			namespaces = append(namespaces, name)
+		if coloured && (s.Risk != "" || s.Action == undo.Refuse) {
+			reason = colour(reason, red)
 		}
+		table.row(action, nameOf(s.Ref), reason)
 	}
-	ctx := u.cmd.Context()
-	for _, name := range namespaces {
-		err := u.cluster.AwaitNamespace(ctx, name, func(what string) {
-			if what != "" {
-				what = ": " + printable([]byte(what))
-			}
-			fmt.Fprintf(u.cmd.ErrOrStderr(), "waiting until namespace %s is deleted%s\n", name, what)
-		})
+	table.section()
+	if err := table.flush(); err != nil {
+		return err
+	}
+	risks := 0
+	for _, s := range plan.Steps {
+		if !s.Writes() {
+			continue
+		}
+		if s.Risk != "" {
+			risks++
+		}
+		name, now := nameOf(s.Ref), "now"
+		if s.Before == nil {
+			now = "not there"
+		}
+		text, err := objects.Diff(s.Before, s.After, name+"\t"+now, fmt.Sprintf("%s\trevision %d", name, u.history.head.From))
 		if err != nil {
 			return err
 		}
-	}
-	for _, obj := range all {
-		s, err := u.cluster.Plan(ctx, obj)
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case err != nil:
-			u.fail(s, u.explain(obj, err))
-		case s.Differs():
-			u.steps = append(u.steps, s)
+		if err := writeDiff(out, text, coloured); err != nil {
+			return err
 		}
 	}
-	return nil
+	_, err := fmt.Fprintf(out, "Plan: %d to create, %d to change, %d refused, %d left alone; %d cannot be undone.\n",
+		plan.Count(undo.Create), plan.Count(undo.Update), plan.Count(undo.Refuse), plan.Count(undo.Leave, undo.Follow), risks)
+	return err
 }
 
-// explain says how to bring back the definition of an object, if that is what is missing.
-func (u *undoing) explain(obj *unstructured.Unstructured, err error) error {
-	kind := obj.GroupVersionKind()
-	if !meta.IsNoMatchError(err) || !strings.Contains(kind.Group, ".") {
-		return err
-	}
-	if u.definitions == nil {
-		u.definitions = map[schema.GroupKind][]objects.Custom{}
-	}
-	all, known := u.definitions[kind.GroupKind()]
-	if !known {
-		all, _ = u.asked.definitions(u.flags, kind.Kind+"."+kind.Group) // else there is nothing to add
-		u.definitions[kind.GroupKind()] = all
-	}
-	if len(all) == 0 {
-		return err
-	}
-	return fmt.Errorf("%w: its definition is gone; first apply crd/%s --at=%d", err, all[0], u.asked.head.From)
-}
+func nameOf(ref undo.Ref) string { return terminal.Line(ref.String()) }
 
-// show writes what will change.
-func (u *undoing) show(then string) error {
-	if len(u.steps) == 0 {
-		if u.failed > 0 {
-			return nil
-		}
-		_, err := fmt.Fprintln(u.cmd.OutOrStdout(), "Nothing differs.")
-		return err
-	}
-	coloured := isColoured(u.cmd.OutOrStdout(), u.environ)
-	return output(u.cmd, u.environ, func(out io.Writer) error {
-		for _, s := range u.steps {
-			now := "now"
-			if s.Before == nil {
-				now = "not there"
-			}
-			text, err := objects.Diff(s.Before, s.After, nameOf(s)+"\t"+now, nameOf(s)+"\t"+then)
-			if err != nil {
-				return err
-			}
-			if err := writeDiff(out, text, coloured); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// confirm asks whether to go on.
-func (u *undoing) confirm(server string) error {
-	created := 0
-	for _, s := range u.steps {
-		if s.Before == nil {
-			created++
-		}
-	}
-	fmt.Fprintf(u.cmd.ErrOrStderr(), "Create %d objects and change %d at %s? [y/N] ", created, len(u.steps)-created, server)
+// confirm asks whether to carry out the plan.
+func (u *undoing) confirm(plan *undo.Plan, server string) error {
+	fmt.Fprintf(u.cmd.ErrOrStderr(), "Create %d objects and change %d at %s? [y/N] ", plan.Count(undo.Create), plan.Count(undo.Update), server)
 	answer, err := readLine(u.cmd.Context(), u.cmd.InOrStdin())
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -280,27 +171,66 @@ func readLine(ctx context.Context, in io.Reader) (string, error) {
 	}
 }
 
-// do changes the objects, and goes on behind those that can't be changed.
-func (u *undoing) do() error {
-	for _, s := range u.steps {
-		err := u.cluster.Do(u.cmd.Context(), s)
-		if ctx := u.cmd.Context(); ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err != nil {
-			u.fail(s, err)
-			continue
-		}
-		what := history.Changed
-		if s.Before == nil {
-			what = history.Created
-		}
-		if _, err := fmt.Fprintf(u.cmd.OutOrStdout(), "%s %s\n", nameOf(s), what); err != nil {
-			return err
-		}
+// do carries out the plan, and writes a line for each object.
+func (u *undoing) do(plan *undo.Plan) error {
+	stderr := u.cmd.ErrOrStderr()
+	if plan.Count(undo.Update) > 0 {
+		fmt.Fprintf(stderr, "note: the objects as they are now stay in the history at --at=%d\n", u.history.head.To)
 	}
-	if u.failed > 0 {
-		return fmt.Errorf("%d objects are not what they were", u.failed)
+	bar := newObjectBar(stderr)
+	defer bar.erase()
+	done, total, failed := 0, plan.Count(undo.Create, undo.Update), plan.Count(undo.Refuse)
+	err := plan.Do(u.cmd.Context(), func(s *undo.Step, err error) {
+		bar.erase()
+		switch {
+		case err != nil:
+			failed++
+			fmt.Fprintf(stderr, "%s: %s\n", nameOf(s.Ref), terminal.Line(err.Error()))
+		case s.Action == undo.Create:
+			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), history.Created)
+		default:
+			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), history.Changed)
+		}
+		done++
+		bar.set("writing", done, total)
+	})
+	if err != nil {
+		return err
 	}
-	return nil
+	return notRestored(failed)
+}
+
+func notRestored(n int) error {
+	if n == 0 {
+		return nil
+	}
+	return fmt.Errorf("%d of the objects cannot be put back; see the reasons above", n)
+}
+
+// objectBar shows how many objects are done.
+type objectBar struct{ *liveLine }
+
+func newObjectBar(out io.Writer) objectBar {
+	b := objectBar{newLiveLine(out)}
+	b.shown = time.Now()
+	return b
+}
+
+// set shows the progress of a stage. total is 0 if it is unknown.
+func (b objectBar) set(stage string, done, total int) {
+	switch now := time.Now(); {
+	case !b.due(now) && (b.drawn || !b.terminal):
+	case total == 0:
+		b.show(now, -1, fmt.Sprintf("%s: %d objects", stage, done))
+	default:
+		b.show(now, float64(done)/float64(total), fmt.Sprintf("%s: %d of %d objects", stage, done, total))
+	}
+}
+
+// erase frees the bar's line for other output.
+func (b objectBar) erase() {
+	if b.drawn {
+		fmt.Fprint(terminal.Raw(b.out), "\r\x1b[K")
+		b.drawn = false
+	}
 }

@@ -271,7 +271,7 @@ type askHistory struct {
 	// ctx is for its calls.
 	ctx          context.Context //nolint:containedctx // It has who asks.
 	serializable bool
-	// changed leaves out what has not changed since from. Only members do that, and not old ones.
+	// changed allows the server to leave out keys that have not changed since from.
 	changed bool
 	// from and to are the moments; after the first answer they are its revisions.
 	from, to *historypb.Moment
@@ -423,7 +423,7 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 		return fn(v)
 	}
 	if a.kube != nil {
-		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.settle, tell)
+		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.changed, a.settle, tell)
 		return found, err
 	}
 	ctx, cancel := context.WithCancel(a.ctx)

@@ -2,16 +2,22 @@ package app
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"strconv"
+	"strings"
 	"time"
 
+	"github.com/spf13/pflag"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
+	_ "k8s.io/client-go/plugin/pkg/client/auth/oidc" // for kubeconfigs that say so
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -19,11 +25,50 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
+// kubeFlags are kubectl's, for commands that ask kube-apiserver.
+type kubeFlags struct{ kubeconfig, context string }
+
+func (f *kubeFlags) add(fs *pflag.FlagSet) {
+	fs.StringVar(&f.kubeconfig, "kubeconfig", "", "Kubeconfig of kube-apiserver. Empty for kubectl's: $KUBECONFIG, or ~/.kube/config.")
+	fs.StringVar(&f.context, "context", "", "Context of the kubeconfig. Empty for the current one.")
+}
+
+func (f *kubeFlags) load() clientcmd.ClientConfig {
+	rules := clientcmd.NewDefaultClientConfigLoadingRules()
+	rules.ExplicitPath = f.kubeconfig
+	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &clientcmd.ConfigOverrides{CurrentContext: f.context})
+}
+
+// namespace returns that of the context.
+func (f *kubeFlags) namespace() (string, error) {
+	name, _, err := f.load().Namespace()
+	if err != nil {
+		return "", fmt.Errorf("kubeconfig: %w", err)
+	}
+	return name, nil
+}
+
+// config returns how to reach kube-apiserver.
+func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
+	config, err := f.load().ClientConfig()
+	if clientcmd.IsEmptyConfig(err) {
+		return nil, errors.New("this command needs kube-apiserver, and there is no kubeconfig: set --kubeconfig or $KUBECONFIG")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("kubeconfig: %w", err)
+	}
+	config.QPS = -1 // The commands have few requests in flight, and kube-apiserver has fair queues.
+	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})
+	return config, nil
+}
+
 // kubeHistory asks for versions through kube-apiserver, by the operators' API.
 type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
+	// exact refuses members that drop unknown fields of objects without saying so.
+	exact bool
 }
 
 func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, error) {
@@ -39,7 +84,7 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 }
 
 // versions calls head once, and fn for the versions of a target.
-func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, head func(*historypb.Head), fn func(*historypb.Version) error) error {
+func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, head func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.named {
 		return usageError{fmt.Errorf("%s is a key: kube-apiserver knows objects, as deployments/web; members know keys (--endpoints)", t.key)}
 	}
@@ -52,12 +97,18 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
+	if k.exact { // The same members do not know this field.
+		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
+	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
 	for first := true; first || options.Continue != ""; first = false {
 		var list v1alpha1.ObjectVersionList
 		err := k.client.Get().NamespaceIfScoped(t.in, t.in != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 		if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) {
 			return fmt.Errorf("kube-apiserver does not reach the operators' API (manifests/operators installs it); --endpoints asks members directly: %w", err)
+		}
+		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
+			return fmt.Errorf("the members are older than this program; ask them directly with --endpoints: %w", err)
 		}
 		if err != nil {
 			return err
@@ -111,7 +162,7 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 		path += "/" + v.Namespace
 	}
 	value := v.Raw
-	if v.Object != nil {
+	if value == nil && v.Object != nil {
 		value = v.Object.Raw
 	}
 	return &historypb.Version{

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -12,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 	"sigs.k8s.io/yaml"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
 	"github.com/pebbledash/pebbledash/gateway/history"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -159,8 +162,9 @@ func newHistoryManifests(environ []string) *cobra.Command {
 	cmd := newOffline("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
 	cmd.Long = `Prints objects as they were at a moment, in an order in which kubectl can apply them. It leaves
 out fields that the server sets, and objects that controllers make, unless you name the object.
+To undo an accident use "history apply", which checks much more.
 
-    pebbledash history manifests -n shop --at="10 minutes ago" | kubectl apply -f -
+    pebbledash history manifests -n shop --at="10 minutes ago" > shop.yaml
     pebbledash history manifests configmaps/settings -n shop --at=14:05`
 	var f historyFlags
 	f.add(cmd, environ)
@@ -182,6 +186,12 @@ out fields that the server sets, and objects that controllers make, unless you n
 			return err
 		}
 		err = output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
+		for _, obj := range all {
+			if reason, _ := undo.Caution(obj); reason != "" {
+				name := path.Join(obj.GetKind(), obj.GetNamespace(), obj.GetName())
+				fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", printable([]byte(name)), reason)
+			}
+		}
 		return cmp.Or(err, leftOut(unreadable))
 	}
 	return cmd
@@ -216,8 +226,12 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 				// Such as what kube-apiservers agree by.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
-			case matches(selector, obj) && (t.end == "" || !objects.IsMade(obj) && !objects.IsDone(obj)):
-				all = append(all, obj)
+			case matches(selector, obj) && t.prints(obj):
+				if losses := objects.Losses(v.Value); len(losses) > 0 {
+					unreadable = append(unreadable, fmt.Sprintf("%s: a part of it would be lost: %s", printable(v.Key), losses[0].Reason))
+				} else {
+					all = append(all, obj)
+				}
 			}
 			return nil
 		})
@@ -235,8 +249,14 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 		return nil, nil, a.nothing(targets)
 	}
 	unreadable = append(unreadable, missing...)
-	objects.Sort(all)
+	slices.SortStableFunc(all, objects.Compare)
 	return all, unreadable, nil
+}
+
+// prints reports whether "history manifests" prints an object of the target.
+func (t *target) prints(obj *unstructured.Unstructured) bool {
+	_, omit := undo.Caution(obj)
+	return t.naming() == undo.ByName || !objects.IsMade(obj) && !objects.IsDone(obj) && (!omit || t.naming() == undo.ByResource)
 }
 
 // nothing says that there were no such objects.

@@ -14,6 +14,8 @@ const (
 	// FieldFrom and FieldTo are moments: a revision, a time, or how long ago.
 	FieldFrom = "from"
 	FieldTo   = "to"
+	// FieldChanged, if true, leaves out the objects that have not changed between the moments.
+	FieldChanged = "changed"
 )
 
 // ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the
@@ -48,7 +50,7 @@ type ObjectVersion struct {
 	// Object is the object as it was. It is missing for a deletion.
 	// +optional
 	Object *runtime.RawExtension `json:"object,omitempty"`
-	// Raw is the value in the store, if it cannot be read as an object, such as one that
+	// Raw is the value in the store, if Object cannot show all of it, such as one that
 	// kube-apiserver encrypted.
 	// +optional
 	Raw []byte `json:"raw,omitempty"`

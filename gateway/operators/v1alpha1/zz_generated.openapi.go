@@ -403,7 +403,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"raw": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Raw is the value in the store, if it cannot be read as an object, such as one that kube-apiserver encrypted.",
+							Description: "Raw is the value in the store, if Object cannot show all of it, such as one that kube-apiserver encrypted.",
 							Type:        []string{"string"},
 							Format:      "byte",
 						},

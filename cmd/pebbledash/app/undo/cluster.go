@@ -1,159 +1,126 @@
-// Package undo makes the objects of a Kubernetes cluster what they once were: it says how they
-// differ now, and changes them through kube-apiserver.
-//
-// An object that exists gets a merge patch of exactly what differs. Server-side apply would leave
-// what others have added since. The patch holds the resource version, so that it changes nothing
-// that was not shown.
-//
-// A [Cluster] may be used by one goroutine at a time.
 package undo
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/wait"
-	"k8s.io/client-go/discovery"
-	"k8s.io/client-go/discovery/cached/memory"
 	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/rest"
-	"k8s.io/client-go/restmapper"
 )
 
 const (
-	// fieldManager is who changes the objects.
+	// fieldManager is the name under which objects are written.
 	fieldManager = "pebbledash-history"
-	// pollInterval is how often kube-apiserver is asked whether something has happened.
+	// maxRequests bounds the requests in flight to kube-apiserver.
+	maxRequests = 8
+	// pollInterval is the time between two questions whether something has happened.
 	pollInterval = 500 * time.Millisecond
-	// patience is how long controllers may take for what they do at once.
+	// patience is how long the control plane may take to notice a new object.
 	patience = 30 * time.Second
+	// deletionPatience is how long the deletion of a namespace may make no progress. Pods get 30 seconds
+	// to end by default.
+	deletionPatience = 90 * time.Second
 )
 
 var (
-	namespaces      = schema.GroupVersionResource{Version: "v1", Resource: "namespaces"}
-	pods            = schema.GroupResource{Resource: "pods"}
-	serviceAccounts = schema.GroupVersionResource{Version: "v1", Resource: "serviceaccounts"}
+	autoscalers = schema.GroupResource{Group: "autoscaling", Resource: "horizontalpodautoscalers"}
+	claims      = schema.GroupResource{Resource: "persistentvolumeclaims"}
+	definitions = schema.GroupResource{Group: "apiextensions.k8s.io", Resource: "customresourcedefinitions"}
+	namespaces  = schema.GroupResource{Resource: "namespaces"}
+	volumes     = schema.GroupResource{Resource: "persistentvolumes"}
+
+	// conflicts paces the attempts to write an object that a controller writes too, for some ten seconds.
+	conflicts = wait.Backoff{Steps: 11, Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.1}
 )
 
-// Cluster is a Kubernetes cluster, by its kube-apiserver.
-type Cluster struct {
-	objects dynamic.Interface
-	mapper  meta.ResettableRESTMapper
-	// coming are kinds whose definitions were planned.
-	coming map[schema.GroupKind]bool
+// updateOptions makes kube-apiserver refuse the fields that it would drop.
+func updateOptions(dryRun ...string) metav1.UpdateOptions {
+	return metav1.UpdateOptions{FieldManager: fieldManager, FieldValidation: metav1.FieldValidationStrict, DryRun: dryRun}
 }
 
-// NewCluster returns the cluster of a client's configuration. It asks nothing yet.
-func NewCluster(config *rest.Config) (*Cluster, error) {
-	objects, err := dynamic.NewForConfig(config)
-	if err != nil {
-		return nil, err
+// clientFor returns the client for a step's object, in the API version that it was stored in.
+func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
+	version := s.was.GroupVersionKind().Version
+	if s.Resource == definitions {
+		version = "v1" // They are stored in a version that is not served.
 	}
-	kinds, err := discovery.NewDiscoveryClientForConfig(config)
-	if err != nil {
-		return nil, err
-	}
-	return &Cluster{
-		objects: objects, coming: map[schema.GroupKind]bool{},
-		mapper: restmapper.NewDeferredDiscoveryRESTMapper(memory.NewMemCacheClient(kinds)),
-	}, nil
+	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
 }
 
-// resource returns where objects of a kind are.
-func (c *Cluster) resource(kind schema.GroupVersionKind) (*meta.RESTMapping, error) {
-	return c.mapper.RESTMapping(kind.GroupKind(), kind.Version)
+// get returns a live namespace, definition or volume; nil if there is none.
+func (p *Plan) get(ctx context.Context, ref Ref) (*unstructured.Unstructured, error) {
+	obj, err := p.Client.Resource(ref.Resource.WithVersion("v1")).Get(ctx, ref.Name, metav1.GetOptions{})
+	if apierrors.IsNotFound(err) {
+		return nil, nil
+	}
+	return obj, err
 }
 
-// awaitResource is resource, but for a kind that has just been defined: kube-apiserver serves it
-// moments later.
-func (c *Cluster) awaitResource(ctx context.Context, kind schema.GroupVersionKind) (mapping *meta.RESTMapping, err error) {
-	if !c.coming[kind.GroupKind()] {
-		return c.resource(kind)
-	}
-	polled := wait.PollUntilContextTimeout(ctx, pollInterval, patience, true, func(context.Context) (bool, error) {
-		if mapping, err = c.resource(kind); meta.IsNoMatchError(err) {
-			c.mapper.Reset()
-			return false, nil
+// inParallel calls fn for each step until ctx ends, and report with each result, one at a time.
+func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *Step) error, report func(*Step, error)) {
+	var mu sync.Mutex
+	var g errgroup.Group
+	g.SetLimit(maxRequests)
+	for _, s := range steps {
+		if ctx.Err() != nil {
+			break
 		}
-		return true, nil
-	})
-	return mapping, errors.Join(err, ignoreTimeout(polled))
-}
-
-func ignoreTimeout(err error) error {
-	if wait.Interrupted(err) {
-		return nil
+		g.Go(func() error {
+			err := fn(ctx, s)
+			mu.Lock()
+			defer mu.Unlock()
+			report(s, err)
+			return nil
+		})
 	}
-	return err
+	_ = g.Wait() // report has seen the errors.
 }
 
-func (c *Cluster) at(mapping *meta.RESTMapping, namespace string) dynamic.ResourceInterface {
-	if mapping.Scope.Name() == meta.RESTScopeNameNamespace {
-		return c.objects.Resource(mapping.Resource).Namespace(namespace)
+// AwaitDeletions waits for the end of the namespaces and definitions that Resolve has found being deleted,
+// or until they make no more progress. It calls waiting with news about them. It reports whether it
+// has waited: then more objects are gone, and the plan is out of date.
+func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaining string)) (bool, error) {
+	left := map[Ref]string{}
+	for _, ref := range p.deleting {
+		if _, told := left[ref]; !told {
+			left[ref] = ""
+			waiting(ref, "")
+		}
 	}
-	return c.objects.Resource(mapping.Resource)
-}
-
-// AwaitNamespace waits for the end of a namespace that is being deleted; nothing can be made in
-// it. waiting is called if it has to wait, and again when kube-apiserver says something else of what the
-// namespace waits for.
-func (c *Cluster) AwaitNamespace(ctx context.Context, name string, waiting func(what string)) error {
-	said, last := false, ""
+	progressed := time.Now()
 	err := wait.PollUntilContextCancel(ctx, pollInterval, true, func(ctx context.Context) (bool, error) {
-		ns, err := c.objects.Resource(namespaces).Get(ctx, name, metav1.GetOptions{})
-		switch {
-		case apierrors.IsNotFound(err) || apierrors.IsForbidden(err): // Who may not see it may still change what is in it.
-			return true, nil
-		case err != nil:
-			return false, err
-		case ns.GetDeletionTimestamp() == nil:
-			return true, nil
+		for ref, before := range left {
+			switch obj, err := p.get(ctx, ref); {
+			case err != nil:
+				return false, fmt.Errorf("%s: %w", ref, err)
+			case obj == nil || obj.GetDeletionTimestamp() == nil:
+				delete(left, ref)
+				progressed = time.Now()
+			case remaining(obj) != before:
+				left[ref], progressed = remaining(obj), time.Now()
+				waiting(ref, left[ref])
+			}
 		}
-		if what := remaining(ns); !said || what != "" && what != last {
-			said, last = true, what
-			waiting(what)
-		}
-		return false, nil
+		return len(left) == 0 || time.Since(progressed) > deletionPatience, nil
 	})
-	if err != nil {
-		return fmt.Errorf("namespace %s: %w", name, err)
-	}
-	return nil
+	return len(p.deleting) > 0, err
 }
 
-// remaining says what keeps a namespace from being deleted until somebody removes its finalizers, "" if nothing
-// does.
-func remaining(namespace *unstructured.Unstructured) string {
-	conditions, _, _ := unstructured.NestedSlice(namespace.Object, "status", "conditions")
-	messages := map[any]string{}
-	for _, c := range conditions {
-		if c, ok := c.(map[string]any); ok && c["status"] == "True" {
-			messages[c["type"]], _ = c["message"].(string)
+// remaining returns kube-apiserver's account of the things that delay a deletion.
+func remaining(obj *unstructured.Unstructured) string {
+	var messages []string
+	for _, c := range itemsAt(obj, "status", "conditions") {
+		if text(c, "status") == "True" && matchesAny([]string{"Namespace*", "Terminating"}, text(c, "type")) {
+			messages = append(messages, text(c, "message"))
 		}
 	}
-	if messages["NamespaceFinalizersRemaining"] == "" {
-		return ""
-	}
-	return strings.TrimPrefix(messages["NamespaceContentRemaining"]+"; "+messages["NamespaceFinalizersRemaining"], "; ")
-}
-
-// awaitAccount waits for the service account of a Pod: a new namespace gets its first one
-// moments later, and Pods need it. If there is none, kube-apiserver says so.
-func (c *Cluster) awaitAccount(ctx context.Context, pod *unstructured.Unstructured) error {
-	name, _, _ := unstructured.NestedString(pod.Object, "spec", "serviceAccountName")
-	if name == "" {
-		name = "default"
-	}
-	return ignoreTimeout(wait.PollUntilContextTimeout(ctx, pollInterval, patience, true, func(ctx context.Context) (bool, error) {
-		_, err := c.objects.Resource(serviceAccounts).Namespace(pod.GetNamespace()).Get(ctx, name, metav1.GetOptions{})
-		return !apierrors.IsNotFound(err), nil
-	}))
+	return strings.Join(messages, "; ")
 }

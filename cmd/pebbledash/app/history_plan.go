@@ -1,0 +1,184 @@
+package app
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
+	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// plan makes the plan of "history apply". If a namespace or definition is being deleted, it waits for
+// the end and plans again.
+func (u *undoing) plan() (*undo.Plan, error) {
+	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	if u.history.kube != nil {
+		u.history.kube.exact = true
+	} else if err := u.checkCluster(prefix); err != nil {
+		return nil, err
+	}
+	u.config.Volumes = func(fn func(*undo.Change)) error {
+		t := below(prefix.Join(volumes) + "/")
+		t.resource = volumes
+		ask := *u.history
+		ask.to = nil
+		return ask.changes(prefix, t, fn)
+	}
+	// An object that is named, and part of a resource too, counts as named.
+	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.naming(), a.naming()) })
+
+	plan, err := u.planOnce(prefix)
+	if err != nil {
+		return nil, err
+	}
+	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
+		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+printable([]byte(remaining)), ": "))
+	})
+	if err != nil || !waited {
+		return plan, err
+	}
+	return u.planOnce(prefix)
+}
+
+const volumes = "persistentvolumes"
+
+func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
+	bar := newObjectBar(u.cmd.ErrOrStderr())
+	defer bar.erase()
+	plan, read, existed := undo.NewPlan(u.config), 0, false
+	u.history.to = nil // now
+	for _, t := range u.targets {
+		before := read
+		err := u.history.changes(prefix, t, func(c *undo.Change) {
+			plan.Add(c, t.naming())
+			read, existed = read+1, existed || c.Existed
+			bar.set("reading the history", read, 0)
+		})
+		if err != nil {
+			return nil, err
+		}
+		if read == before && t.naming() == undo.ByName {
+			plan.Add(&undo.Change{Ref: refOf(prefix, t.key)}, undo.ByName)
+		}
+	}
+	if len(plan.Steps) == 0 && (!existed || !u.config.Selector.Empty()) {
+		if err := u.checkSelection(); err != nil {
+			return nil, err
+		}
+	}
+	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
+}
+
+// checkSelection tells a mistyped selection from one in which nothing has changed.
+func (u *undoing) checkSelection() error {
+	ask, found := *u.history, errors.New("found")
+	ask.to, ask.changed = ask.from, false
+	for _, t := range u.targets {
+		err := ask.versions(t, func(v *historypb.Version) error {
+			if obj, _ := readable(v); matches(u.config.Selector, obj) {
+				return found
+			}
+			return nil
+		})
+		if errors.Is(err, found) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return ask.nothing(u.targets)
+}
+
+// checkCluster refuses a kubeconfig of another cluster than that of the members. The UID of kube-system
+// identifies a cluster. A user who may not read it is trusted.
+func (u *undoing) checkCluster(prefix route.Prefix) error {
+	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
+	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
+	if err == nil {
+		ask := *u.history
+		err = ask.versions(exactly(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
+			if stored, err := objects.Decode(v.Value); err == nil && stored.GetUID() != live.GetUID() {
+				return errors.New(`the kubeconfig and --endpoints belong to different clusters; check --context, or copy objects with "history manifests"`)
+			}
+			return nil
+		})
+	}
+	if isForbidden(err) {
+		return nil
+	}
+	return err
+}
+
+func (t *target) naming() undo.Naming {
+	switch {
+	case t.end == "":
+		return undo.ByName
+	case t.resource != "":
+		return undo.ByResource
+	}
+	return undo.ByScope
+}
+
+func refOf(prefix route.Prefix, key string) undo.Ref {
+	t := ofKey(prefix, key)
+	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.in, Name: cmp.Or(t.object, key)}
+}
+
+// changes calls fn for each object of a target that has changed since the first moment, and for a named
+// object in any case.
+func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
+	a.changed = t.naming() != undo.ByName
+	root := strings.TrimSuffix(string(prefix), "/") + "/"
+	var c *undo.Change
+	var key string
+	flush := func() {
+		if c != nil {
+			fn(c)
+		}
+	}
+	err := a.versions(t, func(v *historypb.Version) error {
+		if note := a.lacks(); note != "" {
+			return errors.New(note)
+		}
+		if t.naming() == undo.ByScope && history.IsHeartbeat(root, string(v.Key)) {
+			return nil
+		}
+		if key != string(v.Key) {
+			flush()
+			key = string(v.Key)
+			c = &undo.Change{Ref: refOf(prefix, key), Existed: v.CreateRevision <= a.head.From}
+			if v.Revision <= a.head.From {
+				c.Was = append([]byte{}, v.Value...) // not nil, even if it is empty
+			}
+		}
+		if c.Deleted = v.Deleted; v.Deleted {
+			return nil
+		}
+		if c.Last != nil && t.resource == volumes {
+			c.Between = append(c.Between, c.Last)
+		}
+		c.Last = v.Value
+		return nil
+	})
+	if note := a.lacks(); err == nil && note != "" {
+		err = errors.New(note)
+	}
+	if err == nil {
+		flush()
+	}
+	return err
+}

@@ -1,0 +1,135 @@
+package undo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/client-go/util/retry"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+var errChanged = errors.New("it has changed since the plan was made; try again")
+
+// Do carries out the steps that write, kind after kind, and calls report with the outcome of each. A
+// failure stops only the steps that need the failed one.
+func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
+	steps := p.writing()
+	slices.SortFunc(steps, func(a, b *Step) int { return objects.Compare(a.After, b.After) })
+	for len(steps) > 0 {
+		n := 1
+		for n < len(steps) && steps[n].Resource == steps[0].Resource {
+			n++
+		}
+		// All steps of a resource share one wait for the control plane to catch up.
+		patient, cancel := context.WithTimeout(ctx, patience)
+		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, patient, s) }, func(s *Step, err error) {
+			s.failed = err != nil
+			report(s, err)
+		})
+		cancel()
+		steps = steps[n:]
+	}
+	return ctx.Err()
+}
+
+// do carries out a step. It repeats a write that may have come too early until patient ends.
+func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
+	for _, need := range s.needs {
+		if need.failed {
+			return fmt.Errorf("it needs %s", need)
+		}
+	}
+	write := p.update
+	if s.Action == Create {
+		write = p.create
+	}
+	_ = wait.PollUntilContextCancel(patient, pollInterval, true, func(context.Context) (bool, error) { // err tells the outcome.
+		err = write(ctx, s)
+		return !s.isEarly(err), nil
+	})
+	if err != nil {
+		return err
+	}
+	if err := p.returnFields(ctx, s); err != nil {
+		return fmt.Errorf("it was put back, but not its managed fields: %w", err)
+	}
+	return nil
+}
+
+// isEarly reports whether an error may end once earlier steps have taken effect: kube-apiserver serves a
+// definition, and controllers add a namespace's service account and the status of its quotas.
+func (s *Step) isEarly(err error) bool {
+	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
+		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
+}
+
+func (p *Plan) create(ctx context.Context, s *Step) error {
+	client := p.clientFor(s)
+	_, err := client.Create(ctx, s.After, metav1.CreateOptions{FieldManager: fieldManager, FieldValidation: metav1.FieldValidationStrict})
+	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
+		return err
+	}
+	// The new namespace has been given a bare one.
+	is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	_, err = client.Update(ctx, changed(is, &unstructured.Unstructured{}, s.After), updateOptions())
+	return err
+}
+
+func (p *Plan) update(ctx context.Context, s *Step) error {
+	client, is := p.clientFor(s), s.is
+	// Controllers go on writing the status.
+	return retry.RetryOnConflict(conflicts, func() (err error) {
+		if is == nil {
+			if is, err = client.Get(ctx, s.Name, metav1.GetOptions{}); err != nil {
+				return err
+			}
+		}
+		if is.GetDeletionTimestamp() != nil {
+			return errLeaving
+		}
+		if is.GetUID() != s.is.GetUID() || !equal(s.view(is), s.Before) {
+			return errChanged
+		}
+		obj := changed(is, s.Before, s.After)
+		if s.reserves {
+			// With this annotation Kubernetes would open the volume to all claims if its own bound elsewhere.
+			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
+		}
+		_, err = client.Update(ctx, obj, updateOptions())
+		is = nil
+		return err
+	})
+}
+
+// returnFields gives the restored fields back to their former managers. Otherwise the next
+// server-side apply by Helm, Flux or kubectl would conflict with the undo, and could not remove a field.
+func (p *Plan) returnFields(ctx context.Context, s *Step) error {
+	former := s.was.GetManagedFields()
+	if !slices.ContainsFunc(former, func(e metav1.ManagedFieldsEntry) bool { return e.Operation == metav1.ManagedFieldsOperationApply }) {
+		return nil
+	}
+	client := p.clientFor(s)
+	return retry.RetryOnConflict(conflicts, func() error {
+		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+		if err != nil {
+			return err
+		}
+		entries, err := transferFields(is.GetManagedFields(), former)
+		if err != nil {
+			return err
+		}
+		is.SetManagedFields(entries)
+		_, err = client.Update(ctx, is, updateOptions())
+		return err
+	})
+}

@@ -1,0 +1,116 @@
+package undo
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+	"sigs.k8s.io/structured-merge-diff/v6/value"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// manifest returns the fields of an existing object that an undo may change. Finalizers are not among
+// them: a removed one has done its work, and an added one has work to do.
+func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
+	m := objects.Manifest(obj)
+	m.SetFinalizers(nil)
+	// "kubectl apply" removes fields by this annotation.
+	copyField(m, obj, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
+	if kindOf(obj) == kindVolume {
+		unstructured.RemoveNestedField(m.Object, "spec", "claimRef")
+	}
+	return m
+}
+
+// assigned are the fields of a spec that the control plane fills in unless people choose a value.
+var assigned = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
+
+// forCreation completes the manifest m of a deleted object.
+func forCreation(m, was *unstructured.Unstructured, by owners) {
+	for _, name := range assigned[kindOf(was)] {
+		if by.field("spec", name).hasPerson() {
+			copyField(m, was, "spec", name)
+		}
+	}
+	finalizers := slices.DeleteFunc(objects.Manifest(was).GetFinalizers(), func(name string) bool {
+		return by.field("metadata", "finalizers").at(fieldpath.ValueElement(value.NewValueInterface(name))).onlyControllers()
+	})
+	if len(finalizers) > 0 {
+		m.SetFinalizers(finalizers)
+	}
+}
+
+// dropNotes removes the annotations of controllers, which were about the deleted object.
+func dropNotes(m *unstructured.Unstructured, by owners) {
+	annotations := m.GetAnnotations()
+	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
+	if len(annotations) == 0 {
+		annotations = nil
+	}
+	m.SetAnnotations(annotations)
+}
+
+// changed returns a copy of a live object with the changes between two of its manifests.
+func changed(live, before, after *unstructured.Unstructured) *unstructured.Unstructured {
+	obj := live.DeepCopy()
+	overlay(obj.Object, before.Object, after.DeepCopy().Object)
+	if kindOf(obj) != kindPod {
+		return obj
+	}
+	// Manifests lack the mounts of the pod's token, and mounts cannot change.
+	for _, list := range []string{"containers", "initContainers"} {
+		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
+		for i := range min(len(old), len(now)) {
+			copyField(now[i], old[i], "volumeMounts")
+		}
+	}
+	return obj
+}
+
+func equal(a, b *unstructured.Unstructured) bool { return reflect.DeepEqual(a.Object, b.Object) }
+
+// kindOf returns the kind and API group of an object, as in Deployment.apps.
+func kindOf(obj *unstructured.Unstructured) string {
+	return obj.GroupVersionKind().GroupKind().String()
+}
+
+// nested returns a field of an object; nil if either is missing.
+func nested(obj *unstructured.Unstructured, path ...string) any {
+	if obj == nil {
+		return nil
+	}
+	v, _, _ := unstructured.NestedFieldNoCopy(obj.Object, path...)
+	return v
+}
+
+func text(obj *unstructured.Unstructured, path ...string) string {
+	s, _ := nested(obj, path...).(string)
+	return s
+}
+
+// itemsAt returns the maps in a list. They share memory with obj.
+func itemsAt(obj *unstructured.Unstructured, path ...string) (items []*unstructured.Unstructured) {
+	list, _ := nested(obj, path...).([]any)
+	for _, item := range list {
+		if fields, ok := item.(map[string]any); ok {
+			items = append(items, &unstructured.Unstructured{Object: fields})
+		}
+	}
+	return items
+}
+
+func replicasOf(obj *unstructured.Unstructured) int64 {
+	n, _ := nested(obj, "spec", "replicas").(int64)
+	return n
+}
+
+// copyField copies a field, if from has it.
+func copyField(to, from *unstructured.Unstructured, path ...string) {
+	if v := nested(from, path...); v != nil {
+		_ = unstructured.SetNestedField(to.Object, v, path...) // Both are of one kind, so the parents are maps.
+	}
+}

@@ -1,0 +1,168 @@
+package undo
+
+import (
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+	"sigs.k8s.io/structured-merge-diff/v6/value"
+)
+
+// A field is a part of one version of an object.
+type field struct {
+	value  any
+	exists bool
+	owners owners
+}
+
+func (f field) child(name string) field {
+	fields, _ := f.value.(map[string]any)
+	v, ok := fields[name]
+	return field{v, ok, f.owners.field(name)}
+}
+
+// A merger joins two versions of an object: people's fields as they were, and controllers' fields
+// as they are. The results share memory with the versions.
+type merger struct {
+	// kept lists the fields that differ and stay, with their managers.
+	kept []string
+}
+
+func (m *merger) merge(path string, was, is field) field {
+	both := slices.Concat(was.owners, is.owners)
+	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
+		return was
+	}
+	// Managed fields show how a value is divided: atomic maps and lists have no owners below them.
+	if element, divided := anyElement(both); divided && both.hasPerson() {
+		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
+			return m.mergeMaps(path, was, is)
+		}
+		if merged, ok := m.mergeLists(path, element, was, is); ok {
+			return merged
+		}
+	}
+	return m.choose(path, was, is)
+}
+
+func isA[T any](f field) bool {
+	_, ok := f.value.(T)
+	return ok || !f.exists
+}
+
+// anyElement returns one of the owned fields or items one level down.
+func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
+	take := func(e fieldpath.PathElement) { element, ok = e, true }
+	for _, o := range all {
+		if o.below != nil {
+			o.below.Members.Iterate(take)
+			o.below.Children.Iterate(take)
+		}
+	}
+	return element, ok
+}
+
+// choose returns one version of a field as a whole. The last writer of a field owns it. Nothing
+// records who has removed a field, so its earlier owner is assumed.
+func (m *merger) choose(path string, was, is field) field {
+	writers := is.owners
+	if !is.exists || len(writers) == 0 {
+		writers = was.owners
+	}
+	if !writers.onlyControllers() {
+		return was
+	}
+	m.kept = append(m.kept, strings.TrimLeft(fmt.Sprintf("%s (%s)", path, writers.names(false)), ". "))
+	return is
+}
+
+func (m *merger) mergeMaps(path string, was, is field) field {
+	before, _ := was.value.(map[string]any)
+	after, _ := is.value.(map[string]any)
+	merged := map[string]any{}
+	maps.Copy(merged, before)
+	maps.Copy(merged, after)
+	for _, name := range slices.Sorted(maps.Keys(merged)) {
+		if f := m.merge(path+"."+name, was.child(name), is.child(name)); f.exists {
+			merged[name] = f.value
+		} else {
+			delete(merged, name)
+		}
+	}
+	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
+}
+
+// mergeLists merges lists item by item. sample shows how items are identified. It fails if they cannot
+// be told apart.
+func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is field) (field, bool) {
+	before, orderBefore, okBefore := itemsOf(was, sample)
+	after, orderAfter, okAfter := itemsOf(is, sample)
+	if !okBefore || !okAfter {
+		return field{}, false
+	}
+	merged := []any{}
+	for _, id := range orderBefore {
+		join := m.merge
+		if !after[id].exists {
+			join = m.choose // A part of an item would be invalid.
+		}
+		if f := join(path+id, before[id], after[id]); f.exists {
+			merged = append(merged, f.value)
+		}
+	}
+	for i, id := range orderAfter {
+		if !before[id].exists && m.choose(path+id, field{}, after[id]).exists {
+			merged = slices.Insert(merged, min(i, len(merged)), after[id].value)
+		}
+	}
+	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}, true
+}
+
+// itemsOf returns the items of a list by their identities, and these in the list's order.
+func itemsOf(list field, sample fieldpath.PathElement) (items map[string]field, order []string, ok bool) {
+	values, _ := list.value.([]any)
+	items = make(map[string]field, len(values))
+	for _, v := range values {
+		element := fieldpath.ValueElement(value.NewValueInterface(v))
+		if sample.Key != nil {
+			fields, _ := v.(map[string]any)
+			key := slices.Clone(*sample.Key)
+			for i := range key {
+				key[i].Value = value.NewValueInterface(fields[key[i].Name])
+			}
+			element = fieldpath.KeyElement(key...)
+		}
+		id := element.String()
+		items[id], order = field{v, true, list.owners.at(element)}, append(order, id)
+	}
+	return items, order, isA[[]any](list) && len(items) == len(values)
+}
+
+// overlay makes the changes between two manifests in an object. Fields that neither manifest has stay.
+func overlay(obj, before, after map[string]any) {
+	for name, was := range before {
+		if _, stays := after[name]; stays {
+			continue
+		}
+		below, isMap := obj[name].(map[string]any)
+		if was, ok := was.(map[string]any); ok && isMap {
+			overlay(below, was, nil)
+		}
+		if len(below) == 0 {
+			delete(obj, name)
+		}
+	}
+	for name, v := range after {
+		was, existed := before[name]
+		below, isMap := obj[name].(map[string]any)
+		if fields, ok := v.(map[string]any); ok && isMap {
+			was, _ := was.(map[string]any)
+			overlay(below, was, fields)
+		} else if !existed || !reflect.DeepEqual(was, v) {
+			obj[name] = v
+		}
+	}
+}

@@ -1,0 +1,159 @@
+package undo
+
+import (
+	"bytes"
+	"path"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+)
+
+// tools are patterns for the field managers that write on behalf of people. Every other manager
+// counts as a controller.
+var tools = []string{
+	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
+	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
+	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // the last is Ansible
+	"dashboard", "headlamp", "mozilla", "node-fetch", // browsers, and Lens
+	"curl", "python-*", "before-first-apply", fieldManager,
+}
+
+// toolAnnotations identify kubectl and Helm under any manager's name.
+var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
+
+// An owner is a field manager that owns a field, or a field below it.
+type owner struct {
+	manager string
+	person  bool
+	// below are the owned fields below the field; nil if it is owned as a whole.
+	below *fieldpath.Set
+}
+
+// owners are the owners of one field, or of an object.
+type owners []owner
+
+// ownersOf reads the managed fields of an object. more are patterns besides tools.
+func ownersOf(obj *unstructured.Unstructured, more []string) (all owners) {
+	for _, entry := range obj.GetManagedFields() {
+		o := owner{manager: entry.Manager, below: fieldsOf(entry)}
+		o.person = matchesAny(tools, o.manager) || matchesAny(more, o.manager) || o.hasToolAnnotation()
+		all = append(all, o)
+	}
+	return all
+}
+
+func fieldsOf(entry metav1.ManagedFieldsEntry) *fieldpath.Set {
+	set := fieldpath.NewSet()
+	if entry.FieldsV1 != nil {
+		_ = set.FromJSON(bytes.NewReader(entry.FieldsV1.GetRawBytes())) // kube-apiserver stores only valid sets.
+	}
+	return set
+}
+
+// matchesAny reports whether a name matches one of the patterns, in any case.
+func matchesAny(patterns []string, name string) bool {
+	// A star matches slashes too, which the names of some managers have.
+	fold := func(s string) string { return strings.ReplaceAll(strings.ToLower(s), "/", "\x00") }
+	name = fold(name)
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		ok, _ := path.Match(fold(pattern), name)
+		return ok
+	})
+}
+
+// hasToolAnnotation reports whether the owner of an object has written one of toolAnnotations.
+func (o owner) hasToolAnnotation() bool {
+	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
+		return o.below.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
+	})
+}
+
+// at returns the owners of a field or list item one level down.
+func (all owners) at(element fieldpath.PathElement) (found owners) {
+	for _, o := range all {
+		if o.below == nil {
+			continue
+		}
+		if below, ok := o.below.Children.Get(element); ok || o.below.Members.Has(element) {
+			o.below = below
+			found = append(found, o)
+		}
+	}
+	return found
+}
+
+// field returns the owners of a nested field.
+func (all owners) field(names ...string) owners {
+	for _, name := range names {
+		all = all.at(fieldpath.FieldNameElement(name))
+	}
+	return all
+}
+
+func (all owners) hasPerson() bool {
+	return slices.ContainsFunc(all, func(o owner) bool { return o.person })
+}
+
+func (all owners) hasController() bool {
+	return slices.ContainsFunc(all, func(o owner) bool { return !o.person })
+}
+
+func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
+
+// names lists the managers that are people's tools, or the others.
+func (all owners) names(people bool) string {
+	var names []string
+	for _, o := range all {
+		if o.person == people && !slices.Contains(names, o.manager) {
+			names = append(names, o.manager)
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+// declare reports whether people have declared the object with these owners. A label on a
+// controller's object is not enough. Objects that consist of a name have no owners, and count.
+func (all owners) declare(obj *unstructured.Unstructured) bool {
+	var content owners
+	for name := range obj.Object {
+		if name != "metadata" && name != "status" {
+			content = append(content, all.field(name)...)
+		}
+	}
+	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
+}
+
+// transferFields gives the fields that the undo owns in entries to their former managers. Defaults had
+// no manager, and get none.
+func transferFields(entries, former []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
+	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
+	if ours < 0 {
+		return entries, nil
+	}
+	written := fieldsOf(entries[ours])
+	entries = slices.Delete(entries, ours, ours+1)
+	for _, f := range former {
+		fields := fieldsOf(f).Intersection(written)
+		i := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool {
+			return e.Manager == f.Manager && e.Operation == f.Operation && e.Subresource == f.Subresource
+		})
+		switch {
+		case fields.Empty():
+			continue
+		case i < 0:
+			i, entries = len(entries), append(entries, f)
+		default:
+			fields = fields.Union(fieldsOf(entries[i]))
+		}
+		encoded, err := fields.ToJSON()
+		if err != nil {
+			return nil, err
+		}
+		entries[i].FieldsV1 = metav1.NewFieldsV1(string(encoded))
+	}
+	return entries, nil
+}

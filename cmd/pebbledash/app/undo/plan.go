@@ -1,0 +1,279 @@
+package undo
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/client-go/dynamic"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// A Change is the history of one object since the moment.
+type Change struct {
+	// Ref names the object. The API group may be missing.
+	Ref
+	// Existed reports whether the object existed at the moment. Was is its stored value then, or nil if
+	// the history does not keep it.
+	Existed bool
+	Was     []byte
+	// Last is the newest stored value, and Deleted reports whether the object was deleted after it.
+	Last    []byte
+	Deleted bool
+	// Between are the values before Last. Only those of volumes are needed.
+	Between [][]byte
+}
+
+// Config holds the dependencies and settings of a plan.
+type Config struct {
+	Client dynamic.Interface
+	// Volumes calls its argument for each PersistentVolume that has changed since the moment.
+	Volumes func(func(*Change)) error
+	// Selector limits the plan to objects that had these labels.
+	Selector labels.Selector
+	// Managers are patterns for further field managers that write on behalf of people.
+	Managers []string
+}
+
+// A Plan has a step for each object that differs from its version at the moment.
+type Plan struct {
+	Config
+	// Steps are complete and sorted after Resolve.
+	Steps []*Step
+
+	byRef map[Ref]*Step
+	// releases are the Helm releases that have a revision from after the moment.
+	releases map[string]bool
+	// deleting are the namespaces and definitions whose deletion is under way.
+	deleting []Ref
+	// autoscaled holds the targets of autoscalers.
+	autoscaled map[scaleTarget]bool
+}
+
+// NewPlan returns an empty plan.
+func NewPlan(cfg Config) *Plan {
+	return &Plan{Config: cfg, byRef: map[Ref]*Step{}, releases: map[string]bool{}, autoscaled: map[scaleTarget]bool{}}
+}
+
+// Count returns the number of steps with one of the actions.
+func (p *Plan) Count(actions ...Action) (n int) {
+	for _, s := range p.Steps {
+		if slices.Contains(actions, s.Action) {
+			n++
+		}
+	}
+	return n
+}
+
+// Add decides about an object as far as its history allows. If an object is added twice, the first
+// call counts.
+func (p *Plan) Add(c *Change, naming Naming) {
+	s := &Step{Ref: c.Ref, naming: naming}
+	if c.Existed {
+		p.judge(s, c)
+	} else {
+		p.judgeNew(s, c)
+	}
+	if obj := cmp.Or(s.was, s.is); obj != nil {
+		s.Resource.Group = obj.GroupVersionKind().Group
+	}
+	if !s.Writes() {
+		s.was, s.is = nil, nil // Most objects of a large cluster end here.
+	}
+	if s.Action != same && p.byRef[s.Ref] == nil {
+		p.insert(s)
+	}
+}
+
+func (p *Plan) insert(s *Step) {
+	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
+}
+
+// judgeNew decides about an object that did not exist at the moment.
+func (p *Plan) judgeNew(s *Step, c *Change) {
+	s.Action = same
+	if s.naming == ByName {
+		s.skip(Refuse, "it did not exist at that moment")
+	}
+	if c.Deleted || s.naming == ByName {
+		return
+	}
+	if s.is, _ = objects.Decode(c.Last); s.is == nil {
+		return
+	}
+	if release := helmRelease(s.is); release != "" {
+		p.releases[release] = true
+	}
+	if p.Selector.Matches(labels.Set(s.is.GetLabels())) && !objects.IsMade(s.is) && p.owners(s.is).declare(s.is) {
+		s.skip(Leave, "it is newer than that moment, and undo deletes nothing")
+	}
+}
+
+// judge decides about an object that existed at the moment.
+func (p *Plan) judge(s *Step, c *Change) {
+	if c.Was == nil {
+		s.skip(Refuse, "the history does not keep its version of that moment; see --history-retention")
+		return
+	}
+	var unreadable error
+	s.was, unreadable = objects.Decode(c.Was)
+	switch {
+	case !c.Deleted && slices.Equal(c.Was, c.Last),
+		s.naming != ByName && errors.Is(unreadable, objects.ErrNoObject),
+		s.was != nil && (s.was.GetName() == "" || !p.Selector.Matches(labels.Set(s.was.GetLabels()))):
+		s.Action = same
+		return
+	case s.was == nil:
+		s.skip(Refuse, unreadable.Error())
+		return
+	}
+	// The history's newest version stands in for the live object, if it can be compared with the old one.
+	is, err := objects.Decode(c.Last)
+	losses := objects.Losses(c.Was)
+	alike := err == nil && is.GetAPIVersion() == s.was.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
+	if s.Action, s.is = Update, is; !alike {
+		s.is = s.was
+	}
+	if c.Deleted {
+		s.Action, is = Create, nil
+	}
+	settled := alike && !c.Deleted && (is.GetDeletionTimestamp() == nil || s.was.GetDeletionTimestamp() != nil)
+	if settled && equal(manifest(s.was), manifest(is)) {
+		s.Action = same
+		return
+	}
+	if p.applyRules(s, is); s.Writes() && settled {
+		p.prepareUpdate(s)
+	}
+	switch {
+	case !s.Writes():
+	case unreadable != nil:
+		s.skip(Refuse, unreadable.Error())
+	case len(losses) > 0:
+		s.skip(Refuse, "a part of it would be lost: "+losses[0].Reason)
+	}
+}
+
+// applyRules leaves an object out if a rule says so, or if it is not people's. is is nil if it is gone.
+func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
+	r := ruleFor(s.was, is)
+	if r == nil && hasRun(s.is) {
+		r = &runsOnce
+	}
+	switch {
+	case r == nil:
+	case s.naming >= r.unless:
+		s.Risk = cmp.Or(hazardOf(s.was, is), r).risk
+	case s.naming == ByName:
+		s.skip(Refuse, r.reason)
+	case r != &made:
+		s.skip(Leave, r.advice())
+	default:
+		s.skip(Follow, r.reason)
+		if by := metav1.GetControllerOf(s.was); by != nil {
+			s.Reason = fmt.Sprintf("%s %s controls it", by.Kind, by.Name)
+		}
+	}
+	if !s.Writes() || s.naming == ByName {
+		return
+	}
+	by, kind := p.owners(s.was), kindOf(s.was)
+	switch {
+	case by.declare(s.was), is != nil && p.owners(is).hasPerson(), is != nil && by.hasPerson():
+	case kind == kindClaim && by.field("spec", "accessModes").names(false) == "kube-controller-manager": // of a StatefulSet
+	case kind == kindNamespace || kind == kindDefinition:
+		s.onDemand = true
+	default:
+		s.skip(Leave, undeclared(by))
+	}
+}
+
+func undeclared(by owners) string {
+	return fmt.Sprintf("written by %s; name it, or use --managers, to include it", by.names(false))
+}
+
+func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
+
+// desire sets the manifest that a step is to write, and its reason. It returns the fields that stay.
+func (p *Plan) desire(s *Step) (kept []string) {
+	was, is, by := manifest(s.was), manifest(s.is), p.owners(s.was)
+	s.After = was
+	// A name asks for the whole object. But a node has the records of many controllers.
+	if s.naming != ByName || kindOf(was) == "Node" {
+		var m merger
+		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.is)})
+		fields, _ := merged.value.(map[string]any)
+		s.After, kept = &unstructured.Unstructured{Object: fields}, m.kept
+	}
+	// An autoscaler does not act on a workload without replicas, so an undo has to.
+	if n := replicasOf(is); n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.is) {
+		copyField(s.After, is, "spec", "replicas")
+		kept = append(kept, "spec.replicas (an autoscaler)")
+	}
+	switch {
+	case s.naming == ByName:
+		s.Reason = "you named it"
+	case by.hasPerson():
+		s.Reason = "declared with " + by.names(true)
+	case s.Action == Update && p.owners(s.is).hasPerson():
+		s.Reason = "edited with " + p.owners(s.is).names(true)
+	case len(by) == 0:
+		s.Reason = "no controller has written it"
+	default:
+		s.Reason = "declared objects need it"
+	}
+	return kept
+}
+
+// prepareUpdate compares the object at the moment with s.is, and sets the step's manifests.
+func (p *Plan) prepareUpdate(s *Step) {
+	kept := p.desire(s)
+	s.Before = manifest(s.is)
+	if kindOf(s.was) == kindClaim {
+		was, is := text(s.was, "spec", "volumeName"), text(s.is, "spec", "volumeName")
+		if was != "" && was != is {
+			s.skip(Refuse, fmt.Sprintf("a new claim has its name, and is not bound to volume %s; delete the new claim first", was))
+			return
+		}
+		copyField(s.After, s.is, "spec", "volumeName")
+	}
+	switch differs := !equal(s.Before, s.After); {
+	case differs && len(kept) > 0:
+		s.Reason += "; keeps " + some(kept)
+	case differs:
+	case len(kept) > 0:
+		s.skip(Leave, "only fields of controllers differ: "+some(kept))
+	default:
+		s.Action = same
+	}
+}
+
+// prepareCreation sets the manifest of a deleted object. Fields that controllers have set, such as the
+// number of replicas, have their last values.
+func (p *Plan) prepareCreation(s *Step) {
+	s.Action, s.Before = Create, nil
+	p.desire(s)
+	by := p.owners(s.was)
+	forCreation(s.After, s.was, by)
+	if s.naming != ByName && by.declare(s.was) {
+		dropNotes(s.After, slices.Concat(by, p.owners(s.is)))
+	}
+	if len(s.was.GetOwnerReferences()) > 0 {
+		s.Reason += "; it loses its owner references"
+	}
+}
+
+// some lists the first few of many.
+func some(all []string) string {
+	const few = 3
+	if len(all) > few {
+		return fmt.Sprintf("%s, and %d more", strings.Join(all[:few], ", "), len(all)-few)
+	}
+	return strings.Join(all, ", ")
+}

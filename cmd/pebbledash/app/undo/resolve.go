@@ -1,0 +1,220 @@
+package undo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/util/retry"
+)
+
+var errLeaving = errors.New("it is being deleted; try again when it is gone")
+
+// Resolve completes the plan with the help of kube-apiserver. It changes nothing there.
+func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) error {
+	p.leaveHelmRecords()
+	if err := p.findAutoscalers(ctx); err != nil {
+		return err
+	}
+	parents, others := []*Step{}, []*Step{}
+	for _, s := range p.writing() {
+		if s.Resource == namespaces || s.Resource == definitions {
+			parents = append(parents, s)
+		} else {
+			others = append(others, s)
+		}
+	}
+	done, total := 0, len(parents)+len(others)
+	report := func(s *Step, err error) {
+		if err != nil {
+			s.skip(Refuse, err.Error())
+		}
+		if errors.Is(err, errLeaving) && (s.Resource == namespaces || s.Resource == definitions) {
+			p.deleting = append(p.deleting, s.Ref)
+		}
+		done++
+		progress(done, total)
+	}
+	inParallel(ctx, parents, p.resolve, report)
+	if err := p.findParents(ctx, others); err != nil {
+		return err
+	}
+	inParallel(ctx, others, p.resolve, report)
+	p.bindVolumes(ctx)
+	p.finish()
+	return ctx.Err()
+}
+
+// writing returns the steps that write.
+func (p *Plan) writing() []*Step {
+	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
+}
+
+// finish leaves out the parents that no step needs, marks risks, and sorts the steps.
+func (p *Plan) finish() {
+	for _, s := range p.writing() {
+		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
+		for _, need := range s.needs {
+			need.onDemand = false
+		}
+	}
+	for _, s := range p.writing() {
+		if s.onDemand {
+			s.skip(Leave, undeclared(p.owners(s.was)))
+		}
+	}
+	p.Steps = slices.DeleteFunc(p.Steps, func(s *Step) bool { return s.Action == same })
+	slices.SortFunc(p.Steps, func(a, b *Step) int {
+		return cmp.Or(cmp.Compare(a.Action, b.Action), cmp.Compare(a.Namespace, b.Namespace),
+			cmp.Compare(a.Resource.Resource, b.Resource.Resource), cmp.Compare(a.Name, b.Name))
+	})
+}
+
+// leaveHelmRecords keeps a release from having two deployed revisions.
+func (p *Plan) leaveHelmRecords() {
+	for _, s := range p.writing() {
+		if release := helmRelease(s.was); p.releases[release] && s.naming != ByName {
+			s.skip(Leave, "Helm has recorded a later revision")
+			if labels := s.was.GetLabels(); labels["status"] == "deployed" {
+				s.Reason += fmt.Sprintf("; \"helm rollback %s %s\" brings its records up to date", release, labels["version"])
+			}
+		}
+	}
+}
+
+// resolve compares a step with the live object, and has kube-apiserver try the change.
+func (p *Plan) resolve(ctx context.Context, s *Step) error {
+	if s.Action == Create {
+		p.prepareCreation(s)
+	}
+	if s.Action != Update {
+		return nil
+	}
+	client := p.clientFor(s)
+	// Controllers go on writing the object meanwhile.
+	return retry.RetryOnConflict(conflicts, func() error {
+		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+		switch {
+		case apierrors.IsNotFound(err), err == nil && is.GetDeletionTimestamp() != nil:
+			return errLeaving
+		case err != nil:
+			return err
+		}
+		s.is = is
+		if p.prepareUpdate(s); !s.Writes() || s.awaitsDefinition() {
+			return nil
+		}
+		// kube-apiserver sets defaults, and refuses some changes.
+		result, err := client.Update(ctx, changed(is, s.Before, s.After), updateOptions(metav1.DryRunAll))
+		if err != nil {
+			return err
+		}
+		if s.After = manifest(result); equal(s.Before, s.After) {
+			s.skip(Leave, "kube-apiserver's defaults or admission would keep it as it is")
+		}
+		return nil
+	})
+}
+
+// awaitsDefinition reports whether the plan first writes the definition of the step's resource.
+func (s *Step) awaitsDefinition() bool {
+	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
+}
+
+// findParents makes steps depend on those of their namespaces and definitions, and refuses
+// creations that would lack either.
+func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
+	live := map[Ref]*unstructured.Unstructured{}
+	for _, s := range steps {
+		for _, ref := range s.parents() {
+			if parent := p.byRef[ref]; parent != nil && (parent.Action == Create || parent.Action == Update && ref.Resource == definitions) {
+				s.needs = append(s.needs, parent)
+				continue
+			}
+			if s.Action != Create {
+				continue
+			}
+			if _, known := live[ref]; !known {
+				obj, err := p.get(ctx, ref)
+				if apierrors.IsForbidden(err) { // The user may have rights to its objects all the same.
+					obj, err = &unstructured.Unstructured{}, nil
+				}
+				if err != nil {
+					return err
+				}
+				live[ref] = obj
+			}
+			p.checkParent(s, ref, live[ref])
+		}
+	}
+	return nil
+}
+
+// parents returns the namespace and the definition of a step's object, as far as it has them.
+func (s *Step) parents() (refs []Ref) {
+	if s.Namespace != "" {
+		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})
+	}
+	if group := s.Resource.Group; !scheme.Scheme.IsGroupRegistered(group) && group != "apiregistration.k8s.io" {
+		refs = append(refs, Ref{Resource: definitions, Name: s.Resource.String()})
+	}
+	return refs
+}
+
+// checkParent refuses a creation if its namespace or definition cannot get new objects. live is nil if
+// that is gone.
+func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
+	switch {
+	case live == nil:
+		s.skip(Refuse, fmt.Sprintf("%s is gone; apply it first", ref))
+	case live.GetDeletionTimestamp() != nil:
+		p.deleting = append(p.deleting, ref)
+		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
+	case ref.Resource == namespaces && live.GetCreationTimestamp().After(s.was.GetCreationTimestamp().Time) && p.owners(live).names(true) != fieldManager:
+		s.Risk = cmp.Or(s.Risk, "its namespace has been created anew, and its present users can read it")
+	}
+}
+
+type scaleTarget struct{ namespace, kind, name string }
+
+// findAutoscalers notes the targets of the autoscalers that exist, or that the plan creates.
+func (p *Plan) findAutoscalers(ctx context.Context) error {
+	note := func(autoscaler *unstructured.Unstructured) {
+		target := func(field string) string { return text(autoscaler, "spec", "scaleTargetRef", field) }
+		p.autoscaled[scaleTarget{autoscaler.GetNamespace(), target("kind"), target("name")}] = true
+	}
+	listed := map[string]bool{}
+	for _, s := range p.writing() {
+		if kindOf(s.was) == kindAutoscaler {
+			note(s.was)
+		}
+		if listed[s.Namespace] || nested(s.was, "spec", "replicas") == nil {
+			continue
+		}
+		listed[s.Namespace] = true
+		list, err := p.Client.Resource(autoscalers.WithVersion("v2")).Namespace(s.Namespace).List(ctx, metav1.ListOptions{})
+		if apierrors.IsForbidden(err) {
+			continue // Managed fields still show most autoscalers.
+		}
+		if err != nil {
+			return fmt.Errorf("list autoscalers: %w", err)
+		}
+		for i := range list.Items {
+			note(&list.Items[i])
+		}
+	}
+	return nil
+}
+
+// isAutoscaled reports whether a workload is an autoscaler's target, or was last scaled by a controller.
+func (p *Plan) isAutoscaled(obj *unstructured.Unstructured) bool {
+	scaled := slices.ContainsFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Subresource == "scale" })
+	return p.autoscaled[scaleTarget{obj.GetNamespace(), obj.GetKind(), obj.GetName()}] ||
+		scaled && p.owners(obj).field("spec", "replicas").onlyControllers()
+}

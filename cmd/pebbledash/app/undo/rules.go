@@ -1,0 +1,220 @@
+package undo
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// Naming is how precisely the user has asked for an object.
+type Naming int
+
+// Namings, from the widest to the most precise.
+const (
+	ByScope    Naming = iota // -n shop, -A
+	ByResource               // rolebindings
+	ByName                   // jobs/pay
+	never
+)
+
+// Kinds with rules of their own, as kindOf returns them.
+const (
+	kindAutoscaler  = "HorizontalPodAutoscaler.autoscaling"
+	kindClaim       = "PersistentVolumeClaim"
+	kindDefinition  = "CustomResourceDefinition.apiextensions.k8s.io"
+	kindNamespace   = "Namespace"
+	kindPod         = "Pod"
+	kindService     = "Service"
+	kindStatefulSet = "StatefulSet.apps"
+	kindVolume      = "PersistentVolume"
+)
+
+// A rule keeps objects out of a plan, whoever has written them, unless the user names them precisely enough.
+type rule struct {
+	reason string
+	unless Naming
+	// risk is the effect of including an object that no later undo takes back.
+	risk string
+	// kinds are patterns for the kinds that always fall under the rule.
+	kinds []string
+}
+
+var (
+	signed = rule{
+		reason: "a request for a certificate would be made again in your name", unless: never,
+		kinds: []string{"*Request.certificates.k8s.io", "CertificateRequest.cert-manager.io"},
+	}
+	made  = rule{reason: "a controller maintains it", unless: ByName}
+	notes = rule{
+		reason: "it records the state of a node or controller", unless: ByName, risk: "controllers may act on outdated state",
+		kinds: []string{
+			"Node", "CSINode.storage.k8s.io", "CSIStorageCapacity.storage.k8s.io", "VolumeAttachment.storage.k8s.io",
+			"ControllerRevision.apps", "*.coordination.k8s.io", "*.internal.apiserver.k8s.io", "ResourceSlice.resource.k8s.io",
+			"IPAMBlock.*", "IPAMHandle.*", "BlockAffinity.*", "ClusterInformation.*projectcalico.org", "*.whereabouts.cni.cncf.io",
+			"CiliumNode.*", "CiliumEndpoint*", "CiliumIdentity.*", "IPAddress*.ipam.*", "*.acme.cert-manager.io",
+		},
+	}
+	rights = rule{
+		reason: "it grants rights", unless: ByResource, risk: "rights that were revoked on purpose can be used again",
+		kinds: []string{"*.rbac.authorization.k8s.io", "*RoleBinding.*", "ClusterTrustBundle.certificates.k8s.io"},
+	}
+	admission = rule{
+		reason: "it intercepts requests to kube-apiserver", unless: ByResource, risk: "it may read, change or refuse other people's requests",
+		kinds: []string{"*.admissionregistration.k8s.io", "APIService.apiregistration.k8s.io"},
+	}
+	credential = rule{reason: "it is a credential for the cluster", unless: ByName, risk: "its readers can authenticate to the cluster"}
+	runsOnce   = rule{
+		reason: "it runs once", unless: ByName, risk: "it may run again",
+		kinds: []string{
+			"*Job.*", "JobSet.*", "*Run.*", "Workflow.*", "SparkApplication.*", "*Backup.*", "*Restore.*", "*Snapshot.*",
+			"*Migration.*", "Eviction*",
+		},
+	}
+	outside = rule{
+		reason: "it names something outside the cluster", unless: ByName, risk: "the disk, address or machine that it names may have another owner now",
+		kinds: []string{
+			kindVolume, "*SnapshotContent.*", "Endpoints", "EndpointSlice.discovery.k8s.io", "*.cluster.x-k8s.io", "NodeClaim.karpenter.sh",
+			"*.services.k8s.aws", "*.cnrm.cloud.google.com", "*.upbound.io",
+		},
+	}
+	leaving = rule{reason: "it was being deleted at that moment", unless: ByName}
+)
+
+// schedules are kinds that sound like those of runsOnce, and only say when to run something.
+var schedules = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
+
+// ruleFor returns the rule that an object falls under, or nil. is is nil if the object is gone.
+func ruleFor(was, is *unstructured.Unstructured) *rule {
+	kind := kindOf(was)
+	controller := metav1.GetControllerOf(was)
+	switch {
+	case matchesAny(signed.kinds, kind):
+		return &signed
+	case kind == "Secret" && slices.Contains([]corev1.SecretType{corev1.SecretTypeServiceAccountToken, corev1.SecretTypeBootstrapToken},
+		corev1.SecretType(text(was, "type"))):
+		return &credential
+	case kind == kindClaim && controller != nil && controller.Kind == "StatefulSet":
+		return nil // The StatefulSet would make an empty one.
+	case isDefaultAccount(was) && (is != nil || !isBare(was)):
+		return nil
+	case objects.IsMade(was):
+		return &made
+	}
+	if r := hazardOf(was, is); r != nil {
+		return r
+	}
+	if was.GetDeletionTimestamp() != nil {
+		return &leaving
+	}
+	return nil
+}
+
+// hazardOf returns the rule about the effects of writing an object, or nil.
+func hazardOf(was, is *unstructured.Unstructured) *rule {
+	kind := kindOf(was)
+	for _, r := range []*rule{&notes, &rights, &admission, &outside} {
+		if matchesAny(r.kinds, kind) {
+			return r
+		}
+	}
+	switch {
+	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedules, kind), hasRun(was),
+		objects.IsDone(was), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(was, "spec", "restartPolicy")):
+		return &runsOnce
+	case kind == kindService && regainsAddress(was, is), was.GetAnnotations()["crossplane.io/external-name"] != "":
+		return &outside
+	}
+	return nil
+}
+
+// hasRun reports whether the status of an object, of any kind, says that its work is over.
+func hasRun(obj *unstructured.Unstructured) bool {
+	return slices.ContainsFunc([]string{"completionTime", "completionTimestamp", "finishedAt"}, func(name string) bool {
+		return nested(obj, "status", name) != nil
+	})
+}
+
+// regainsAddress reports whether a Service had an address outside the cluster that it no longer has.
+func regainsAddress(was, is *unstructured.Unstructured) bool {
+	return slices.ContainsFunc([]string{"externalIPs", "loadBalancerIP", "externalName"}, func(name string) bool {
+		address := nested(was, "spec", name)
+		return address != nil && !reflect.DeepEqual(address, nested(is, "spec", name))
+	})
+}
+
+// advice returns the rule's reason, and how to overrule it.
+func (r *rule) advice() string {
+	switch {
+	case r == &made || r.unless == never:
+		return r.reason
+	case r.unless == ByResource:
+		return r.reason + "; name it or its resource to include it"
+	}
+	return r.reason + "; name it to include it"
+}
+
+// Caution returns why applying an object's old manifest may do harm, or "". It reports omit for
+// objects that nobody declares: the records of controllers, and requests for certificates.
+func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
+	r := ruleFor(obj, nil)
+	if r == nil || r == &made {
+		return "", false
+	}
+	return r.reason, r == &signed || r == &notes
+}
+
+// riskOf returns the effect of a change that no later undo takes back, or "". before is nil for a creation.
+func riskOf(before, after *unstructured.Unstructured) string {
+	switch kindOf(after) {
+	case kindService:
+		switch had, has := text(before, "spec", "type") == "LoadBalancer", text(after, "spec", "type") == "LoadBalancer"; {
+		case had && !has:
+			return "its load balancer's address is given up"
+		case has && !had:
+			return "it gets a new load balancer, probably with another address"
+		}
+	case "CronJob.batch":
+		if before != nil && nested(after, "spec", "suspend") != true &&
+			(nested(before, "spec", "suspend") == true || text(before, "spec", "schedule") != text(after, "spec", "schedule")) {
+			return "a missed run may start at once"
+		}
+	case kindStatefulSet:
+		if replicasOf(after) < replicasOf(before) && text(after, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled") == "Delete" {
+			return "the claims of the surplus pods are deleted"
+		}
+	case kindDefinition:
+		if before != nil && !reflect.DeepEqual(nested(before, "spec", "versions"), nested(after, "spec", "versions")) {
+			return "its objects lose the fields that the old schema lacks"
+		}
+	case kindVolume:
+		if isRetained(before) && !isRetained(after) {
+			return "its disk is erased as soon as the volume has no claim"
+		}
+	}
+	return ""
+}
+
+// isDefaultAccount reports whether obj is the service account that every namespace gets.
+func isDefaultAccount(obj *unstructured.Unstructured) bool {
+	return kindOf(obj) == "ServiceAccount" && obj.GetName() == "default"
+}
+
+// isBare reports whether an object consists of its kind and name.
+func isBare(obj *unstructured.Unstructured) bool {
+	const apiVersionKindAndMetadata = 3
+	return len(obj.Object) == apiVersionKindAndMetadata && len(obj.GetLabels())+len(obj.GetAnnotations()) == 0
+}
+
+// helmRelease returns the release of which an object is one of Helm's records, or "".
+func helmRelease(obj *unstructured.Unstructured) string {
+	if labels := obj.GetLabels(); labels["owner"] == "helm" && strings.HasPrefix(obj.GetName(), "sh.helm.release.") {
+		return labels["name"] + " -n " + obj.GetNamespace()
+	}
+	return ""
+}

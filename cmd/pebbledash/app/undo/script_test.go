@@ -1,0 +1,262 @@
+package undo
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/require"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/managedfields"
+	"k8s.io/apimachinery/pkg/util/managedfields/managedfieldstest"
+	"k8s.io/apimachinery/pkg/util/yaml"
+	"k8s.io/client-go/applyconfigurations"
+	"k8s.io/client-go/dynamic/fake"
+	"k8s.io/client-go/kubernetes/scheme"
+	clienttesting "k8s.io/client-go/testing"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// TestScripts plans and writes against a model of kube-apiserver with Kubernetes' own field management.
+// Each line of a command's input is one of
+//
+//	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
+//	delete NAME...
+//	moment                                             the moment to go back to
+//
+// The commands are
+//
+//	plan [named=(NAME,...)] [resources] [managers=(...)]   in a new cluster, after the input
+//	do [refuse=NAME]                                       carries out the plan after the input, and shows the writes
+func TestScripts(t *testing.T) {
+	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		var c *model
+		var plan *Plan
+		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			if d.Cmd == "plan" {
+				c = &model{t: t, live: map[Ref]*unstructured.Unstructured{}}
+				c.play("kubectl v1 Namespace shop")
+			}
+			for line := range strings.Lines(d.Input) {
+				c.play(strings.TrimSpace(line))
+			}
+			c.log = nil
+			if d.Cmd == "plan" {
+				plan = c.plan(d)
+				return strings.Join(c.log, "")
+			}
+			d.MaybeScanArgs(t, "refuse", &c.refused)
+			var failures []string
+			require.NoError(t, plan.Do(t.Context(), func(s *Step, err error) {
+				if err != nil {
+					failures = append(failures, fmt.Sprintf("%s: %v\n", s, err))
+				}
+			}))
+			return strings.Join(append(c.log, failures...), "")
+		})
+	})
+}
+
+// model is a cluster with a history.
+type model struct {
+	t        *testing.T
+	mu       sync.Mutex // held while a request is served
+	live     map[Ref]*unstructured.Unstructured
+	changes  map[Ref]*Change // since the moment; nil before it
+	revision int
+	refused  string
+	// raced holds the objects whose first dry run has met a conflict.
+	raced []Ref
+	log   []string
+}
+
+func (c *model) play(line string) {
+	switch words := strings.Fields(line); words[0] {
+	case "moment":
+		c.changes = map[Ref]*Change{}
+	case "delete":
+		before := len(c.live)
+		for ref := range c.live {
+			if slices.Contains(words[1:], ref.Name) {
+				c.change(ref).Deleted = true
+				delete(c.live, ref)
+			}
+		}
+		require.Len(c.t, c.live, before-len(words[1:]), line)
+	default:
+		kind := schema.FromAPIVersionAndKind(words[1], words[2])
+		resource, _ := meta.UnsafeGuessKindToResource(kind)
+		ref := Ref{Resource: resource.GroupResource(), Name: words[3]}
+		if namespace, name, ok := strings.Cut(ref.Name, "/"); ok {
+			ref.Namespace, ref.Name = namespace, name
+		}
+		obj := c.liveOrEmpty(ref, kind)
+		obj.SetNamespace(ref.Namespace)
+		obj.SetName(ref.Name)
+		var patch map[string]any
+		require.NoError(c.t, yaml.Unmarshal([]byte(strings.Join(words[4:], " ")), &patch), line)
+		mergePatch(obj.Object, patch)
+		c.store(ref, obj, words[0])
+	}
+}
+
+func mergePatch(to, patch map[string]any) {
+	for name, v := range patch {
+		below, isMap := to[name].(map[string]any)
+		if fields, ok := v.(map[string]any); ok && isMap {
+			mergePatch(below, fields)
+		} else if to[name] = v; v == nil {
+			delete(to, name)
+		}
+	}
+}
+
+func (c *model) liveOrEmpty(ref Ref, kind schema.GroupVersionKind) *unstructured.Unstructured {
+	obj := &unstructured.Unstructured{}
+	if live := c.live[ref]; live != nil {
+		obj = live.DeepCopy()
+	}
+	obj.SetGroupVersionKind(kind)
+	return obj
+}
+
+func (c *model) encode(v any) []byte {
+	text, err := json.Marshal(v)
+	require.NoError(c.t, err)
+	return text
+}
+
+func (c *model) change(ref Ref) *Change {
+	if c.changes[ref] == nil {
+		c.changes[ref] = &Change{Ref: ref}
+		if obj := c.live[ref]; obj != nil {
+			c.changes[ref] = &Change{Ref: ref, Existed: true, Was: c.encode(obj), Last: c.encode(obj)}
+		}
+	}
+	return c.changes[ref]
+}
+
+func (c *model) store(ref Ref, obj *unstructured.Unstructured, manager string) {
+	kind, types := obj.GroupVersionKind(), managedfields.NewDeducedTypeConverter()
+	if scheme.Scheme.Recognizes(kind) {
+		types = applyconfigurations.NewTypeConverter(scheme.Scheme)
+	}
+	_, err := managedfieldstest.NewFakeFieldManager(types, kind).Update(c.liveOrEmpty(ref, kind), obj, manager)
+	require.NoError(c.t, err)
+	c.revision++
+	obj.SetResourceVersion(strconv.Itoa(c.revision))
+	if c.changes != nil {
+		change := c.change(ref)
+		if change.Last != nil {
+			change.Between = append(change.Between, change.Last)
+		}
+		change.Last, change.Deleted = c.encode(obj), false
+	}
+	c.live[ref] = obj
+}
+
+func (c *model) plan(d *datadriven.TestData) *Plan {
+	client := fake.NewSimpleDynamicClientWithCustomListKinds(runtime.NewScheme(),
+		map[schema.GroupVersionResource]string{autoscalers.WithVersion("v2"): "HorizontalPodAutoscalerList"})
+	client.PrependReactor("*", "*", func(action clienttesting.Action) (bool, runtime.Object, error) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		obj, err := c.serve(action)
+		return true, obj, err
+	})
+	plan := NewPlan(Config{Client: client, Selector: labels.Everything(), Volumes: func(fn func(*Change)) error {
+		for ref, change := range c.changes {
+			if ref.Resource == volumes {
+				fn(change)
+			}
+		}
+		return nil
+	}})
+	var named []string
+	d.MaybeScanArgs(c.t, "named", &named)
+	d.MaybeScanArgs(c.t, "managers", &plan.Managers)
+	for ref, change := range c.changes {
+		switch {
+		case slices.Contains(named, ref.Name):
+			plan.Add(change, ByName)
+		case d.HasArg("resources"):
+			plan.Add(change, ByResource)
+		case len(named) == 0:
+			plan.Add(change, ByScope)
+		}
+	}
+	require.NoError(c.t, plan.Resolve(c.t.Context(), func(int, int) {}))
+	for _, s := range plan.Steps {
+		c.log = append(c.log, strings.TrimSuffix(fmt.Sprintf("%s %s: %s ! %s", s.Action, s, s.Reason, s.Risk), " ! ")+"\n")
+	}
+	return plan
+}
+
+func (c *model) serve(action clienttesting.Action) (runtime.Object, error) {
+	ref := Ref{Resource: action.GetResource().GroupResource(), Namespace: action.GetNamespace()}
+	switch a := action.(type) {
+	case clienttesting.GetActionImpl:
+		if ref.Name = a.Name; c.live[ref] == nil {
+			return nil, apierrors.NewNotFound(ref.Resource, ref.Name)
+		}
+		return c.live[ref].DeepCopy(), nil
+	case clienttesting.CreateActionImpl:
+		return c.write(ref, a.Object.(*unstructured.Unstructured), false)
+	case clienttesting.UpdateActionImpl:
+		return c.write(ref, a.Object.(*unstructured.Unstructured), len(a.UpdateOptions.DryRun) > 0)
+	}
+	list := &unstructured.UnstructuredList{Object: map[string]any{"apiVersion": "v1", "kind": "List"}}
+	for other, obj := range c.live {
+		if other.Resource == ref.Resource && other.Namespace == ref.Namespace {
+			list.Items = append(list.Items, *obj)
+		}
+	}
+	return list, nil
+}
+
+func (c *model) write(ref Ref, obj *unstructured.Unstructured, dryRun bool) (runtime.Object, error) {
+	ref.Name = obj.GetName()
+	live := c.liveOrEmpty(ref, obj.GroupVersionKind())
+	switch {
+	case ref.Name == c.refused:
+		return nil, errors.New("refused")
+	case obj.GetResourceVersion() == "" && c.live[ref] != nil:
+		return nil, apierrors.NewAlreadyExists(ref.Resource, ref.Name)
+	case obj.GetResourceVersion() != live.GetResourceVersion(), dryRun && !slices.Contains(c.raced, ref):
+		c.raced = append(c.raced, ref)
+		return nil, apierrors.NewConflict(ref.Resource, ref.Name, nil)
+	case dryRun:
+		return obj, nil
+	}
+	live.SetNamespace(ref.Namespace)
+	live.SetName(ref.Name)
+	c.log = append(c.log, fmt.Sprintf("wrote %s\n", ref))
+	for _, change := range objects.Changes(live, obj) {
+		c.log = append(c.log, fmt.Sprintf("  %s = %s\n", change.Path, c.encode(change.After)))
+	}
+	c.store(ref, obj, fieldManager)
+	return obj, nil
+}
+
+// TestRemaining names the things that delay the deletion of a namespace, in kube-apiserver's words.
+func TestRemaining(t *testing.T) {
+	namespace := &unstructured.Unstructured{Object: map[string]any{"status": map[string]any{"conditions": []any{
+		map[string]any{"type": "NamespaceDeletionContentFailure", "status": "False", "message": "none"},
+		map[string]any{"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics.k8s.io is stale"},
+		map[string]any{"type": "NamespaceFinalizersRemaining", "status": "True", "message": "example.com/hold in 1"},
+	}}}}
+	require.Equal(t, "metrics.k8s.io is stale; example.com/hold in 1", remaining(namespace))
+	require.Empty(t, remaining(&unstructured.Unstructured{Object: map[string]any{"status": "x"}}))
+}

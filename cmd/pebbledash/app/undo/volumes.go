@@ -1,0 +1,230 @@
+package undo
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// errDiskGone means that a claim's data is lost, as far as Kubernetes knows.
+var errDiskGone = errors.New("its disk may be gone")
+
+// pastVolume is the history of a PersistentVolume since the moment.
+type pastVolume struct {
+	// versions are sorted from the oldest to the newest. There is at least one.
+	versions []*unstructured.Unstructured
+	// err tells why a version cannot be read without loss.
+	err error
+}
+
+// pastVolumes are the volumes that have changed since the moment.
+type pastVolumes struct {
+	byName map[string]*pastVolume
+	// newer has the names of the volumes that were created since, by their disks.
+	newer map[string]string
+}
+
+func (p *Plan) readVolumes() (pastVolumes, error) {
+	all := pastVolumes{map[string]*pastVolume{}, map[string]string{}}
+	err := p.Volumes(func(c *Change) {
+		v := &pastVolume{}
+		for _, value := range append(c.Between, c.Last) {
+			obj, err := objects.Decode(value)
+			if err != nil {
+				obj, v.err = &unstructured.Unstructured{}, err
+			} else if losses := objects.Losses(value); len(losses) > 0 {
+				v.err = errors.New(losses[0].Reason)
+			}
+			if v.versions = append(v.versions, obj); !c.Existed || diskOf(obj) != diskOf(v.versions[0]) {
+				all.newer[diskOf(obj)] = c.Name
+			}
+		}
+		if c.Existed && c.Was == nil {
+			v.err = errors.New("the history does not keep its versions")
+		}
+		all.byName[c.Name] = v
+	})
+	return all, err
+}
+
+// bindVolumes pairs each claim that the plan creates with its volume, or refuses the claim. Without
+// the bond a claim would take any free volume, with another claim's data on it.
+func (p *Plan) bindVolumes(ctx context.Context) {
+	past := sync.OnceValues(p.readVolumes)
+	sets := p.statefulSets()
+	for _, s := range p.writing() {
+		if s.Action == Create && s.Resource == volumes { // It was named.
+			s.reserve(cmp.Or(claimOf(s.is), claimOf(s.was)))
+		}
+	}
+	for _, s := range slices.Clone(p.Steps) {
+		if s.Resource != claims {
+			continue
+		}
+		var err error
+		if s.Action == Create {
+			err = p.bind(ctx, s, past)
+		}
+		switch {
+		case errors.Is(err, errDiskGone) && s.naming == ByName:
+			unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
+			s.Reason, s.Risk = err.Error(), "it gets another volume, without its data"
+		case errors.Is(err, errDiskGone):
+			s.skip(Refuse, err.Error()+"; name the claim for a new volume, or claim and volume if the disk exists")
+		case err != nil:
+			s.skip(Refuse, err.Error())
+		}
+		// A StatefulSet makes empty claims in place of missing ones.
+		switch set := sets[Ref{claims, s.Namespace, strings.TrimRight(s.Name, "0123456789")}]; {
+		case set == nil || !set.Writes():
+		case s.Action == Create:
+			set.needs = append(set.needs, s)
+		case s.Action != Refuse:
+		case errors.Is(err, errDiskGone) || set.naming == ByName:
+			set.Risk = "it makes new claims, without the old data"
+		default:
+			set.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; name it to include it", s.Name))
+		}
+	}
+}
+
+// statefulSets returns the steps that start pods of StatefulSets, by their claims without the ordinals.
+func (p *Plan) statefulSets() map[Ref]*Step {
+	sets := map[Ref]*Step{}
+	for _, s := range p.writing() {
+		if kindOf(s.After) != kindStatefulSet || replicasOf(s.After) <= replicasOf(s.Before) {
+			continue
+		}
+		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
+			sets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = s
+			if s.naming != ByScope || !p.Selector.Empty() { // The plan may not have seen the claims.
+				s.Risk = "it makes new claims, without the old data, for those that are missing"
+			}
+		}
+	}
+	return sets
+}
+
+// bind adds the step that reserves a deleted claim's volume for it.
+func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolumes, error)) error {
+	name := cmp.Or(text(claim.was, "spec", "volumeName"), text(claim.is, "spec", "volumeName"))
+	if name == "" {
+		claim.Reason += "; it had no volume yet"
+		return nil
+	}
+	ref := Ref{Resource: volumes, Name: name}
+	live, err := p.get(ctx, ref)
+	if err != nil {
+		return fmt.Errorf("cannot check its volume: %w", err)
+	}
+	past, err := readPast()
+	if err != nil {
+		return fmt.Errorf("cannot read the history of its volume %s: %w", name, err)
+	}
+	volume := cmp.Or(p.byRef[ref], &Step{Ref: ref, Action: same})
+	last, err := past.check(claim.Ref, name, live, volume.naming == ByName)
+	if err != nil {
+		return fmt.Errorf("its volume %s %w", name, err)
+	}
+	if p.byRef[ref] == nil {
+		p.insert(volume)
+	}
+	// The volume keeps its last settings. An older reclaim policy could erase the disk.
+	volume.was, volume.is, volume.reserves = last, last, true
+	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
+	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
+	if live != nil {
+		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
+	}
+	volume.reserve(claim.Ref)
+	volume.needs = slices.Clone(claim.needs) // If somebody else takes the namespace's name, the data stays locked.
+	claim.needs = append(claim.needs, volume)
+	claim.Reason += "; bound to its volume " + name
+	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
+}
+
+// check returns the newest version of a volume if it still has the data of the claim. live is nil if the
+// volume is deleted. A user who names the volume vouches for its disk. Errors are predicates of the volume.
+func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
+	v := cmp.Or(past.byName[name], &pastVolume{})
+	versions := v.versions
+	if live != nil {
+		versions = append(slices.Clip(versions), live)
+	}
+	switch {
+	case v.err != nil:
+		return nil, fmt.Errorf("cannot be read: %w", v.err)
+	case len(versions) == 0:
+		return nil, fmt.Errorf("does not exist, and %w", errDiskGone)
+	}
+	last := versions[len(versions)-1]
+	for _, version := range versions {
+		if other := claimOf(version); other != claim && other != (Ref{}) {
+			return nil, fmt.Errorf("has been given to %s", other)
+		}
+		if diskOf(version) != diskOf(last) {
+			return nil, errors.New("names another disk now")
+		}
+	}
+	if other := past.newer[diskOf(last)]; other != "" && other != name {
+		return nil, fmt.Errorf("has the same disk as the newer volume %s", other)
+	}
+	policy := text(last, "spec", "persistentVolumeReclaimPolicy")
+	isReserved := claimOf(last) == claim && text(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
+	switch {
+	case !slices.ContainsFunc(versions, func(v *unstructured.Unstructured) bool { return claimOf(v) == claim }):
+		return nil, errors.New("was never bound to it")
+	case live != nil && live.GetDeletionTimestamp() != nil:
+		return nil, errors.New("is being deleted; try again when it is gone")
+	case live != nil && !isRetained(live) && !isReserved:
+		return nil, fmt.Errorf("is being reclaimed (%s); if its data still exists, set its reclaim policy to Retain", policy)
+	case live == nil && !named && (!isRetained(last) || last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != ""):
+		return nil, fmt.Errorf("was deleted (reclaim policy %s), and %w", policy, errDiskGone)
+	}
+	return last, nil
+}
+
+// reserve has the step reserve its volume for a claim. Kubernetes binds the two once the claim exists.
+func (s *Step) reserve(claim Ref) {
+	if claim != (Ref{}) {
+		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
+		_ = unstructured.SetNestedStringMap(s.After.Object, ref, "spec", "claimRef") // A volume has a spec.
+	}
+}
+
+// claimOf returns the claim that a volume is bound to or reserved for, or the zero Ref.
+func claimOf(volume *unstructured.Unstructured) Ref {
+	if name := text(volume, "spec", "claimRef", "name"); name != "" {
+		return Ref{claims, text(volume, "spec", "claimRef", "namespace"), name}
+	}
+	return Ref{}
+}
+
+func isRetained(volume *unstructured.Unstructured) bool {
+	return text(volume, "spec", "persistentVolumeReclaimPolicy") == "Retain"
+}
+
+// diskOf identifies the storage that a volume names.
+func diskOf(volume *unstructured.Unstructured) string {
+	if handle := text(volume, "spec", "csi", "volumeHandle"); handle != "" {
+		return text(volume, "spec", "csi", "driver") + " " + handle
+	}
+	spec, _ := nested(volume, "spec").(map[string]any)
+	source := maps.Clone(spec)
+	maps.DeleteFunc(source, func(name string, v any) bool {
+		_, isMap := v.(map[string]any)
+		return !isMap || name == "capacity" || name == "claimRef"
+	})
+	id, _ := json.Marshal(source) // The fields came from JSON.
+	return string(id)
+}

@@ -1,0 +1,108 @@
+package objects
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/kubernetes/scheme"
+)
+
+// A Loss is a part of a stored value that the result of Decode lacks.
+type Loss struct {
+	// Reason names the part, as in "this program does not know field 45 of spec".
+	Reason string
+	// content tells losses with the same reason apart.
+	content string
+}
+
+// metaClusterName is the field of ObjectMeta that Kubernetes wrote, always empty, until 1.24.
+const metaClusterName = 15
+
+// Losses returns the parts of a value that would be lost if the result of Decode were written back,
+// such as fields of a newer Kubernetes. It ignores the status, which is never written back.
+//
+// REQUIRES: Decode has accepted the value.
+func Losses(value []byte) []Loss {
+	value, _ = unframe(value)
+	message, isProtobuf := bytes.CutPrefix(value, protobufMagic)
+	var envelope runtime.Unknown
+	if !isProtobuf || envelope.Unmarshal(message) != nil {
+		return nil // JSON and CBOR are decoded without a schema.
+	}
+	var l losses
+	if typ, ok := scheme.Scheme.AllKnownTypes()[envelope.GroupVersionKind()]; ok {
+		l.message("", typ, envelope.Raw)
+	}
+	return l
+}
+
+type losses []Loss
+
+// message compares an encoded message with the struct that it is decoded into.
+func (l *losses) message(path string, typ reflect.Type, message []byte) {
+	fields := protobufFields(typ)
+	if len(fields) == 0 {
+		return // The type has an encoding of its own, as times and quantities do.
+	}
+	for len(message) > 0 {
+		number, _, n := protowire.ConsumeField(message)
+		if n < 0 {
+			return
+		}
+		encoded := message[:n]
+		message = message[n:]
+		field, known := fields[number]
+		switch {
+		case known:
+			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+			below := strings.Trim(path+"."+name, ".")
+			if _, content := find(encoded, number); below != "status" {
+				l.value(below, field.Type, content)
+			}
+		case number != metaClusterName || typ != reflect.TypeFor[metav1.ObjectMeta]():
+			reason := fmt.Sprintf("this program does not know field %d of %s", number, cmp.Or(path, typ.Name()))
+			*l = append(*l, Loss{reason, string(encoded)})
+		}
+	}
+}
+
+func (l *losses) value(path string, typ reflect.Type, content []byte) {
+	const mapValue = 2 // the field of a map's entry
+	switch typ.Kind() {
+	case reflect.Pointer, reflect.Slice:
+		l.value(path, typ.Elem(), content)
+	case reflect.Map:
+		if typ.Elem().Kind() != reflect.Slice { // A list in a map is wrapped in a message without a Go type.
+			_, content = find(content, mapValue)
+			l.value(path, typ.Elem(), content)
+		}
+	case reflect.Struct:
+		l.message(path, typ, content)
+	case reflect.String:
+		if !utf8.Valid(content) {
+			*l = append(*l, Loss{path + " is not UTF-8", string(content)})
+		}
+	default:
+	}
+}
+
+// protobufFields returns the fields of a struct by the numbers in their tags, such as "bytes,2,opt".
+func protobufFields(typ reflect.Type) map[protowire.Number]reflect.StructField {
+	fields := map[protowire.Number]reflect.StructField{}
+	for field := range typ.Fields() {
+		_, tag, _ := strings.Cut(field.Tag.Get("protobuf"), ",")
+		tag, _, _ = strings.Cut(tag, ",")
+		if number, err := strconv.Atoi(tag); err == nil {
+			fields[protowire.Number(number)] = field
+		}
+	}
+	return fields
+}
