@@ -433,6 +433,9 @@ func (g *Group) step(m *raftpb.Message) {
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft did not take a message", "type", m.GetType().String(), "error", err)
 	}
+	if m.GetType() == raftpb.MsgVote && g.cfg.ID != mvcc.CoreGroup {
+		g.maybeStandInstead(m.GetTerm())
+	}
 }
 
 func (g *Group) send(ms []*raftpb.Message) {

@@ -1,6 +1,9 @@
 package group
 
-import "go.etcd.io/raft/v3/tracker"
+import (
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
+)
 
 // MaxLeadLag is how many entries a replica may lack that is given a lead: until it has them
 // raft takes no proposals, and gives up after an election timeout.
@@ -29,4 +32,17 @@ func (g *Group) isNear(id uint64) bool {
 // standsBack says whether this replica leaves an election to others. It still votes.
 func (g *Group) standsBack() bool {
 	return g.cfg.Behind != nil && g.leaderless < standBackTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
+}
+
+// maybeStandInstead starts an election if this replica has just refused its vote in a term, because the
+// candidate's log is shorter. The sequencer stands without a pre-vote when a group's leader is gone
+// (TakeLead). If it can't win, the group would wait for another election timeout.
+func (g *Group) maybeStandInstead(term uint64) {
+	s := g.rn.BasicStatus()
+	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {
+		return
+	}
+	if err := g.rn.Campaign(); err != nil {
+		g.cfg.Logger.Debug("could not campaign", "error", err)
+	}
 }

@@ -212,6 +212,9 @@ func (g *Group) GiveLead(to uint64) {
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader then sends it one message at a time.
+		if g.rn.BasicStatus().LeadTransferee == member {
+			g.rn.TransferLeader(g.cfg.Replica) // This ends the transfer, during which raft drops proposals.
+		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
 			return
 		}
