@@ -16,9 +16,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	grpcpeer "google.golang.org/grpc/peer"
 
-	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
-	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
 const (
@@ -30,7 +28,7 @@ const (
 
 func (t *Transport) newServer() *grpc.Server {
 	s := grpc.NewServer(
-		grpc.Creds(&doorkeeper{log: t.log, clock: t.clock}),
+		grpc.Creds(&doorkeeper{t}),
 		grpc.ForceServerCodecV2(codec{}),
 		experimental.BufferPool(&t.buffers),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
@@ -43,9 +41,11 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
+		// This side waits twice as long as the dialing one. A new connection replaces a dead one
+		// anyway, and a member that was paused still gets the answers to its calls.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
-			Timeout: silentPings * t.cfg.PingInterval,
+			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
 		}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime:             t.cfg.PingInterval / 2,
@@ -87,11 +87,7 @@ func (t *Transport) newServer() *grpc.Server {
 
 // doorkeeper finishes TLS handshakes, and lets handlers find the connection under a
 // stream. It implements gRPC's TransportCredentials.
-type doorkeeper struct {
-	log    *slog.Logger
-	clock  clock.Clock
-	failed throttle.Throttle
-}
+type doorkeeper struct{ t *Transport }
 
 var _ credentials.TransportCredentials = (*doorkeeper)(nil)
 
@@ -114,9 +110,9 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			if skipped, ok := d.failed.Allow(d.clock.Now()); ok {
-				d.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
-					slog.Any("err", err), slog.Int("suppressed", skipped))
+			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), err); ok {
+				d.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
+					slog.Any("error", err), slog.Int("suppressed", skipped))
 			}
 			return nil, nil, err
 		}
@@ -182,8 +178,10 @@ func (t *Transport) admit(s grpc.ServerStream) (h hello, ok bool, err error) {
 	if refused == nil {
 		return h, true, nil
 	}
-	t.log.Warn("a member's connection is refused", slog.String("peer", formatID(h.from)),
-		slog.String("address", raw.RemoteAddr().String()), slog.Any("err", refused.err()))
+	if skipped, ok := t.refusals.allow(t.clock.Now(), raw.RemoteAddr(), refused.err()); ok {
+		t.log.Warn("a member's connection is refused", slog.String("peer", formatID(h.from)),
+			slog.String("address", raw.RemoteAddr().String()), slog.Any("error", refused.err()), slog.Int("suppressed", skipped))
+	}
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 

@@ -14,10 +14,21 @@ type pendingCall struct {
 	later *Later
 	reply []byte
 	err   error
+	// method is set before the call enters the table.
+	method byte
 
 	// sent says that the writer has taken the call, withdrawn that it shall not.
 	// The outbox's lock guards them.
 	sent, withdrawn bool
+}
+
+// finish wakes the caller, or appends the call to later if the caller does not wait.
+func (c *pendingCall) finish(later []*Later) []*Later {
+	if c.later != nil {
+		return append(later, c.later)
+	}
+	c.done <- struct{}{}
+	return later
 }
 
 // callTable gives the calls of a connection their ids. An id is the number of a slot
@@ -84,6 +95,18 @@ func (t *callTable) remove(id uint64) *pendingCall {
 	return c
 }
 
+// find returns the ids of the calls with a matching method.
+func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, s := range t.slots {
+		if s.call != nil && matches(s.call.method) {
+			ids = append(ids, s.uses<<slotBits|uint64(i))
+		}
+	}
+	return ids
+}
+
 // close answers all calls, and returns those whose callers do not wait. REQUIRES: the outbox is
 // closed, so that what is sent does not change any more.
 func (t *callTable) close(cause error) (later []*Later) {
@@ -104,11 +127,7 @@ func (t *callTable) close(cause error) (later []*Later) {
 		if cause != nil {
 			c.err = fmt.Errorf("%w: %w", c.err, cause)
 		}
-		if c.later != nil {
-			later = append(later, c.later)
-		} else {
-			c.done <- struct{}{}
-		}
+		later = c.finish(later)
 	}
 	return later
 }
@@ -141,6 +160,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 		return nil, notSent(err)
 	}
 	c := s.t.calls.get()
+	c.method = method
 	id, err := s.calls.add(c)
 	if err != nil {
 		return nil, notSent(err)
@@ -156,18 +176,37 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 	case <-c.done:
 	case <-ctx.Done():
 		if s.calls.remove(id) != nil {
-			if s.out.withdraw(c) {
-				return nil, fmt.Errorf("%w: %w", ErrNotSent, ctx.Err())
-			}
-			_ = s.out.push(record{kind: recordCancel, id: id}, false)
-			s.t.calls.put(c)
-			return nil, fmt.Errorf("%w: %w", ErrUnknown, ctx.Err())
+			return nil, fmt.Errorf("%w: %w", s.retract(id, c), ctx.Err())
 		}
 		<-c.done // The answer is there, or as good as.
 	}
 	reply, err := c.reply, c.err
-	s.t.calls.put(c)
+	if !c.withdrawn { // The queue still refers to a withdrawn call.
+		s.t.calls.put(c)
+	}
 	return reply, err
+}
+
+// retract takes a call out of the queue and returns ErrNotSent, or cancels it at the other side and
+// returns ErrUnknown. REQUIRES: the caller has removed it from the table.
+func (s *outbound) retract(id uint64, c *pendingCall) error {
+	if s.out.withdraw(c) {
+		return ErrNotSent
+	}
+	_ = s.out.push(record{kind: recordCancel, id: id}, false)
+	return ErrUnknown
+}
+
+// abandon fails the calls with a matching method.
+func (s *outbound) abandon(matches func(method byte) bool) {
+	var later []*Later
+	for _, id := range s.calls.find(matches) {
+		if c := s.calls.remove(id); c != nil {
+			c.err = s.retract(id, c)
+			later = c.finish(later)
+		}
+	}
+	s.t.answered(later)
 }
 
 // notSent says to a caller why its call was not queued.
@@ -189,9 +228,5 @@ func (s *outbound) answered(r *record) {
 	} else {
 		c.err = failure{class: r.method, code: r.code, message: string(r.payload)}.err()
 	}
-	if c.later != nil {
-		s.answers = append(s.answers, c.later)
-		return
-	}
-	c.done <- struct{}{}
+	s.answers = c.finish(s.answers)
 }

@@ -28,9 +28,6 @@ const (
 	connWindow   = 4 << 20
 	// ioBuffer is the size of the buffers before the system calls.
 	ioBuffer = 64 << 10
-	// silentPings is how many pings in a row may pass without a byte from the
-	// other side.
-	silentPings = 3
 )
 
 const (
@@ -227,8 +224,9 @@ func (e *unreachableError) Unwrap() error { return e.error }
 // watch pings the other side, and cuts the connection when nothing has come from it
 // for some pings. Anything that comes is a sign of life, for a long message in front
 // of the answer would hold that up.
-func (l *link) watch(ctx context.Context, c clock.Clock, interval time.Duration, answered func(time.Duration)) {
-	ticker := c.NewTicker(interval)
+func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
+	c := cfg.Clock
+	ticker := c.NewTicker(cfg.PingInterval)
 	defer ticker.Stop()
 	ctx, cancel := context.WithCancel(ctx)
 	var (
@@ -264,7 +262,7 @@ func (l *link) watch(ctx context.Context, c clock.Clock, interval time.Duration,
 		default:
 			// Ticks are counted and not time, which also passes when it is we who
 			// were stopped.
-			if silent++; silent >= silentPings {
+			if silent++; silent >= cfg.silentPings() {
 				l.cut()
 				return
 			}

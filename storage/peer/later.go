@@ -49,7 +49,7 @@ func (t *Transport) CallLater(to uint64, calls []*Later) {
 			fail(c, fmt.Errorf("%w: a payload of %d bytes", ErrNotSent, len(c.Payload)))
 			continue
 		}
-		c.pending.later = c
+		c.pending.later, c.pending.method = c, c.Method
 		id, err := s.calls.add(&c.pending)
 		if err != nil {
 			fail(c, notSent(err))
@@ -78,9 +78,7 @@ func (c *Later) GiveUp() {
 	if s == nil || s.calls.remove(c.id) == nil {
 		return
 	}
-	if !s.out.withdraw(&c.pending) {
-		_ = s.out.push(record{kind: recordCancel, id: c.id}, false)
-	}
+	_ = s.retract(c.id, &c.pending)
 }
 
 func (t *Transport) answered(calls []*Later) {

@@ -36,9 +36,9 @@ type peer struct {
 	// notice waits for a connection.
 	notice notice
 
-	// failure is why the last attempt to connect failed, so that the log does not
+	// failures has why the last attempt failed at each URL, so that the log does not
 	// fill with it. It belongs to the goroutine that runs the peer.
-	failure string
+	failures map[string]string
 }
 
 // outbound is a connection that we have dialed.
@@ -55,12 +55,13 @@ type outbound struct {
 
 func newPeer(t *Transport, id uint64, urls []string) *peer {
 	p := &peer{
-		t:       t,
-		id:      id,
-		log:     t.log.With(slog.String("peer", formatID(id))),
-		dropped: t.metrics.sentFailures.WithLabelValues(formatID(id)),
-		kicked:  make(chan struct{}, 1),
-		urls:    urls,
+		t:        t,
+		id:       id,
+		log:      t.log.With(slog.String("peer", formatID(id))),
+		dropped:  t.metrics.sentFailures.WithLabelValues(formatID(id)),
+		kicked:   make(chan struct{}, 1),
+		urls:     urls,
+		failures: map[string]string{},
 	}
 	for _, why := range [...]string{dropUnconnected, dropFull, dropLong} {
 		t.metrics.dropped.WithLabelValues(formatID(id), why) // 0 is worth to be seen, too
@@ -195,7 +196,7 @@ func (p *peer) connect() (s *outbound, nobody bool) {
 	for _, url := range urls {
 		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, h)
 		if err == nil {
-			p.failure = ""
+			clear(p.failures)
 			return p.newSession(url, l, stream), false
 		}
 		if p.ctx.Err() != nil {
@@ -220,9 +221,9 @@ func (p *peer) failed(url string, err error, unreachable bool) {
 			p.t.cfg.Handler.Refused(p.id, err)
 		}
 	}
-	if kind != p.failure {
-		p.failure = kind
-		p.log.Warn("cannot connect to a member", slog.String("url", url), slog.Any("err", err))
+	if kind != p.failures[url] {
+		p.failures[url] = kind
+		p.log.Warn("cannot connect to a member", slog.String("url", url), slog.Any("error", err))
 	}
 }
 
@@ -254,7 +255,7 @@ func (p *peer) converse(s *outbound) {
 	rtt := p.t.metrics.roundTrip.WithLabelValues(formatID(p.id))
 	ends.Go(func() { s.write(nil) })
 	ends.Go(func() {
-		s.link.watch(s.stream.Context(), p.t.clock, p.t.cfg.PingInterval, func(d time.Duration) { rtt.Observe(d.Seconds()) })
+		s.link.watch(s.stream.Context(), &p.t.cfg, func(d time.Duration) { rtt.Observe(d.Seconds()) })
 	})
 
 	p.begin(s)
@@ -272,7 +273,7 @@ func (p *peer) converse(s *outbound) {
 	active.Dec()
 	p.t.metrics.disconnected.WithLabelValues(p.t.metrics.local, formatID(p.id)).Inc()
 	if p.ctx.Err() == nil {
-		p.log.Warn("the connection to a member broke", slog.String("url", s.url), slog.Any("err", err))
+		p.log.Warn("the connection to a member broke", slog.String("url", s.url), slog.Any("error", err))
 	}
 }
 

@@ -61,7 +61,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
-		l.watch(st.Context(), p.t.clock, p.t.cfg.PingInterval, func(time.Duration) {})
+		l.watch(st.Context(), &p.t.cfg, func(time.Duration) {})
 	}()
 	defer func() { l.cut(); <-watched }()
 
@@ -164,7 +164,7 @@ func (t *Transport) snapshot(st grpc.ServerStream) error {
 		m.failures.WithLabelValues(id).Inc()
 		// It is sent again and again, and may not be taken for the same reason for hours.
 		if before, _ := t.notTaken.Swap(h.from, err.Error()); before != err.Error() {
-			t.log.Warn("a snapshot was not taken", slog.String("peer", id), slog.Any("err", err))
+			t.log.Warn("a snapshot was not taken", slog.String("peer", id), slog.Any("error", err))
 		}
 		return st.SendMsg(outgoing(failureOf(err).append(nil)))
 	}

@@ -77,9 +77,11 @@ type Config struct {
 	// RedialMin and RedialMax bound the pause between two attempts to connect; it
 	// doubles with each.
 	RedialMin, RedialMax time.Duration
-	// PingInterval is the time between two pings. A connection is cut when nothing
-	// has come over it for three.
+	// PingInterval is the time between two pings.
 	PingInterval time.Duration
+	// MaxSilence is how long a member may be silent and keep its connections, two ping intervals
+	// at least. The dialing side cuts a connection one to two intervals after that.
+	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message waits for company.
 	LazyDelay time.Duration
 
@@ -134,8 +136,12 @@ func (c Config) withDefaults() Config {
 	setDefault(&c.MaxSnapshots, defaultMaxSnapshots)
 	setDefault(&c.MaxConnections, defaultMaxConnections)
 	setDefault(&c.MaxChunkBytes, MaxPayloadBytes)
+	c.MaxSilence = max(c.MaxSilence, 2*c.PingInterval)
 	return c
 }
+
+// silentPings returns the number of pings in a row without a sign of life that ends a connection.
+func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
 
 func setDefault[T comparable](field *T, value T) {
 	var zero T
@@ -162,6 +168,8 @@ type Transport struct {
 	entrance *entrance.Entrance
 	// notTaken has, for each member, why its last snapshot was not taken.
 	notTaken sync.Map
+	// refusals bounds the log lines about refused connections.
+	refusals refusals
 
 	// ctx ends when the Transport is closed.
 	ctx    context.Context
@@ -334,4 +342,18 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 		return nil, fmt.Errorf("%w: no connection to member %s", ErrNotSent, formatID(to))
 	}
 	return s.call(ctx, method, payload)
+}
+
+// Calling reports whether a call with a matching method waits for the answer of a member.
+func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
+	s := t.session(to)
+	return s != nil && len(s.calls.find(matches)) > 0
+}
+
+// Abandon fails the calls to a member that have a matching method, with ErrNotSent or ErrUnknown.
+// The connection stays.
+func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
+	if s := t.session(to); s != nil {
+		s.abandon(matches)
+	}
 }
