@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -60,8 +61,10 @@ func (i Info) row() []byte {
 type cluster struct {
 	// changed is told of when it, or a group's replicas, have changed.
 	changed news
-	// change is held by who changes the members: raft takes one change at a time.
-	change sync.Mutex
+	// change has room for one, and is full during a change of the members: raft takes one at a time.
+	change chan struct{}
+	// leaving has the ids of the members that have said that they stop, until they are connected again.
+	leaving sync.Map
 	// loading is held while the members are read from core's state. mu may be taken after it.
 	loading sync.Mutex
 
@@ -220,14 +223,28 @@ func (m *Member) serveMembersNow(ctx context.Context) ([]byte, error) {
 	return m.answerMembers()
 }
 
+// beginChange waits until no other change of the members is under way, or ctx ends.
+func (m *Member) beginChange(ctx context.Context) error {
+	select {
+	case m.cluster.change <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return m.cause(ctx)
+	}
+}
+
+func (m *Member) endChange() { <-m.cluster.change }
+
 // serveMembers is changeMembers at the sequencer.
 func (m *Member) serveMembers(ctx context.Context, payload []byte) ([]byte, error) {
 	var change memberChange
 	if err := json.Unmarshal(payload, &change); err != nil {
 		return nil, err
 	}
-	m.cluster.change.Lock()
-	defer m.cluster.change.Unlock()
+	if err := m.beginChange(ctx); err != nil {
+		return nil, err
+	}
+	defer m.endChange()
 	if !m.isSequencer.Load() {
 		return nil, group.ErrNotSequencer
 	}
@@ -319,12 +336,19 @@ func (m *Member) makeChange(ctx context.Context, change memberChange) error {
 		// member that goes stops, which may have been needed to commit it. Of two
 		// members the other might never learn that it was.
 		if to := m.successorNow(); to != 0 {
-			m.core.GiveLead(to)
-			return group.ErrNotSequencer
+			if m.moveLead(ctx, to) == nil && !m.cfg.SpreadLeaders {
+				m.giveGroups(ctx)
+			}
+			return group.ErrNotSequencer // The caller asks again, whichever member leads now.
 		}
 		if len(m.candidates(ctx)) > 0 {
 			return ErrUnhealthy // those that stay lag: they could not go on without it
 		}
+	}
+	// Without a quorum the change would stay in the log, and take effect when the quorum is back,
+	// long after its caller was told of a timeout.
+	if _, err := m.pointHere(ctx, 0); err != nil {
+		return cmp.Or(m.cause(ctx), err)
 	}
 	// What a change before has left is finished first. Who comes does so in core
 	// first, and who goes leaves core last: so core's members are there to reach
@@ -459,16 +483,13 @@ func (m *Member) until(ctx context.Context, done func() bool, propose func()) er
 		if !m.isSequencer.Load() {
 			return group.ErrLeaderChanged
 		}
-		propose()
-		timer := m.cfg.Clock.NewTimer(m.cfg.TickInterval)
-		select {
-		case <-changed:
-		case <-timer.C():
-		case <-ctx.Done():
-			timer.Stop()
-			return m.cause(ctx)
+		if ctx.Err() != nil {
+			return m.cause(ctx) // The caller may have been told that it has failed.
 		}
-		timer.Stop()
+		propose()
+		if err := m.await(ctx, changed, m.cfg.TickInterval); err != nil {
+			return err
+		}
 	}
 }
 
@@ -477,11 +498,11 @@ func (m *Member) until(ctx context.Context, done func() bool, propose func()) er
 func (m *Member) followCore(ctx context.Context) {
 	for {
 		news, changed := m.news.wait(), m.cluster.changed.wait()
-		if m.isSequencer.Load() && m.cluster.change.TryLock() {
+		if m.isSequencer.Load() && m.beginChange(ctx) == nil {
 			if err := m.followInAll(ctx, m.core.Replicas()); err != nil {
 				m.cfg.Logger.Debug("groups do not have core's replicas yet", "error", err)
 			}
-			m.cluster.change.Unlock()
+			m.endChange()
 		}
 		// A change that is given up half made tells nobody.
 		timer := m.cfg.Clock.NewTimer(m.cfg.electionTimeout())
@@ -610,10 +631,15 @@ func (m *Member) checkPromote(ctx context.Context, learner Info) error {
 
 // pause waits until who leads may have changed, for a tick at most.
 func (m *Member) pause(ctx context.Context) error {
-	timer := m.cfg.Clock.NewTimer(m.cfg.TickInterval)
+	return m.await(ctx, m.news.wait(), m.cfg.TickInterval)
+}
+
+// await waits for news, but no longer than limit. It returns an error if ctx ends first.
+func (m *Member) await(ctx context.Context, news <-chan struct{}, limit time.Duration) error {
+	timer := m.cfg.Clock.NewTimer(limit)
 	defer timer.Stop()
 	select {
-	case <-m.news.wait():
+	case <-news:
 	case <-timer.C():
 	case <-ctx.Done():
 		return m.cause(ctx)

@@ -81,3 +81,6 @@ func (m *Member) Unshown() int {
 	defer m.unshown.mu.Unlock()
 	return len(m.unshown.list)
 }
+
+// Patient returns a context for requests without a time limit.
+func Patient(ctx context.Context) context.Context { return context.WithValue(ctx, patienceKey{}, true) }

@@ -116,8 +116,10 @@ func (m *Member) maybeRaiseFormats(ctx context.Context) error {
 	if level <= m.Formats() {
 		return fmt.Errorf("a member reads formats only up to level %d", level)
 	}
-	m.cluster.change.Lock()
-	defer m.cluster.change.Unlock()
+	if err := m.beginChange(ctx); err != nil {
+		return err
+	}
+	defer m.endChange()
 	for _, i := range m.Members() {
 		if _, err := m.askFormats(ctx, i.ID, level); err != nil {
 			return fmt.Errorf("member %s: %w", FormatID(i.ID), err)

@@ -58,10 +58,6 @@ func isShort(op evaluate.Op) bool {
 
 // forward asks the sequencer. Its answers come to returned.
 func (m *Member) forward(fs []*forwarded) {
-	leader := m.core.Status().Leader
-	if leader == m.id.MemberID {
-		leader = 0 // which is about to be the sequencer; nobody is connected to 0
-	}
 	const head = 64 // about what stands before key and value
 	size := 0
 	for _, f := range fs {
@@ -81,7 +77,7 @@ func (m *Member) forward(fs []*forwarded) {
 		m.trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls[i] = &f.Later
 	}
-	m.peers.CallLater(leader, calls)
+	m.peers.CallLater(m.remoteSequencer(), calls) // Calls to member 0 fail as not sent.
 }
 
 // returned is told of the sequencer's answers.

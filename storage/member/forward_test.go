@@ -194,6 +194,7 @@ func TestWhoGivesUpIsForgotten(t *testing.T) {
 	release := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(release) })
 	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
 		if cfg.Name != "c" {
 			return
 		}

@@ -3,11 +3,9 @@ package member
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -17,7 +15,7 @@ import (
 func (m *Member) guideLeads(ctx context.Context) {
 	ticker := m.cfg.Clock.NewTicker(m.cfg.TickInterval)
 	defer ticker.Stop()
-	g := &guide{m: m, since: make([]int, len(m.replicas))}
+	g := &guide{m: m, since: make([]int, len(m.replicas)), leader: make([]uint64, len(m.replicas))}
 	for {
 		news := m.news.wait()
 		select {
@@ -45,6 +43,8 @@ type guide struct {
 	// since counts the ticks since something was done about a group's lead, so
 	// that it is given time to work.
 	since []int
+	// leader has each group's last known leader, until that one is lost.
+	leader []uint64
 	// ledCore says that this member led core when it last looked.
 	ledCore bool
 	// waiting counts the ticks for which it has led core and not been the sequencer.
@@ -66,26 +66,34 @@ func (g *guide) look() {
 	for i, r := range m.replicas[1:] {
 		g.lookAt(i+1, r, leads)
 	}
+	m.abandonDeposed()
 }
 
 // lookAt does what is to be done about one group's lead.
 func (g *guide) lookAt(i int, r *replica, leadsCore bool) {
 	m := g.m
-	patience := m.cfg.ElectionTicks / 2
-	if g.since[i] < patience {
+	s := r.Status()
+	isLost := func(id uint64) bool { return m.isAway(id) || !r.Replicas().Has(id) }
+	leaderless := s.Leader == 0 || isLost(s.Leader)
+	if !leaderless {
+		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
+	} else if last := g.leader[i]; last != 0 && isLost(last) {
+		// A transfer that this leader was asked for will not come.
+		g.leader[i], g.since[i] = 0, m.cfg.ElectionTicks
+	}
+	if g.since[i] < m.cfg.ElectionTicks/2 {
 		return
 	}
-	s := r.Status()
 	switch {
 	case s.Leader == m.id.MemberID && m.cfg.SpreadLeaders:
-		if home := m.home(r); home != m.id.MemberID && m.isConnected(home) && !m.isSilent(home) {
+		if home := m.home(r); home != m.id.MemberID && !m.isAway(home) && !m.isLeaving(home) {
 			g.since[i] = 0
 			r.GiveLead(home)
 		}
 	case !leadsCore || s.Leader == m.id.MemberID:
-	case s.Leader == 0 || !m.isConnected(s.Leader) || m.isSilent(s.Leader):
-		// If this member's log is behind it can't win, and has made the others wait for
-		// an election timeout anew, which may be of twice the ticks. They are given it.
+	case leaderless:
+		// If this member's log is behind it can't win, and the others need time for an
+		// election of their own: up to twice the ticks.
 		g.since[i] = -2 * m.cfg.ElectionTicks
 		if !m.lagsIn(i) {
 			r.TakeLead(true)
@@ -113,14 +121,23 @@ func (m *Member) isConnected(id uint64) bool {
 	return ok || id == m.id.MemberID
 }
 
+// isAway reports whether a member has ended or is silent.
+func (m *Member) isAway(id uint64) bool { return !m.isConnected(id) || m.isSilent(id) }
+
 // heardFrom notes that a member has sent something.
 func (m *Member) heardFrom(id uint64) { m.heard.Store(id, m.ticks.Load()) }
 
 // isSilent says that a member has sent nothing for about an election timeout: it
 // is cut off, or stands still, though its connection does not say so yet.
-func (m *Member) isSilent(id uint64) bool {
+func (m *Member) isSilent(id uint64) bool { return m.silentTicks(id) > max(m.cfg.ElectionTicks-2, 0) }
+
+// silentTicks returns the ticks since a member's last raft message, 0 if it has never sent one.
+func (m *Member) silentTicks(id uint64) int {
 	at, ok := m.heard.Load(id)
-	return ok && m.ticks.Load()-at.(uint64)+2 > uint64(m.cfg.ElectionTicks)
+	if !ok {
+		return 0
+	}
+	return int(m.ticks.Load() - at.(uint64))
 }
 
 // slowWrite is how long a write to the log may take before it is reported.
@@ -228,90 +245,9 @@ func (m *Member) candidates(ctx context.Context) []uint64 {
 		return nil
 	}
 	// NB: raft's Active is false for a moment after every election timeout.
-	ids = slices.DeleteFunc(ids, func(id uint64) bool { return !m.isConnected(id) || m.isSilent(id) })
+	ids = slices.DeleteFunc(ids, m.isAway)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
 	return ids
-}
-
-// handOverLimit is how long a member that stops tries to hand the lead over. Requests wait meanwhile.
-// It is what a busy machine needs: who is idle takes the lead at once.
-const handOverLimit = 5 * time.Second
-
-// handOver gives core's lead away before this member stops, and waits for that: then nobody has to
-// wait out an election timeout, and nobody is left with an outcome that is not known.
-func (m *Member) handOver() {
-	if m.core == nil || m.core.Group == nil || m.Err() != nil || m.core.Status().Leader != m.id.MemberID {
-		return
-	}
-	if len(m.core.Replicas().Voters) <= 1 {
-		return
-	}
-	ctx, cancel := context.WithTimeout(m.stopCtx, handOverLimit)
-	defer cancel()
-	to := m.successor(ctx)
-	// NB: it is not resumed. What began now would be cut off.
-	_, _ = m.sequencer.Rest(ctx)
-	for to != 0 {
-		err := m.giveLead(ctx, to)
-		switch {
-		case errors.Is(err, ErrUnhealthy):
-			to = m.successor(ctx) // that one has ended, too
-			continue
-		case err != nil && !errors.Is(err, group.ErrTimeout): // Whoever leads will do.
-			m.cfg.Logger.Warn("could not hand the lead over before stopping", "to", FormatID(to), "error", err)
-		}
-		return
-	}
-}
-
-// MoveLeader hands the lead of core, and with it the sequencer, to another voter. The error
-// is ErrUnhealthy if that is not connected or lags, for everybody would wait for it, and
-// group.ErrTimeout if it does not take the lead.
-// REQUIRES: this member leads core.
-func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
-	if to != m.id.MemberID && (!m.isConnected(to) || !m.canBeSequencer(ctx, to)) {
-		if ctx.Err() != nil {
-			return m.cause(ctx)
-		}
-		return ErrUnhealthy
-	}
-	// Raft gives a transfer up after an election timeout.
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*m.cfg.electionTimeout(), group.ErrTimeout)
-	defer cancel()
-	// What is in flight when an epoch ends may or may not come to be, and whoever has
-	// sent it is told so. So nothing shall be.
-	if resume, err := m.sequencer.Rest(ctx); err == nil {
-		defer resume() // if it is not over
-	}
-	return m.giveLead(ctx, to)
-}
-
-// giveLead gives core's lead to another voter, and returns nil when that has it. The error is
-// ErrUnhealthy if that is gone, or too many are to elect it, and group.ErrTimeout if another has it.
-func (m *Member) giveLead(ctx context.Context, to uint64) error {
-	for {
-		news := m.news.wait()
-		leader := m.core.Status().Leader
-		switch {
-		case leader == to:
-			return nil
-		case leader != 0 && leader != m.id.MemberID:
-			return group.ErrTimeout
-		case !m.isConnected(to) || !m.canElect():
-			return ErrUnhealthy
-		case leader != 0:
-			m.core.GiveLead(to)
-		}
-		timer := m.cfg.Clock.NewTimer(m.cfg.TickInterval)
-		select {
-		case <-news:
-		case <-timer.C():
-		case <-ctx.Done():
-			timer.Stop()
-			return m.cause(ctx)
-		}
-		timer.Stop()
-	}
 }
 
 // lost is told that another member's process is gone. If it led, the others need

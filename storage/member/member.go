@@ -294,6 +294,7 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 		cfg: cfg, flushed: make(chan struct{}, 1), deleted: make(chan struct{}, 1), metrics: newMetrics(cfg.Registerer),
 		failed: make(chan struct{}), ready: make(chan struct{}),
 	}
+	m.cluster.change = make(chan struct{}, 1)
 	m.times.began = cfg.Clock.Now()
 	m.tokenKeys.renew(m.now())
 	m.stopCtx, m.stop = context.WithCancel(context.Background())

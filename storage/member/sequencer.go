@@ -42,7 +42,19 @@ const (
 	// methodTokenKeys is asked of any member.
 	methodTokenKeys
 	methodWorked
+	// methodLeaving is asked of any member, by one that stops.
+	methodLeaving
 )
+
+// isForSequencer reports whether only the sequencer answers a method: serve has these.
+func isForSequencer(method byte) bool {
+	switch method {
+	case methodDo, methodDoChecked, methodWorked, methodPoint, methodRenew, methodTimeToLive,
+		methodMembers, methodRecords, methodMembersNow:
+		return true
+	}
+	return false
+}
 
 // The errors that the sequencer answers with, by code; part of the protocol
 // between members. Code 0 is an error that is only text.
@@ -187,10 +199,32 @@ func asQuestion(err error) error {
 	return err
 }
 
+// remoteSequencer returns the member to send requests to, or 0 if they should wait here. They also
+// wait while the leader's heartbeats are overdue: a write that was sent to a vanished leader fails,
+// but one that was kept goes to the next leader.
+func (m *Member) remoteSequencer() uint64 {
+	leader := m.core.Status().Leader
+	if leader == m.id.MemberID || m.silentTicks(leader) > m.cfg.ElectionTicks/2 {
+		return 0
+	}
+	return leader
+}
+
+// abandonDeposed ends the calls that wait for a silent former sequencer, once core has another
+// leader. Questions are then asked again, and writes that were sent fail. A former sequencer that is
+// still heard answers by itself, and knows which writes had no effect.
+func (m *Member) abandonDeposed() {
+	for _, id := range m.core.Replicas().Voters {
+		if leader := m.core.Status().Leader; leader != 0 && leader != id && m.isSilent(id) {
+			m.peers.Abandon(id, isForSequencer)
+		}
+	}
+}
+
 // call asks the sequencer, which is another member.
 func (m *Member) call(ctx context.Context, method byte, payload []byte) ([]byte, error) {
-	leader := m.core.Status().Leader
-	if leader == 0 || leader == m.id.MemberID || m.peers == nil {
+	leader := m.remoteSequencer()
+	if leader == 0 || m.peers == nil {
 		return nil, group.ErrNotSequencer
 	}
 	ctx, cancel := m.bounded(ctx)

@@ -27,6 +27,8 @@ func (m *Member) openPeers() error {
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, Together: m.serveTogether, Answered: m.returned,
 		Listeners: m.cfg.PeerListeners, DialTLS: m.cfg.PeerTLS,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
+		// A follower waits for its leader for up to two election timeouts.
+		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 	return nil
 }
@@ -181,6 +183,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		reply = m.serveTime()
 	case method == methodTokenKeys:
 		reply = m.serveTokenKeys()
+	case method == methodLeaving:
+		err = m.serveLeaving(ctx, from)
 	case !m.isSequencer.Load():
 		err = group.ErrNotSequencer
 	default:
@@ -303,6 +307,7 @@ func (h handler) Connected(id uint64) {
 	// Also if nobody has said that the connection before was lost: a host that vanishes does not.
 	c.since[id] = h.m.cfg.Clock.Now()
 	c.mu.Unlock()
+	c.leaving.Delete(id)
 	h.m.run(func(ctx context.Context) { h.m.untilAnswered(ctx, id, h.m.learnTime) })
 	h.m.run(func(ctx context.Context) { h.m.untilAnswered(ctx, id, h.m.learnTokenKeys) })
 	h.m.promise()
@@ -318,11 +323,9 @@ func (h handler) Lost(id uint64) {
 	h.m.lost(id)
 }
 
-// Refused implements peer.Handler.
-func (h handler) Refused(by uint64, err error) {
+// Refused implements peer.Handler. The transport logs the reason.
+func (h handler) Refused(_ uint64, err error) {
 	if errors.Is(fromRemote(err), ErrRemoved) {
 		h.m.fail(ErrRemoved)
-		return
 	}
-	h.m.cfg.Logger.Error("another member refuses to talk with this one", "member", FormatID(by), "error", err)
 }

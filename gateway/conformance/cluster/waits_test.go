@@ -1,0 +1,158 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// program returns the program under test, for a test that runs beside others.
+func program(t *testing.T) *server.Binary {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("starts a cluster")
+	}
+	t.Parallel()
+	binary, err := server.Resolve(t.Context())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, binary.Close()) })
+	return binary
+}
+
+func clientOf(t *testing.T, s *server.Server) *clientv3.Client {
+	t.Helper()
+	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// roles returns the leader, its id, and the other members.
+func roles(t *testing.T, members []*server.Server) (leader *server.Server, id uint64, others []*server.Server) {
+	t.Helper()
+	c := clientOf(t, members[0])
+	require.Eventually(t, func() bool {
+		for i, m := range members {
+			if s, err := c.Status(t.Context(), m.Endpoint()); err == nil && s.Leader == s.Header.MemberId {
+				leader, id, others = m, s.Leader, slices.Delete(slices.Clone(members), i, i+1)
+			}
+		}
+		return leader != nil
+	}, patience, pause, "no member leads")
+	return leader, id, others
+}
+
+// writesDuring writes to all groups through the members before, during and after an event, and returns the
+// errors. It checks that each acknowledged write was done once.
+func writesDuring(t *testing.T, members []*server.Server, event func()) (failures []error) {
+	t.Helper()
+	var (
+		writers sync.WaitGroup
+		counts  []*atomic.Int64
+		mu      sync.Mutex // guards failures and longest
+		longest time.Duration
+		clk     clock.Real
+	)
+	running, stop := context.WithCancel(t.Context())
+	defer writers.Wait()
+	defer stop()
+	for _, m := range members {
+		c := clientOf(t, m)
+		for _, resource := range []string{"pods", "events", "leases", "secrets"} {
+			key, done := fmt.Sprintf("/registry/%s/%d", resource, clk.Now().UnixNano()), new(atomic.Int64)
+			counts = append(counts, done)
+			writers.Go(func() {
+				var tried int64
+				for ; running.Err() == nil; tried++ {
+					began := clk.Now()
+					_, err := c.Put(t.Context(), key, "")
+					mu.Lock()
+					longest = max(longest, clk.Since(began))
+					if err != nil {
+						failures = append(failures, err)
+					} else {
+						done.Add(1)
+					}
+					mu.Unlock()
+				}
+				if r, err := c.Get(t.Context(), key); assert.NoError(t, err) && assert.Len(t, r.Kvs, 1) {
+					assert.GreaterOrEqual(t, r.Kvs[0].Version, done.Load(), "a write is lost")
+					assert.LessOrEqual(t, r.Kvs[0].Version, tried, "a write was done twice")
+				}
+			})
+		}
+	}
+	progress := func() {
+		for _, done := range counts {
+			want := done.Load() + 2
+			require.Eventually(t, func() bool { return done.Load() >= want }, patience, pause, "writes stand still")
+		}
+	}
+	progress()
+	event()
+	progress()
+	stop()
+	writers.Wait()
+	t.Logf("%d writes failed, the slowest took %v", len(failures), longest.Round(time.Millisecond))
+	return failures
+}
+
+// TestLeaderFailsNoWrite pauses, stops and removes the leader while clients write through the other members.
+func TestLeaderFailsNoWrite(t *testing.T) {
+	binary := program(t)
+	members := server.RunCluster(t, server.Config{
+		Binary: binary.Path, Args: []string{"--election-timeout=10000", "--strict-reconfig-check=false"},
+	}, 3)
+	t.Run("paused", func(t *testing.T) {
+		leader, _, others := roles(t, members)
+		require.Empty(t, writesDuring(t, others, func() {
+			require.NoError(t, leader.Signal(syscall.SIGSTOP))
+			<-clock.Real{}.After(4200 * time.Millisecond) // More than four pings.
+			require.NoError(t, leader.Signal(syscall.SIGCONT))
+		}))
+	})
+	// etcd drops the writes that reach its leader while the lead moves.
+	mayFail := binary.Target == server.Etcd
+	t.Run("stopped", func(t *testing.T) {
+		leader, _, others := roles(t, members)
+		failures := writesDuring(t, others, func() {
+			_, err := leader.Stop()
+			require.NoError(t, err)
+		})
+		require.NoError(t, leader.Restart(t.Context()))
+		require.True(t, mayFail || len(failures) == 0, "%v", failures)
+	})
+	t.Run("removed", func(t *testing.T) {
+		_, id, others := roles(t, members)
+		failures := writesDuring(t, others, func() {
+			_, err := clientOf(t, others[0]).MemberRemove(t.Context(), id)
+			require.NoError(t, err)
+		})
+		require.True(t, mayFail || len(failures) == 0, "%v", failures)
+	})
+}
+
+// TestLeaderVanishes pauses the leader until the others have replaced it. No write is lost or done twice.
+func TestLeaderVanishes(t *testing.T) {
+	members := server.RunCluster(t, server.Config{Binary: program(t).Path}, 3)
+	leader, _, others := roles(t, members)
+	writesDuring(t, others, func() {
+		require.NoError(t, leader.Signal(syscall.SIGSTOP))
+		began := clock.Real{}.Now()
+		roles(t, others)
+		t.Logf("a new leader after %v", clock.Real{}.Since(began).Round(time.Millisecond))
+	})
+}

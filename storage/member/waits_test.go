@@ -1,0 +1,202 @@
+package member_test
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// host is the clock and the listener of a member that can be paused. A paused member neither ticks nor reads.
+// Pings never tick, so a member keeps the connections that it has dialed.
+type host struct {
+	clock.Real
+	net.Listener
+	tick     time.Duration
+	accepted atomic.Int64
+	// paused is locked during a pause.
+	paused  sync.RWMutex
+	tickers sync.Map
+}
+
+func (h *host) NewTicker(d time.Duration) clock.Ticker {
+	if d != h.tick {
+		return h.Real.NewTicker(time.Hour)
+	}
+	ticker := h.Real.NewTicker(d)
+	h.tickers.Store(ticker, true)
+	return ticker
+}
+
+func (h *host) Accept() (net.Conn, error) {
+	c, err := h.Listener.Accept()
+	h.accepted.Add(1)
+	return hostConn{c, h}, err
+}
+
+// pause pauses the member until resume is called or the test ends.
+func (h *host) pause(t *testing.T) (resume func()) {
+	t.Helper()
+	tickEvery := func(d time.Duration) {
+		for ticker := range h.tickers.Range {
+			ticker.(clock.Ticker).Reset(d)
+		}
+	}
+	h.paused.Lock()
+	tickEvery(time.Hour)
+	resume = sync.OnceFunc(func() {
+		tickEvery(h.tick)
+		h.paused.Unlock()
+	})
+	t.Cleanup(resume)
+	return resume
+}
+
+type hostConn struct {
+	net.Conn
+	host *host
+}
+
+func (c hostConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.host.paused.RLock()
+	defer c.host.paused.RUnlock()
+	return n, err
+}
+
+// onHosts starts a steady cluster of three members that can be paused.
+func onHosts(t *testing.T) (*cluster, map[string]*host) {
+	t.Helper()
+	hosts := map[string]*host{}
+	return newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		h := &host{Listener: cfg.PeerListeners[0], tick: cfg.TickInterval}
+		cfg.PeerListeners, cfg.Clock, hosts[cfg.Name] = []net.Listener{h}, h, h
+	}), hosts
+}
+
+func (c *cluster) except(n *node) []*node {
+	return slices.DeleteFunc(slices.Clone(c.nodes), func(other *node) bool { return other == n })
+}
+
+// TestVanishedLeader: requests wait for the next leader, and not for the end of the connection to the old one.
+func TestVanishedLeader(t *testing.T) {
+	c, hosts := onHosts(t)
+	leader := c.leader()
+	asker, id := c.except(leader)[0], leader.id()
+	put := func(key string) error {
+		_, err := asker.Do(member.Patient(t.Context()), &evaluate.Put{Key: []byte(key), Value: []byte("v")}, member.TableVersion{})
+		return err
+	}
+	require.NoError(t, put("before"))
+	resume := hosts[leader.name].pause(t)
+	sent, read := make(chan error, 1), make(chan error, 1)
+	go func() { sent <- put("sent") }()
+	go func() {
+		_, err := asker.MembersNow(member.Patient(t.Context()))
+		read <- err
+	}()
+	c.eventually(func() bool { return asker.IsSilent(id) }, "the leader is still heard")
+	require.NoError(t, put("kept"), "a write does not go to a silent leader")
+	require.NoError(t, <-read)
+	require.ErrorIs(t, <-sent, group.ErrLeaderChanged)
+	require.Zero(t, asker.log.count("the connection to a member broke"))
+
+	resume()
+	require.Equal(t, "v", leader.get("kept"))
+	require.Empty(t, leader.get("sent"))
+}
+
+// TestAllLeadsMoveBeforeTheStop: a member that has stopped has seen others take over all groups.
+func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
+	for name, spread := range map[string]bool{"together": false, "spread": true} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 3, func(cfg *member.Config) {
+				steady(cfg)
+				cfg.SpreadLeaders = spread
+			})
+			n, leaders := c.leader(), 1
+			if spread {
+				n, leaders = c.except(n)[0], 3
+			}
+			id, stopped := n.id(), n.Member
+			c.eventually(func() bool {
+				ids := slices.Compact(slices.Sorted(slices.Values(n.GroupLeaders())))
+				return len(ids) == leaders && ids[0] != 0
+			}, "the leads do not settle")
+			n.close()
+			require.NotContains(t, stopped.GroupLeaders(), id)
+		})
+	}
+}
+
+// TestFailedChangeStaysUndone: a change of the members whose caller has given up does not happen later.
+func TestFailedChangeStaysUndone(t *testing.T) {
+	c, hosts := onHosts(t)
+	leader := c.leader()
+	add := func(within time.Duration) {
+		ctx, cancel := context.WithTimeout(t.Context(), within)
+		defer cancel()
+		_, _, err := leader.MemberAdd(ctx, []string{"unix://nowhere:1"}, true)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	}
+	unchanged := func() {
+		leader.put("core", "behind the change, if that was logged")
+		members, err := leader.MembersNow(t.Context())
+		require.NoError(t, err)
+		require.Len(t, members, 3)
+	}
+	add(0)
+	unchanged()
+
+	others := c.except(leader)
+	first, second := hosts[others[0].name].pause(t), hosts[others[1].name].pause(t)
+	add(100 * time.Millisecond)
+	first()
+	second()
+	unchanged()
+}
+
+// TestSilentSuccessor: a move of the lead to a silent member is refused, and that member does not keep the
+// leader from stopping.
+func TestSilentSuccessor(t *testing.T) {
+	c, hosts := onHosts(t)
+	leader := c.leader()
+	others := c.except(leader)
+	hosts[others[0].name].pause(t)
+	require.ErrorIs(t, leader.MoveLeader(t.Context(), others[0].id()), member.ErrUnhealthy)
+	leader.put("k", "v")
+	leader.close()
+}
+
+// TestStrangerIsLoggedOnce: a member of another cluster runs at a member's address, and both sides try again
+// and again.
+func TestStrangerIsLoggedOnce(t *testing.T) {
+	c, hosts := onHosts(t)
+	leader := c.leader()
+	stranger := c.except(leader)[0]
+	stranger.close()
+	onHost := c.configure
+	c.configure = func(cfg *member.Config) {
+		onHost(cfg)
+		cfg.Dir, cfg.ClusterToken = "other", "other"
+	}
+	require.NoError(t, stranger.open())
+	for _, h := range []*host{hosts[leader.name], hosts[stranger.name]} {
+		want := h.accepted.Load() + 5
+		c.eventually(func() bool { return h.accepted.Load() >= want }, "no more attempts to connect")
+	}
+	for _, n := range []*node{leader, stranger} {
+		require.Equal(t, 1, n.log.count("a member's connection is refused"), n.name)
+	}
+}
