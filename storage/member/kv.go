@@ -251,49 +251,6 @@ func (m *Member) readRevision(ctx context.Context, groups mvcc.GroupSet, seriali
 	return m.confirmed(ctx, groups)
 }
 
-// shownRevision returns the revision of a serializable read of the groups, for which no other member is
-// asked.
-func (m *Member) shownRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	if m.isSequencer.Load() {
-		wait, cancel := m.bounded(ctx)
-		defer cancel()
-		rev := m.line.Present()
-		err := m.line.WaitSettled(wait, groups, rev)
-		if err == nil {
-			return rev, nil
-		}
-		if !errors.Is(err, revline.ErrEnded) {
-			return 0, m.cause(wait)
-		}
-	}
-	// A member that was the sequencer until now has applied everything that it has answered.
-	if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() && m.line.HasOwn(groups, rev) {
-		return rev, nil
-	}
-	return m.closedRevision(ctx)
-}
-
-// closedRevision returns the revision of a serializable read at a member that
-// is not the sequencer. It does not go back behind what the member has shown, unless
-// nothing is heard of the sequencer.
-func (m *Member) closedRevision(ctx context.Context) (int64, error) {
-	if err := m.started(ctx); err != nil {
-		return 0, err
-	}
-	if shown := m.line.Present(); m.line.Closed() < shown {
-		wait, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
-		defer cancel()
-		if err := m.line.WaitClosed(wait, shown); err != nil && ctx.Err() != nil {
-			return 0, err
-		}
-	}
-	// Below the compacted revision nothing can be read: wait as long as it takes.
-	if err := m.line.WaitClosed(ctx, m.space.Compacted()); err != nil {
-		return 0, err
-	}
-	return m.line.Closed(), nil
-}
-
 // confirmed returns a revision that holds everything that was acknowledged
 // before the call, once it is here in the groups.
 func (m *Member) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64, error) {

@@ -135,6 +135,20 @@ func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	return l.epoch == 0 && revision <= l.own && !l.outstandingLocked(groups, revision)
 }
 
+// Complete returns a revision, from closed to present, up to which every change of the groups is
+// applied here. Within a group revisions increase in log order.
+func (l *Line) Complete(groups mvcc.GroupSet) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	rev := l.present.Load()
+	for i := range l.groups {
+		if groups.Has(l.groups[i].id) {
+			rev = min(rev, l.groups[i].revision)
+		}
+	}
+	return max(rev, l.closed.Load())
+}
+
 func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	if l.multiGroups&groups != 0 && len(l.multiOutstanding) > 0 && l.multiOutstanding[0] <= revision {
 		return true
