@@ -47,6 +47,10 @@ type Config struct {
 	// KeepaliveTimeout when it gives up waiting for the answer.
 	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
 
+	// Serving is closed when the clients' listeners are served. The server is not ready
+	// before. If it is nil, they are served from the start.
+	Serving <-chan struct{}
+
 	// RequestTimeout bounds a write whose client sets no earlier deadline.
 	RequestTimeout time.Duration
 	// ElectionTimeout is the storage's. A stream whose client requires a leader

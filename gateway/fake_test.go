@@ -31,6 +31,9 @@ import (
 // fakeStore answers what a test tells it to. Functions that are nil answer
 // with revision 7 and nothing else.
 type fakeStore struct {
+	// dead is the result of Alive.
+	dead error
+
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
 	stream func(context.Context, *evaluate.Range, func(...*mvccpb.KeyValue) error) (evaluate.Result, error)
@@ -92,6 +95,8 @@ func (f *fakeStore) Do(ctx context.Context, op evaluate.Op, checked member.Table
 	}
 	return f.do(ctx, op)
 }
+
+func (f *fakeStore) Alive([]byte) error { return f.dead }
 
 func (f *fakeStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error) {
 	res, err := evaluate.Result{Revision: fakeRevision}, error(nil)

@@ -26,6 +26,10 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	serializable := r.URL.Query().Get("serializable") == "true"
+	probe := s.linearizableRead()
+	if serializable {
+		probe = s.alive()
+	}
 	answer := struct {
 		Health string `json:"health"`
 		Reason string `json:"reason"`
@@ -34,7 +38,7 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 		answer.Health, answer.Reason = "false", "ALARM "+alarm
 	} else if !serializable && s.headers.raft.Leader() == 0 {
 		answer.Health, answer.Reason = "false", "RAFT NO LEADER"
-	} else if err := s.read(r.Context(), serializable); err != nil {
+	} else if err := probe.run(r.Context()); err != nil {
 		answer.Health, answer.Reason = "false", fmt.Sprintf("RANGE ERROR:%s", err)
 	}
 	body, err := json.Marshal(answer)
@@ -52,7 +56,27 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body)
 }
 
+// serving returns the reason why a client that connects now is not served, or nil.
+func (s *Server) serving() error {
+	if s.lifetime.Err() != nil {
+		return errors.New("the member is stopping")
+	}
+	if s.cfg.Serving == nil {
+		return nil
+	}
+	select {
+	case <-s.cfg.Serving:
+		return nil
+	default:
+		return errors.New("the member does not serve clients yet")
+	}
+}
+
+// read fails if the read of a client that connects now would fail.
 func (s *Server) read(ctx context.Context, serializable bool) error {
+	if err := s.serving(); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	_, err := s.store.Read(ctx, &evaluate.Range{Key: healthKey, Limit: 1, KeysOnly: true}, serializable, member.TableVersion{})
@@ -63,6 +87,11 @@ func (s *Server) read(ctx context.Context, serializable bool) error {
 type check struct {
 	name string
 	run  func(context.Context) error
+}
+
+// alive fails only if a restart may help. It has the name of etcd's check.
+func (s *Server) alive() check {
+	return check{"serializable_read", func(context.Context) error { return toGRPC(s.store.Alive(healthKey)) }}
 }
 
 func (s *Server) serializableRead() check {

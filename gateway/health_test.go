@@ -87,6 +87,36 @@ func TestHealth(t *testing.T) {
 	}
 }
 
+// The rows of the table of probes in docs/http.md that a process passes too quickly to be asked.
+func TestProbesFromStartToStop(t *testing.T) {
+	store, serving := newFakeStore(), make(chan struct{})
+	s := New(Config{Serving: serving}, store)
+	t.Cleanup(s.Close)
+	expect := func(alive, ready bool) {
+		t.Helper()
+		for path, want := range map[string]bool{
+			"/livez": alive, "/healthz": alive, "/health?serializable=true": alive,
+			"/readyz": ready, "/readyz?exclude=linearizable_read": ready, "/health": ready,
+		} {
+			code, body := askHandler(s.Ops(), http.MethodGet, path)
+			require.Equal(t, want, code == http.StatusOK, "%s: %s", path, body)
+		}
+	}
+	expect(true, false)
+	close(serving)
+	expect(true, true)
+
+	store.dead = io.ErrUnexpectedEOF
+	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
+		return evaluate.Result{}, store.dead
+	}
+	expect(false, false)
+	store.dead = nil
+
+	s.beginStop()
+	expect(true, false)
+}
+
 func TestMetrics(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{ExtensiveMetrics: true}, store)

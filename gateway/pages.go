@@ -55,7 +55,7 @@ func (s *Server) opsPages(metrics http.Handler) *Pages {
 	p := newPages()
 	s.addEtcdPages(p, metrics)
 	s.installChecks(p, "readyz", append(s.etcdReadiness(), s.storeChecks()...)...)
-	s.installChecks(p, "healthz", s.serializableRead()) // what /livez was called before
+	s.installChecks(p, "healthz", s.alive()) // what /livez was called before
 	if s.cfg.Admission != nil {
 		p.Handle("/debug/flowcontrol/", s.cfg.Admission.Handler())
 	}
@@ -64,7 +64,7 @@ func (s *Server) opsPages(metrics http.Handler) *Pages {
 
 func (s *Server) addEtcdPages(p *Pages, metrics http.Handler) {
 	p.Handle("/health", http.HandlerFunc(s.serveHealth))
-	s.installChecks(p, "livez", s.serializableRead())
+	s.installChecks(p, "livez", s.alive())
 	p.Handle("/version", http.HandlerFunc(s.serveVersion))
 	p.Handle("/metrics", metrics)
 	p.Handle("/debug/vars", http.HandlerFunc(s.serveVars))

@@ -28,6 +28,8 @@ type Store interface {
 	// The Result has Revision, More and Count and no KVs.
 	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked member.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
+	// Alive reads a key from the local state, and waits for no other member.
+	Alive(key []byte) error
 	// ReadIndex waits until everything that was acknowledged before the call
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)

@@ -4,10 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Comparison is what came of comparing what the members have.
@@ -22,43 +24,97 @@ type Comparison struct {
 	Compared, Missing []uint64
 }
 
-// Compare compares checksums of what the members have, at a revision that this one has
-// everything up to. Every member reads all its keys for that. Who does not answer is
-// missing in the answer; an error is one of this member.
+// Compare compares checksums of the members' keys, at a revision that has every write acknowledged
+// before the call. Every member reads all its keys for that. A member that does not answer in time
+// is Missing; an error is one of this member.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	rev, err := m.ReadIndex(ctx)
 	if err != nil {
 		return Comparison{}, err
 	}
-	own, err := m.hashNow(ctx, rev)
-	if err != nil {
-		return Comparison{}, err
+	members := m.Members()
+	return m.compareAt(ctx, rev, members, len(members))
+}
+
+// CompareSelf is Compare for a member that starts, and needs to know only whether its own keys are
+// right. It returns as soon as a majority has the same keys. A member that lags, or has lost its
+// quorum, is compared as far as it has come.
+func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
+	for {
+		// Checksums are comparable only after the same compaction, so try to catch up first.
+		if _, err := m.ReadIndex(ctx); err != nil && ctx.Err() == nil {
+			m.cfg.Logger.Warn("this member has not caught up, and is compared at an older revision", "error", err)
+		}
+		rev, err := m.closedRevision(ctx)
+		if err != nil {
+			return Comparison{}, err
+		}
+		members := m.Members()
+		c, err := m.compareAt(ctx, rev, members, len(members)/2+1)
+		if !errors.Is(err, mvcc.ErrCompacted) {
+			return c, err
+		}
 	}
-	var mu sync.Mutex
-	hashes := map[uint64]uint32{m.id.MemberID: own.Hash}
-	c := Comparison{Revision: rev, Compared: []uint64{m.id.MemberID}}
-	var all sync.WaitGroup
-	for _, i := range m.Members() {
+}
+
+// hashAnswer is another member's checksum, or the reason why there is none.
+type hashAnswer struct {
+	HashResult
+	id  uint64
+	err error
+}
+
+// compareAt has the members hash their keys up to rev, all at once. It returns when enough of them,
+// this one included, have this member's checksum, or when all have answered. The others may take
+// twice as long as this member, and the time of a request more.
+func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, error) {
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	asking, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	hashing, hashed := context.WithCancel(asking)
+	c := Comparison{Revision: rev}
+	answers := make(chan hashAnswer, len(members))
+	for _, i := range members {
 		if i.ID == m.id.MemberID {
 			continue
 		}
-		all.Go(func() {
-			theirs, err := m.hashOf(ctx, i.ID, rev)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil || theirs.CompactRevision != own.CompactRevision {
-				m.cfg.Logger.Info("a member could not be compared", "member", FormatID(i.ID), "error", err)
-				c.Missing = append(c.Missing, i.ID)
-				return
+		c.Missing = append(c.Missing, i.ID)
+		calls.Go(func() {
+			if !m.isConnected(i.ID) {
+				<-hashing.Done() // After a start the connection may be there by then.
 			}
-			hashes[i.ID] = theirs.Hash
-			c.Compared = append(c.Compared, i.ID)
+			res, err := m.hashOf(asking, i.ID, rev)
+			answers <- hashAnswer{res, i.ID, err}
 		})
 	}
-	all.Wait()
-	slices.Sort(c.Compared)
+	began := m.cfg.Clock.Now()
+	own, err := m.hashNow(ctx, rev)
+	hashed()
+	if err != nil {
+		return Comparison{}, err
+	}
+	limit := m.cfg.Clock.NewTimer(m.cfg.Clock.Since(began) + m.requestTime())
+	defer limit.Stop()
+	hashes := map[uint64]uint32{m.id.MemberID: own.Hash}
+	for left, equal := len(c.Missing), 1; left > 0 && equal < enough; {
+		select {
+		case <-limit.C():
+			cancel(group.ErrTimeout) // The remaining calls fail.
+		case a := <-answers:
+			left--
+			if a.err != nil || a.CompactRevision != own.CompactRevision {
+				m.cfg.Logger.Info("a member could not be compared", "member", FormatID(a.id), "error", a.err)
+				continue
+			}
+			if hashes[a.id] = a.Hash; a.Hash == own.Hash {
+				equal++
+			}
+		}
+	}
+	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)
+	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
 	slices.Sort(c.Missing)
-	c.Different = outvoted(hashes)
 	return c, ctx.Err()
 }
 

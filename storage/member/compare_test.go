@@ -1,8 +1,12 @@
 package member_test
 
 import (
+	"context"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -85,9 +89,56 @@ func TestCompare(t *testing.T) {
 		require.Equal(t, []uint64{id}, got.Different)
 	}
 
+	got, err = bad.CompareSelf(t.Context())
+	require.NoError(t, err)
+	require.Contains(t, got.Different, id)
+
 	// Of two nobody knows who is right.
 	c.nodes[2].close()
 	got, err = c.nodes[0].Compare(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, got.Compared, got.Different)
+}
+
+// hangingCopies is a disk on which a copy of the state, from which keys are hashed, is never made.
+type hangingCopies struct {
+	engine.FS
+	hang func()
+}
+
+func (d hangingCopies) MkdirAll(dir string, perm fs.FileMode) error {
+	if strings.Contains(dir, "checkpoints/") {
+		d.hang()
+	}
+	return d.FS.MkdirAll(dir, perm)
+}
+
+// A member that is connected and never finishes its hash is left out.
+func TestCompareBesideHangingMember(t *testing.T) {
+	hung, hangs := context.WithCancel(t.Context())
+	defer hangs()
+	var slow string
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		if slow == "" {
+			slow, cfg.CacheBytes = cfg.Name, 1<<20
+			cfg.FS = hangingCopies{cfg.FS, func() {
+				hangs()
+				<-t.Context().Done()
+			}}
+		}
+	})
+	at := slices.IndexFunc(c.nodes, func(n *node) bool { return n.name == slow })
+	n := c.nodes[(at+1)%3]
+	n.put("too large to be hashed in place", strings.Repeat("v", 1<<17))
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for _, compare := range []func(context.Context) (member.Comparison, error){n.Compare, n.CompareSelf} {
+		c.eventually(func() bool {
+			got, err := compare(ctx)
+			require.NoError(t, err)
+			require.Contains(t, got.Missing, c.nodes[at].id())
+			require.Empty(t, got.Different)
+			return hung.Err() != nil && len(got.Compared) == 2
+		}, "the members do not connect")
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 const (
@@ -27,6 +28,16 @@ type Check struct {
 	Name string
 	// Run returns what is wrong. It may be called concurrently.
 	Run func(context.Context) error
+}
+
+// Alive reads a key from this member's state, however old that is. It waits for no other member, so
+// it succeeds without a quorum and in the middle of a snapshot.
+func (m *Member) Alive(key []byte) error {
+	_, err := held{m.space, m}.Get(key, m.line.Complete(m.groups))
+	if errors.Is(err, mvcc.ErrCompacted) {
+		return nil // A snapshot has taken one group ahead of the others.
+	}
+	return err
 }
 
 // Checks returns a check for each group, for the closed revision, and for the disk.

@@ -3,6 +3,7 @@ package member
 import (
 	"log/slog"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -127,4 +128,30 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	l.apply(1, 3, &mvcc.Outcome{})
 	require.EqualValues(t, 5, shown(pods))
 	require.EqualValues(t, 2, l.Closed())
+}
+
+// A serializable read that gives up on the closed revision has the newest keys of its group.
+func TestShownWithoutPromise(t *testing.T) {
+	l := newLagging(t)
+	l.ready = make(chan struct{})
+	close(l.ready)
+	l.cfg.TickInterval, l.cfg.ElectionTicks = time.Hour, 10
+	l.closedStill.ticks.Store(10)
+	l.apply(0, 2, &mvcc.Outcome{})
+	l.apply(1, 4, &mvcc.Outcome{})
+	l.line.Saw(5)
+	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
+	for groups, want := range map[mvcc.GroupSet]int64{pods: 4, mvcc.OnlyCore: 2, pods | mvcc.OnlyCore: 2} {
+		rev, err := l.readRevision(t.Context(), groups, true)
+		require.NoError(t, err)
+		require.Equal(t, want, rev)
+	}
+}
+
+// Between the snapshots of two groups a member can read nothing. A restart would not help.
+func TestAliveBetweenSnapshots(t *testing.T) {
+	l := newLagging(t)
+	l.space.SetCompacted(10)
+	require.Less(t, l.Closed(), l.Compacted())
+	require.NoError(t, l.Alive([]byte("health")))
 }

@@ -209,6 +209,7 @@ func (j *joined) gatewayConfig(ver string, limits *admission.Limiter, tokens aut
 		KeepaliveTimeout:      c.KeepAlive.Timeout,
 		ElectionTimeout:       c.ElectionTimeout,
 		WatchProgressInterval: c.WatchProgressNotifyInterval,
+		Serving:               j.ready,
 		Hub:                   j.hub,
 		Admission:             limits,
 		Tokens:                tokens,
@@ -308,6 +309,7 @@ func (j *joined) Serve() error {
 			if err := j.checkSelf(); err != nil {
 				return err
 			}
+			close(j.ready) // First, for probes on the clients' ports. The sockets listen already.
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {
 					go func() {
@@ -319,7 +321,6 @@ func (j *joined) Serve() error {
 					}()
 				}
 			}
-			close(j.ready)
 		case err := <-served:
 			if err != nil {
 				return err
@@ -356,7 +357,7 @@ func (j *joined) checkSelf() error {
 	if !j.env.Config.InitialCorruptCheck {
 		return nil
 	}
-	c, err := j.member.Compare(j.lifetime)
+	c, err := j.member.CompareSelf(j.lifetime)
 	if j.lifetime.Err() != nil {
 		return nil // it was stopped meanwhile
 	}

@@ -1,0 +1,191 @@
+package probes
+
+import (
+	"context"
+	"crypto/rand"
+	"net/http"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+const (
+	// patience bounds a test: one that takes so long hangs.
+	patience = 3 * time.Minute
+	// pace is the time between two polls.
+	pace = 20 * time.Millisecond
+)
+
+type member struct {
+	*server.Server
+	client *clientv3.Client
+	// probeURL is --listen-metrics-urls.
+	probeURL string
+	// ownLog is a file to which the process logs directly, with no pipe in between.
+	ownLog string
+	// link carries the connections of other members to this one.
+	link *link
+}
+
+type cluster struct {
+	t       *testing.T
+	ctx     context.Context
+	program *server.Binary
+	members []*member
+	// peers are the advertised peer URLs of members.
+	peers []string
+}
+
+// newCluster starts a cluster that checks its data at every start, as those of the manifests do.
+func newCluster(t *testing.T, size int, args ...string) *cluster {
+	t.Helper()
+	t.Parallel()
+	if testing.Short() && size > 1 {
+		t.Skip("not in -short")
+	}
+	program, err := server.Resolve(t.Context())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, program.Close()) })
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	t.Cleanup(cancel)
+	c := &cluster{t: t, ctx: ctx, program: program}
+	c.peers, err = server.FreeURLs(size)
+	require.NoError(t, err)
+	for range size {
+		c.begin(args...)
+	}
+	for _, m := range c.members {
+		c.until(m, m.serves)
+	}
+	return c
+}
+
+// begin starts the member of the next of c.peers.
+func (c *cluster) begin(args ...string) *member {
+	t, i := c.t, len(c.members)
+	urls, err := server.FreeURLs(2)
+	require.NoError(t, err)
+	dir := t.TempDir()
+	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1])}
+	m.Server, err = server.New(server.Config{
+		Binary: c.program.Path, DataDir: filepath.Join(dir, "data"), Name: server.MemberName(i),
+		PeerURL: urls[1], InitialCluster: server.InitialCluster(c.peers),
+		Args: append([]string{
+			"--initial-advertise-peer-urls=" + c.peers[i], "--listen-metrics-urls=" + m.probeURL,
+			"--log-outputs=stderr," + m.ownLog, "--feature-gates=InitialCorruptCheck=true",
+		}, args...),
+	})
+	require.NoError(t, err)
+	require.NoError(t, m.Begin())
+	t.Cleanup(func() { server.End(t, m.Server) })
+	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = m.client.Close() })
+	c.members = append(c.members, m)
+	return m
+}
+
+func (m *member) serves() bool {
+	select {
+	case <-m.Serving():
+		return true
+	default:
+		return false
+	}
+}
+
+// until polls done. The test fails if m ends meanwhile.
+func (c *cluster) until(m *member, done func() bool) {
+	c.t.Helper()
+	for !done() {
+		select {
+		case <-clock.Real{}.After(pace):
+		case <-m.Exited():
+			c.t.Fatal("the member has ended")
+		case <-c.ctx.Done():
+			c.t.Fatal("the state was not reached")
+		}
+	}
+}
+
+// roles returns the leader and a follower.
+func (c *cluster) roles() (leader, follower *member) {
+	c.until(c.members[0], func() bool {
+		for i, m := range c.members {
+			if s := c.status(m); s.Leader == s.Header.MemberId {
+				leader, follower = m, c.members[(i+1)%len(c.members)]
+			}
+		}
+		return leader != nil
+	})
+	return leader, follower
+}
+
+func (c *cluster) status(m *member) *clientv3.StatusResponse {
+	s, err := m.client.Status(c.ctx, m.Endpoint())
+	require.NoError(c.t, err)
+	return s
+}
+
+// put writes a value of so many chunks, and returns its revision. A busy machine may cause an
+// election, which fails a write; these tests are not about that.
+func (c *cluster) put(m *member, chunks int) int64 {
+	value := make([]byte, chunks*chunkBytes)
+	_, _ = rand.Read(value)
+	var res *clientv3.PutResponse
+	c.until(m, func() bool {
+		res, _ = m.client.Put(c.ctx, rand.Text(), string(value))
+		return res != nil
+	})
+	return res.Header.Revision
+}
+
+// probe returns the status code of a page, 0 if there is no answer.
+func (m *member) probe(ctx context.Context, path string) int {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.probeURL+path, http.NoBody)
+	if err != nil {
+		return 0
+	}
+	res, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return 0
+	}
+	defer res.Body.Close()
+	return res.StatusCode
+}
+
+// expect checks a row of the table.
+func (c *cluster) expect(m *member, livez, readyz, health int) {
+	c.t.Helper()
+	c.until(m, func() bool { return m.probe(c.ctx, "/metrics") == ok })
+	var all sync.WaitGroup
+	for path, want := range map[string]int{"/livez": livez, "/readyz": readyz, "/health": health} {
+		all.Go(func() {
+			if want == ok {
+				assert.Equal(c.t, ok, m.probe(c.ctx, path), path)
+				return
+			}
+			// To a kubelet no answer is a failure too.
+			ctx, cancel := context.WithTimeout(c.ctx, time.Second)
+			defer cancel()
+			assert.Contains(c.t, []int{want, 0}, m.probe(ctx, path), path)
+		})
+	}
+	all.Wait()
+}
+
+// shown returns the revision of a serializable read.
+func (c *cluster) shown(m *member) int64 {
+	res, err := m.client.Get(c.ctx, "key", clientv3.WithSerializable())
+	require.NoError(c.t, err)
+	return res.Header.Revision
+}

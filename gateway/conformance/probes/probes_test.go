@@ -1,0 +1,155 @@
+package probes
+
+import (
+	"context"
+	"net/http"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+const ok, fails = http.StatusOK, http.StatusServiceUnavailable
+
+// A member that lags all the time passes the check of its data, and serves.
+func TestStartWhileLagging(t *testing.T) {
+	c := newCluster(t, 3)
+	if c.program.Target == server.Etcd {
+		t.Skip("etcd receives entries over its own connections, which do not pass the link")
+	}
+	leader, m := c.roles()
+	_, err := m.Stop()
+	require.NoError(t, err)
+	for range 32 {
+		c.put(leader, 1)
+	}
+	m.link.narrow.Store(true)
+	require.NoError(t, m.Begin())
+	for range 8 {
+		c.until(m, m.link.turn)
+	}
+	// At a chunk for each poll these take longer than a request may.
+	for range 24 {
+		c.put(leader, 20)
+		m.link.turn()
+	}
+	c.until(m, func() bool {
+		if m.link.turn() {
+			c.put(leader, 1)
+		}
+		return m.serves()
+	})
+	require.Less(t, c.shown(m), c.shown(leader))
+	c.expect(m, ok, fails, fails)
+}
+
+// A member has heard of a revision that it lacks when the others die.
+func TestQuorumLost(t *testing.T) {
+	c := newCluster(t, 3)
+	leader, m := c.roles()
+	ours := c.program.Target == server.Pebbledash
+	m.link.narrow.Store(ours)
+	written := c.put(leader, 4)
+	c.until(m, func() bool {
+		if m.link.turn() {
+			c.put(leader, 4)
+		}
+		// A linearizable read learns the leader's revision, and then waits for it.
+		ctx, cancel := context.WithTimeout(c.ctx, 10*pace)
+		defer cancel()
+		_, _ = m.client.Get(ctx, "key")
+		heard := c.status(m).Header.Revision
+		return heard >= written && heard == c.shown(leader)
+	})
+	for _, other := range c.members {
+		if other != m {
+			require.NoError(t, other.Kill())
+		}
+	}
+	if ours {
+		require.Less(t, c.shown(m), c.status(m).Header.Revision)
+	}
+	// If each waited for an election timeout, they would exhaust the test's patience.
+	for range int(patience.Seconds()) {
+		c.shown(m)
+		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
+	}
+	c.expect(m, ok, fails, fails)
+}
+
+func TestReadyMeansServed(t *testing.T) {
+	c := newCluster(t, 1)
+	m := c.members[0]
+	for range 48 {
+		c.put(m, 32)
+	}
+	require.NoError(t, m.Kill())
+	require.NoError(t, os.Remove(m.ownLog))
+	require.NoError(t, m.Begin())
+	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
+	log, err := os.ReadFile(m.ownLog)
+	require.NoError(t, err)
+	require.Regexp(t, "compared with the other members|initial corruption checking passed", string(log))
+	c.shown(m)
+	require.Equal(t, ok, m.probe(c.ctx, "/livez"))
+	require.Equal(t, ok, m.probe(c.ctx, "/health"))
+}
+
+func TestStartWithoutQuorum(t *testing.T) {
+	c := newCluster(t, 3)
+	for _, m := range c.members {
+		require.NoError(t, m.Kill())
+	}
+	m := c.members[0]
+	require.NoError(t, m.Begin())
+	c.expect(m, ok, fails, fails)
+	require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
+	require.NoError(t, c.members[1].Begin())
+	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
+}
+
+func TestStartWhileCatchingUp(t *testing.T) {
+	c := newCluster(t, 3, server.LogArgs(server.Etcd, true)...) // The flags that both programs know.
+	leader, m := c.roles()
+	require.NoError(t, m.Kill())
+	for range 100 {
+		c.put(leader, 2)
+	}
+	m.link.narrow.Store(true)
+	require.NoError(t, m.Begin())
+	c.until(m, m.link.turn)
+	c.expect(m, ok, fails, fails)
+	m.link.narrow.Store(false)
+	c.until(m, func() bool { return !m.link.turn() && m.serves() && m.probe(c.ctx, "/readyz") == ok })
+}
+
+func TestLearnerIsNotReady(t *testing.T) {
+	c := newCluster(t, 1)
+	urls, err := server.FreeURLs(1)
+	require.NoError(t, err)
+	_, err = c.members[0].client.MemberAddAsLearner(c.ctx, urls)
+	require.NoError(t, err)
+	c.peers = append(c.peers, urls...)
+	m := c.begin("--initial-cluster-state=existing")
+	c.until(m, m.serves)
+	c.expect(m, ok, fails, ok)
+	c.shown(m)
+}
+
+func TestProbesWithAlarms(t *testing.T) {
+	c := newCluster(t, 1)
+	m := c.members[0]
+	raise := func(alarm pb.AlarmType) {
+		_, err := pb.NewMaintenanceClient(m.client.ActiveConnection()).Alarm(c.ctx,
+			&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: c.status(m).Header.MemberId, Alarm: alarm})
+		require.NoError(t, err)
+	}
+	c.shown(m) // The client is connected.
+	raise(pb.AlarmType_NOSPACE)
+	c.expect(m, ok, ok, fails)
+	raise(pb.AlarmType_CORRUPT)
+	c.expect(m, ok, fails, fails)
+}
