@@ -17,6 +17,11 @@ const (
 	// window, and maxUnfinished the memory of all that are not complete.
 	maxUploads    = 64
 	maxUnfinished = 128 << 20
+	// shortReserve is memory beyond maxUnfinished for messages no longer than a frame.
+	shortReserve = 8 << 20
+	// turnTicks is after how many ticks without a frame's worth of bytes an upload loses its turn. The
+	// first tick may be near.
+	turnTicks = 2
 	// callBytes is about what a call takes besides its message.
 	callBytes = 1 << 10
 	// maxOrphans is how many calls may run that their client has given up.
@@ -24,11 +29,12 @@ const (
 	// maxUnsent is what may wait to be written besides calls' messages: behind it the client
 	// is not read from.
 	maxUnsent = 1 << 20
-	// maxUntaken is what may wait of calls' answers until the client makes its windows larger:
-	// behind it calls are not started, unless it is of fewAnswers, as where somebody reads a
-	// large list.
+	// maxUntaken is the size of each budget for unread answers (budget.go). One answer counts for at
+	// most maxCharge, so that a single large list delays no other call.
 	maxUntaken = 64 << 20
-	fewAnswers = 8
+	maxCharge  = maxUntaken / 8
+	// maxOverdrawn is how far calls that cannot be repeated may fill a budget.
+	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is what a stream may have waiting before its handler has to.
 	streamQueue = 16 << 10
 	// maxIdleFrames is how many frames may come one after the other, within idleTime, that bring

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -49,8 +50,12 @@ type Call struct {
 	// complete says that the client has sent everything, over that nothing will be sent to it
 	// any more, running that a handler has the call, and expired that its deadline has passed.
 	complete, over, running, expired bool
-	// postponed says that the call stands in conn.postponed, and nobody uses its body.
-	postponed bool
+	// budget is the one that the call has charge bytes of, or in which it waits at postponed.
+	budget    *budget
+	charge    int
+	postponed *list.Element
+	// dropped is the length of a first answer that found no room.
+	dropped int
 	// headerSent says that the answer has begun. status and trailer end it once everything in
 	// queue has been sent, if ending is set.
 	headerSent, ending bool
@@ -64,11 +69,12 @@ type Call struct {
 	prefix [messagePrefix]byte
 	// sendWindow is how much the client takes.
 	sendWindow int64
-	// lined says that the call stands in conn.line; moved is the tick at which something of
-	// the queue was sent last and had not reached the client, or it began. sent is as conn.sent.
-	lined bool
-	moved uint32
-	sent  int64
+	// lined says that the call stands in conn.line, at lineAt. moved is the tick at which the request
+	// or the queue last made progress. sent is as conn.sent.
+	lined  bool
+	lineAt int32
+	moved  uint32
+	sent   int64
 	// held is the memory of a message that is not complete, and need how much more than its
 	// window the client has to send and was not told that it may. large says that it was told,
 	// place where the call waits for that in conn.large.
@@ -78,7 +84,7 @@ type Call struct {
 	// drained is told when the queue has become shorter, or the call is over; it is for
 	// streams, and for long.
 	drained *sync.Cond
-	// long is the answer, if it is sent while it is made.
+	// long is the last message that is sent while it is made.
 	long *Long
 	// ended is what OnEnd has set, and is told once; late is when it is told at the latest.
 	ended func(error)
@@ -102,10 +108,9 @@ func (s *Call) keep() {
 
 // checkBody says what is wrong with a body that should be one message.
 func (s *Call) checkBody(most int) *status.Status {
-	const violation = "cardinality violation: received %s request message%s from non-client-streaming RPC"
 	switch b := s.body; {
 	case len(b) == 0:
-		return status.Newf(codes.Internal, violation, "no", "")
+		return cardinality("no request message")
 	case len(b) < messagePrefix:
 		return status.New(codes.Internal, io.ErrUnexpectedEOF.Error())
 	default:
@@ -116,10 +121,16 @@ func (s *Call) checkBody(most int) *status.Status {
 		case rest < n:
 			return status.New(codes.Internal, io.ErrUnexpectedEOF.Error())
 		case rest > n:
-			return status.Newf(codes.Internal, violation, "multiple", "s")
+			return cardinality(manyMessages)
 		}
 		return nil
 	}
+}
+
+const manyMessages = "multiple request messages"
+
+func cardinality(received string) *status.Status {
+	return status.Newf(codes.Internal, "cardinality violation: received %s from non-client-streaming RPC", received)
 }
 
 func tooLarge(n uint64, most int) *status.Status {
@@ -131,7 +142,6 @@ func (s *Call) run() {
 	srv, m := s.conn.server, s.request.method
 	answer, err := m.unary.Handler(m.service, &s.callContext, s.decode, srv.cfg.Unary)
 	s.answer(answer, err)
-	s.end(context.Canceled)
 	s.conn.flushSoon()
 }
 
@@ -145,8 +155,14 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a call of one message, with another or an error.
+// answer ends a call of one message, with another or an error, unless the call has to run again.
 func (s *Call) answer(answer any, err error) {
+	if again := s.sendAnswer(answer, err); !again {
+		s.end(context.Canceled)
+	}
+}
+
+func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
@@ -157,27 +173,41 @@ func (s *Call) answer(answer any, err error) {
 		if !s.over {
 			s.endLongLocked(err)
 		}
-		return
+		return false
 	}
 	if err == nil {
 		if c.server.cfg.Short != nil && s.compressor == nil && s.answerShort(answer) {
-			return
+			return false
 		}
 		data, prefix, err = c.server.encode(answer, s.compressor)
 	}
+	size := messagePrefix + data.Len()
+	large := size > streamQueue
+	repeatable := large && c.server.cfg.Repeatable != nil && c.server.cfg.Repeatable(answer)
 	c.mu.Lock()
 	c.returnedLocked(s)
-	if s.over {
-		c.mu.Unlock()
-		data.Free() // Who gets it back may need the lock.
-		return
-	}
-	if err == nil {
+	switch b, wait := s.budgetLocked(size, repeatable); {
+	case s.over || err != nil:
+		s.endLocked(statusOf(err))
+	case wait && s.expired:
+		s.endLocked(statusOf(context.DeadlineExceeded))
+	case wait:
+		s.dropped, s.header, s.trailer, s.ended, s.late = size, nil, nil, nil, time.Time{}
+		again = c.postponeLocked(s, b)
+	case large && b.bytes >= maxOverdrawn:
+		s.endLocked(statusOf(errUnread))
+	default:
 		s.prefix = prefix
 		s.sendLocked(s.prefix[:], data)
+		data = nil
+		if s.endLocked(nil); !s.over {
+			s.chargeLocked(b, size)
+			c.resumeLocked(b) // The answer may be shorter than its reservation.
+		}
 	}
-	s.endLocked(statusOf(err))
 	c.mu.Unlock()
+	data.Free() // The buffers' pool may need the lock.
+	return again
 }
 
 // answerShort is answer for what can be encoded right behind what is to be sent. It returns false
@@ -239,9 +269,6 @@ func (s *Call) beginQueueLocked() {
 }
 
 func (s *Call) queuePiece(p piece) {
-	if len(s.queue) == 0 {
-		s.conn.holding++
-	}
 	s.queue = append(s.queue, p)
 	s.queued += len(p.data)
 	s.conn.queued += len(p.data)
@@ -253,6 +280,13 @@ func (s *Call) sendHeaderLocked() {
 		out := s.conn.outLocked()
 		out.b = s.conn.encoder.header(out.b, s)
 	}
+}
+
+// sendPageHeaderLocked begins an answer that is not gRPC's.
+func (s *Call) sendPageHeaderLocked(status int, fields metadata.MD) {
+	s.headerSent = true
+	out := s.conn.outLocked()
+	out.b = s.conn.encoder.page(out.b, s.id, status, fields)
 }
 
 // endLocked ends the call once what is queued was sent. nil is success.
@@ -275,7 +309,7 @@ func (s *Call) finishLocked() {
 	out := c.outLocked()
 	c.busy = true
 	switch {
-	case s.request.httpStatus != 0:
+	case s.request.httpStatus != 0 || s.request.http:
 		out.b = appendFrame(out.b, 0, frameData, flagEndStream, s.id)
 	case s.headerSent:
 		out.b = c.encoder.trailer(out.b, s, false)
@@ -296,9 +330,11 @@ func (s *Call) refuseLocked() {
 		s.endLocked(s.refusal)
 		return
 	}
-	out := s.conn.outLocked()
-	out.b = s.conn.encoder.page(out.b, s)
-	s.headerSent = true
+	fields := metadata.Pairs("content-type", "text/plain; charset=utf-8")
+	if s.request.httpStatus == http.StatusMethodNotAllowed {
+		fields.Set("allow", http.MethodPost)
+	}
+	s.sendPageHeaderLocked(s.request.httpStatus, fields)
 	s.beginQueueLocked()
 	s.queuePiece(piece{data: []byte("This port speaks gRPC.\n")})
 	s.conn.sendQueueLocked(s)

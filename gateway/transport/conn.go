@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -68,11 +69,10 @@ type conn struct {
 	// unfinished is the memory of messages that are not complete, by calls of one message.
 	unfinished int
 	large      uploads
-	// postponed wait until the client has taken what it was answered.
-	postponed []*Call
-	forgotten recentStreams
-	deadlines deadlines
-	closing   closing
+	budgets    [answerKinds]budget
+	forgotten  recentStreams
+	deadlines  deadlines
+	closing    closing
 	// pinged is the tick at which the client was asked whether it is there, 0 if it was not.
 	pinged uint32
 	// gathered is who has answers to send, the last that came.
@@ -91,6 +91,7 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 	c.in.init(nc, &s.inputs)
 	c.copies, c.backlog = c.in.socket == nil, newBacklog(nc)
 	c.sendWindow, c.initialWindow, c.maxFrame = defaultWindow, defaultWindow, minMaxFrame
+	c.headerList = math.MaxInt32
 	c.heard.Store(s.ticks.Load())
 	return c
 }
@@ -192,12 +193,12 @@ func (c *conn) removeLocked(s *Call) {
 		return
 	}
 	s.over = true
-	if s.postponed {
-		s.body = nil // The call stands in the line until that goes on.
-	}
 	delete(c.calls, s.id)
 	c.dropQueueLocked(s)
 	c.releaseLocked(s)
+	if s.budget != nil {
+		c.dischargeLocked(s)
+	}
 	if s.running {
 		c.orphans++
 	}
@@ -214,10 +215,7 @@ func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= s.held
 	s.held = 0
 	c.large.leaveLocked(s)
-	if s.large {
-		s.large = false
-		c.large.endLocked(c)
-	}
+	c.large.endTurnLocked(c, s)
 }
 
 // returnedLocked notes that nobody has the call any more but the connection.
@@ -241,7 +239,6 @@ func (c *conn) abandon(s *Call, err error) {
 		return
 	}
 	c.removeLocked(s)
-	c.resumeLocked() // It may have been what others had to wait for.
 	c.mu.Unlock()
 	s.giveUp(err)
 }

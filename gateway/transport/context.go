@@ -144,8 +144,7 @@ func (t transportStream) SetHeader(md metadata.MD) error {
 	if t.call.headerSent || t.call.over {
 		return errHeaderSent
 	}
-	t.call.header = metadata.Join(t.call.header, md)
-	return nil
+	return t.call.joinLocked(&t.call.header, md)
 }
 
 // SendHeader implements grpc.ServerTransportStream.
@@ -156,7 +155,10 @@ func (t transportStream) SendHeader(md metadata.MD) error {
 		c.mu.Unlock()
 		return errHeaderSent
 	}
-	t.call.header = metadata.Join(t.call.header, md)
+	if err := t.call.joinLocked(&t.call.header, md); err != nil {
+		c.mu.Unlock()
+		return err
+	}
 	t.call.sendHeaderLocked()
 	c.mu.Unlock()
 	c.flush()
@@ -174,8 +176,20 @@ func (t transportStream) SetTrailer(md metadata.MD) error {
 	if t.call.over {
 		return errHeaderSent
 	}
-	t.call.trailer = metadata.Join(t.call.trailer, md)
+	return t.call.joinLocked(&t.call.trailer, md)
+}
+
+// joinLocked adds md to the call's header or trailer, if the client takes that much.
+func (s *Call) joinLocked(to *metadata.MD, md metadata.MD) error {
+	md = metadata.Join(*to, md)
+	if s.headerRoomLocked(md) < 0 {
+		return errHeaderList
+	}
+	*to = md
 	return nil
 }
 
-var errHeaderSent = status.Error(codes.Internal, "transport: the header was sent, or the call has ended")
+var (
+	errHeaderSent = status.Error(codes.Internal, "transport: the header was sent, or the call has ended")
+	errHeaderList = status.Error(codes.Internal, "transport: the metadata is larger than the client takes")
+)

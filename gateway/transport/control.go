@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"encoding/binary"
+	"math"
 )
 
 func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
@@ -83,6 +84,8 @@ func (c *conn) takeSettings(flags byte, p []byte) error {
 				return errSetting
 			}
 			c.maxFrame = min(int(value), largestFrame)
+		case settingMaxHeaderList:
+			c.headerList = int(min(value, math.MaxInt32))
 		}
 	}
 	if err := c.setInitialWindowLocked(window); err != nil {

@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"context"
 	"errors"
 	"time"
 )
@@ -75,7 +74,6 @@ type Answers struct{ conns []*conn }
 func (a *Answers) Add(s *Call, answer any, err error) {
 	c := s.conn
 	s.answer(answer, err)
-	s.end(context.Canceled)
 	c.mu.Lock()
 	first := c.gathered != a
 	c.gathered = a

@@ -2,6 +2,7 @@
 // the clients' ports (gateway/door.go), with every service as it was generated: a [Server]
 // takes a grpc.ServiceDesc as grpc.Server does, and gives handlers the same contexts, streams,
 // interceptors and errors. --grpc-transport=grpc-go has grpc-go's server in its place.
+// Requests that are not gRPC's go to an http.Handler (http.go).
 //
 // # Why
 //
@@ -35,6 +36,8 @@
 //     stream's when its handler has taken them.
 //  9. A reset of a stream that was never opened is ignored, against RFC 9113: gRPC's core in C
 //     sends it for a call that is given up before it is sent.
+//  10. A header list is no larger than the client's SETTINGS_MAX_HEADER_LIST_SIZE: the text of a
+//     status is cut, and metadata is refused.
 //
 // # Bounds
 //
@@ -46,9 +49,9 @@
 //     still run count up to 1,000: then it is not read from until they have ended.
 //  3. Messages on their way: a stream's window each, and 64 at a time that are larger; 128 MiB
 //     altogether, past which a call is reset.
-//  4. Answers that it has not taken: 64 MiB, or eight if they are larger, past which its calls
-//     wait to be started. One of which nothing was taken for
-//     Config.WriteTimeout is reset.
+//  4. Unary answers that it has not taken: three budgets of 64 MiB (budget.go). Calls that have begun
+//     and cannot be repeated may fill theirs to 256 MiB; past that, a long answer is replaced by an
+//     error. A stream queues one message. Past 64 MiB for all streams, stalled ones are reset.
 //  5. What it does not read from the socket: 1 MiB, past which it is not read from either. If it
 //     has read nothing for Config.WriteTimeout the connection is closed. A client may be slow: what
 //     is left in the socket says whether it reads (keepalive.go).
@@ -58,6 +61,43 @@
 //
 // Who is slow to read pays with its own connection: nobody who answers calls of others waits
 // for it.
+//
+// # Waits
+//
+// Every wait has an event that ends it, and no call waits while nothing is queued
+// (TestNoCallWaitsForNothing). A reset, the call's deadline and the end of the connection end each wait
+// of a call that is not answered yet. "Late" is after Config.WriteTimeout without progress, and "early"
+// after a twelfth of it (stall.go).
+//
+//  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts it. If the client
+//     never reads, see 3. TestPostponedCallsResume.
+//  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts it again. If
+//     the client never reads, see 3. TestBurstOfReads.
+//  3. A queued answer waits for the windows and for its turn in the line. WINDOW_UPDATE, SETTINGS and the
+//     end of a write send it on. If the client never reads, it is reset: early if a call waits for its
+//     budget and its own window is shut, else late. TestStalledAnswers.
+//  4. SendMsg and a page's Write wait until the stream's queue is short. sentLocked wakes them. If the client
+//     never reads, the stream is reset early while all streams queue more than 64 MiB. Otherwise it
+//     stays, and nothing waits for it. TestUnreadStreams, TestHTTP.
+//  5. Long.Wait waits as in 4, but a unary call is reset late in any case. TestSendersAreWoken.
+//  6. A large upload waits for one of 64 turns. endTurnLocked passes a turn on when its upload ends, or
+//     brings less than 16 KiB in two ticks. TestStalledUploads.
+//  7. A unary call waits for the rest of its message. DATA completes it, and a second message refuses it.
+//     If the client never sends, it is reset: early while such messages hold more than 64 MiB, else late.
+//     TestStalledUploadsGiveMemoryBack, TestSecondMessage.
+//  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
+//     the stream stays, and nothing waits for it. TestReceiverEndsWithHandler.
+//  9. The writer waits for the socket. If the client never reads, the connection is closed late.
+//     TestSlowReader.
+//  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see 9. TestReaderWaitsForWriter.
+//  11. The reader waits while 1,000 canceled calls run. Their contexts have ended, and returnedLocked
+//     wakes it. TestReaderWaitsForOrphans.
+//  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
+//     unanswered ping closes the connection. TestSilentClient.
+//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered.
+//  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
+//     Ticks end the first and the last wait. TestClientStays, TestLastAnswerNotTaken.
+//  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
 //
 // # Who may call
 //

@@ -4,7 +4,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -113,21 +112,41 @@ func (e *encoder) trailer(b []byte, s *Call, whole bool) []byte {
 	if s.status == nil {
 		b = e.common(b, &e.okAt, "grpc-status", "0")
 	} else {
-		b = appendStatus(b, s.status)
+		b = appendStatus(b, s.status, s.headerRoomLocked(s.trailer))
 	}
 	return endBlock(appendMetadata(b, s.trailer), at)
 }
 
 // page appends the HEADERS frame of an answer to what is not gRPC's.
-func (e *encoder) page(b []byte, s *Call) []byte {
+func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) []byte {
 	at := len(b)
-	b = appendField(e.begin(b, 0, s.id), ":status", strconv.Itoa(s.request.httpStatus))
-	b = appendField(b, "content-type", "text/plain; charset=utf-8")
-	if s.request.httpStatus == http.StatusMethodNotAllowed {
-		b = appendField(b, "allow", http.MethodPost)
+	b = appendField(e.begin(b, 0, stream), ":status", strconv.Itoa(status))
+	for name, values := range fields {
+		for _, v := range values {
+			b = appendField(b, name, v)
+		}
 	}
-	setLength(b, at)
-	return b
+	return endBlock(b, at)
+}
+
+// ownFields is the most that the transport's own fields add to a header list, without the values of
+// content type and message.
+const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
+
+// headerRoomLocked returns how many more bytes the client takes in a header list with md. Some clients
+// close the connection when they get more (RFC 9113, section 6.5.2).
+func (s *Call) headerRoomLocked(md metadata.MD) int {
+	room := s.conn.headerList - ownFields - len(s.request.contentType)
+	for name, values := range md {
+		for _, v := range values {
+			n := len(v)
+			if strings.HasSuffix(name, binarySuffix) {
+				n = base64.RawStdEncoding.EncodedLen(n)
+			}
+			room -= len(name) + n + entryOverhead
+		}
+	}
+	return room
 }
 
 // appendField appends a field that leaves the table alone.
@@ -176,46 +195,45 @@ func isSent(name string) bool {
 // detailsField has a status with its details.
 const detailsField = "grpc-status-details-bin"
 
-// maxText is how much is sent of the text of a status: three times as much, as it may be encoded, is
-// what every client takes.
+// maxText is how much is sent of the text of a status, before it is encoded.
 const maxText = 4 << 10
 
-func appendStatus(b []byte, st *status.Status) []byte {
+// appendStatus appends a status with as much of its text as fits in room, and its details if they fit too.
+func appendStatus(b []byte, st *status.Status, room int) []byte {
 	b = appendField(b, "grpc-status", strconv.Itoa(int(st.Code())))
-	text := st.Message()
-	b = appendField(b, "grpc-message", encodeMessage(text[:min(len(text), maxText)]))
+	text := encodeMessage(st.Message(), room)
+	b = appendField(b, "grpc-message", text)
+	room -= len(text) + len(detailsField) + entryOverhead
 	if p := st.Proto(); len(p.GetDetails()) > 0 {
-		if details, err := proto.Marshal(p); err == nil {
+		if details, err := proto.Marshal(p); err == nil && base64.RawStdEncoding.EncodedLen(len(details)) <= room {
 			b = appendField(b, detailsField, base64.RawStdEncoding.EncodeToString(details))
 		}
 	}
 	return b
 }
 
-// encodeMessage writes a text so that it can stand in a field: other characters than
-// printable ones of ASCII, and percent signs, as percent signs and numbers.
-func encodeMessage(text string) string {
-	plain := func(c byte) bool { return ' ' <= c && c <= '~' && c != '%' }
-	for i := 0; ; i++ {
-		if i == len(text) {
-			return text
-		}
-		if !plain(text[i]) {
-			break
-		}
+// encodeMessage percent-encodes a text for a field of at most room bytes. It cuts between characters.
+func encodeMessage(text string, room int) string {
+	escaped := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }
+	if len(text) <= min(room, maxText) && !strings.ContainsFunc(text, escaped) {
+		return text
 	}
-	if !utf8.ValidString(text) {
-		text = strings.ToValidUTF8(text, string(utf8.RuneError))
-	}
-	var b strings.Builder
-	for i := range len(text) {
-		if plain(text[i]) {
-			b.WriteByte(text[i])
+	var b []byte
+	taken := 0
+	for _, r := range text {
+		before := len(b)
+		if escaped(r) {
+			for _, c := range []byte(string(r)) {
+				b = fmt.Appendf(b, "%%%02X", c)
+			}
 		} else {
-			fmt.Fprintf(&b, "%%%02X", text[i])
+			b = append(b, byte(r))
+		}
+		if taken += utf8.RuneLen(r); taken > maxText || len(b) > room {
+			return strings.TrimRight(string(b[:before]), " ") // A field may not end with a space.
 		}
 	}
-	return b.String()
+	return string(b)
 }
 
 // statusOf is what a handler's error is to a client; nil is success.

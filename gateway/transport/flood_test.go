@@ -235,7 +235,7 @@ func TestUntakenAnswers(t *testing.T) {
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return len(c.calls) == 0 && c.queued == 0 && len(c.postponed) == 0
+		return len(c.calls) == 0 && c.queued == 0 && c.budgets[keptAnswers].bytes == 0
 	}, patience, tickly)
 }
 

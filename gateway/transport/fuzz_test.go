@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"net/http"
 	"testing"
 	"time"
 
@@ -24,13 +25,15 @@ func FuzzConnection(f *testing.F) {
 	stream, id := r.request(pathStream, 0)
 	stream = append(append(stream, data(id, 0, message("a"))...), data(id, flagEndStream, message("b"))...)
 	settings := append(appendFrame(nil, 6, frameSettings, 0, 0), appendSetting(nil, settingInitialWindow, 3)...)
+	page, _ := newEncoder().request("/page", flagEndStream, "content-type", "text/plain")
+	f.Add(page)
 	f.Add(whole)
 	f.Add(append(settings, whole...))
 	f.Add(append(whole, stream...))
 	f.Add(appendReset(stream, id, codeCancel))
 	f.Add(append(appendWindowUpdate(whole, 0, 100), appendWindowUpdate(nil, 1, 5)...))
 	f.Add(appendPing(appendGoAway(nil, 0, codeNone, "bye"), 0, make([]byte, 8)))
-	srv := New(Config{MaxMessageBytes: 1 << 16})
+	srv := New(Config{MaxMessageBytes: 1 << 16, HTTP: http.NotFoundHandler()})
 	srv.RegisterService(&echoDesc, &echo{entered: make(chan struct{}, 1<<16), left: make(chan error, 1<<16)})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s := &script{in: bytes.NewReader(append(appendFrame([]byte(preface), 0, frameSettings, 0, 0), b...))}
@@ -40,7 +43,7 @@ func FuzzConnection(f *testing.F) {
 		c.mu.Lock()
 		require.Empty(t, c.calls)
 		require.Zero(t, c.queued)
-		require.Zero(t, c.holding)
+		require.Zero(t, c.budgets[keptAnswers].bytes)
 		require.Zero(t, c.unfinished)
 		require.Zero(t, c.orphans)
 		require.Zero(t, c.large.coming)

@@ -2,11 +2,16 @@ package transport
 
 import (
 	"context"
+	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // TestLargeMetadata: headers and trailers of any length arrive.
@@ -34,4 +39,23 @@ func TestHeaderIsSentOnce(t *testing.T) {
 	got, err := call(t.Context(), dial(t, address), []byte("hello"))
 	require.NoError(t, err)
 	require.Equal(t, "hello", string(got))
+}
+
+// TestHeaderListFits: a status is cut to the header list that the client takes, between characters.
+func TestHeaderListFits(t *testing.T) {
+	text := strings.Repeat("ü€%x", 1000)
+	_, _, address := serve(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+		if grpc.SetTrailer(ctx, metadata.Pairs(keyEcho, text)) == nil || grpc.SetTrailer(ctx, metadata.Pairs(keyEcho, "fits")) != nil {
+			t.Error("only metadata that fits may be set")
+		}
+		st, _ := status.New(codes.NotFound, text).WithDetails(durationpb.New(7))
+		return nil, st.Err()
+	}})
+	for _, limit := range []uint32{500, 501, 502, 503, 8192} { // The last is grpc-java's.
+		_, err := call(within(t), dial(t, address, grpc.WithMaxHeaderListSize(limit)), nil)
+		require.Equal(t, codes.NotFound, status.Code(err), "%.200v", err)
+		got := status.Convert(err).Message()
+		require.True(t, strings.HasPrefix(text, got) && utf8.ValidString(got), got)
+		require.Greater(t, len(got), int(limit)/8)
+	}
 }

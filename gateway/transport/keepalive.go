@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"context"
 	"errors"
 	"time"
 )
@@ -90,14 +89,6 @@ func (c *conn) tick(now uint32) {
 		go c.close(errStalled) // which may take long, and others have the same clock
 		return
 	}
-	var stalled []*Call
-	if c.queued > 0 {
-		for _, s := range c.calls {
-			if (s.incoming == nil || s.ending) && len(s.queue) > 0 && c.isStalledLocked(s, reached, now) {
-				stalled = append(stalled, s)
-			}
-		}
-	}
 	c.closing.tickLocked(c, now)
 	quiet := now - c.heard.Load()
 	switch {
@@ -112,13 +103,9 @@ func (c *conn) tick(now uint32) {
 		go c.close(errSilent)
 		return
 	}
+	stalled := c.resetStalledLocked(reached, now)
 	c.mu.Unlock()
-	for _, s := range stalled {
-		c.abandon(s, context.Canceled)
-		c.mu.Lock()
-		c.sendResetLocked(s.id, codeInternal) // etcd's clients begin watches anew then
-		c.mu.Unlock()
-	}
+	c.tellStalled(stalled)
 	c.flushBeside()
 }
 
@@ -133,20 +120,6 @@ func (c *conn) reachedLocked(now uint32) int64 {
 		c.unreached, c.wrote = n, now
 	}
 	return c.flushed - c.unreached
-}
-
-// isStalledLocked says whether the client has taken nothing for long of a call that has something
-// to send. Before it has all that was sent it can not make its window larger.
-func (c *conn) isStalledLocked(s *Call, reached int64, now uint32) bool {
-	sent, moved := s.sent, s.moved
-	if s.lined { // The connection's window is shut, or others have their turn.
-		sent, moved = c.sent, max(s.moved, c.moved)
-	}
-	if sent > reached {
-		s.moved = now
-		return false
-	}
-	return now-moved >= c.server.inTicks(c.server.cfg.WriteTimeout)
 }
 
 var (

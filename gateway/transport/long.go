@@ -15,6 +15,7 @@ import (
 // Long is an answer of one message that is sent while it is made. The call's handler has it, and
 // returns anything, which is not sent. An error that it returns ends the call after whatever was sent.
 // With Unavailable the client may make the call again by itself, so the call must have changed nothing.
+// A stream may send any of its messages so; it is reset if its handler returns within one.
 // A Long is for one goroutine, but for Wait.
 type Long struct {
 	call *Call
@@ -25,11 +26,11 @@ type Long struct {
 // CanSendLong says whether the handler that has ctx may call SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
-// longCall returns the call of one message that ctx is of, if this package serves it, and it is not
+// longCall returns the call that ctx is of, if this package serves it, and it is not
 // compressed.
 func longCall(ctx context.Context) *Call {
 	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
-	if !ok || t.call.incoming != nil || t.call.compressor != nil {
+	if !ok || t.call.compressor != nil {
 		return nil
 	}
 	return t.call
@@ -49,26 +50,30 @@ func SendLong(ctx context.Context, size int) (*Long, error) {
 		return nil, s.endedErr()
 	}
 	s.long = &Long{call: s, left: size}
-	s.drained = sync.NewCond(&c.mu)
-	binary.BigEndian.PutUint32(s.prefix[1:], uint32(size))
-	s.sendLocked(s.prefix[:], nil)
+	if s.drained == nil {
+		s.drained = sync.NewCond(&c.mu)
+	}
+	s.sendLocked(binary.BigEndian.AppendUint32([]byte{0}, uint32(size)), nil)
 	return s.long, nil
 }
 
 // Send sends the next part, which it frees. It does not wait for the client.
 func (l *Long) Send(part mem.Buffer) error {
-	s := l.call
+	if l.left -= part.Len(); l.left < 0 {
+		part.Free()
+		return status.Error(codes.Internal, "transport: the message is longer than was said")
+	}
+	return l.call.sendPart(part)
+}
+
+// sendPart sends bytes of an answer that has begun, and frees them.
+func (s *Call) sendPart(part mem.Buffer) error {
 	c := s.conn
 	c.mu.Lock()
 	if s.over || s.expired {
 		c.mu.Unlock()
 		part.Free()
 		return s.endedErr()
-	}
-	if l.left -= part.Len(); l.left < 0 {
-		c.mu.Unlock()
-		part.Free()
-		return status.Error(codes.Internal, "transport: the message is longer than was said")
 	}
 	if part.Len() == 0 { // It would wait for a frame of its own.
 		c.mu.Unlock()
@@ -92,13 +97,16 @@ func (l *Long) Ready() bool {
 
 // Wait returns when Ready says so, or nothing can be sent any more.
 func (l *Long) Wait() error {
-	c := l.call.conn
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for !l.call.readyLocked() {
-		l.call.drained.Wait()
-	}
+	l.call.waitReady()
 	return nil
+}
+
+func (s *Call) waitReady() {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	for !s.readyLocked() {
+		s.drained.Wait()
+	}
 }
 
 // readyLocked says whether somebody who sends more need not wait; also where nothing can be sent any

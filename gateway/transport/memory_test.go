@@ -134,7 +134,7 @@ func TestResetWhileWritten(t *testing.T) {
 	c := connsOf(srv)[0]
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
-		writing, waits := c.writing && c.holding > calls/2, c.outputLen() > 0
+		writing, waits := c.writing && len(c.line) > calls/2, c.outputLen() > 0
 		c.mu.Unlock()
 		if writing && !waits {
 			ask() // All has come before the socket was full: the next one waits.
@@ -165,43 +165,6 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "bytes of other answers")
 }
 
-// TestPostponedGoOn: a call that waits until others have taken their answers begins when these are
-// given up, and nothing else happens.
-func TestPostponedGoOn(t *testing.T) {
-	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
-	nc, err := net.Dial("tcp", address)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = nc.Close() })
-	r := newRaw(t, nc, true)
-	var resets []byte
-	for range maxUntaken/usedBytes + 2 {
-		b, id := r.call("large")
-		_, err = r.write(b)
-		require.NoError(t, err)
-		resets = appendReset(resets, id, codeCancel)
-	}
-	c := connsOf(srv)[0]
-	require.Eventually(t, func() bool { return c.queuedNow() > maxUntaken }, 10*time.Second, tickly)
-	b, id := r.call("small")
-	_, err = r.write(b)
-	require.NoError(t, err)
-	require.Eventually(t, func() bool {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		return len(c.postponed) == 1 && !c.writing && c.out == nil
-	}, 10*time.Second, tickly)
-	_, err = r.write(resets)
-	require.NoError(t, err)
-	_ = nc.SetReadDeadline(now().Add(20 * time.Second))
-	for {
-		kind, stream, _ := r.next()
-		require.NotEqual(t, byte(0xff), kind, "the call was not answered")
-		if stream == id {
-			return
-		}
-	}
-}
-
 // TestPostponedBound: calls that wait until the client takes its answers are bounded by what they hold.
 func TestPostponedBound(t *testing.T) {
 	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
@@ -215,7 +178,7 @@ func TestPostponedBound(t *testing.T) {
 		require.NoError(t, err)
 	}
 	c := connsOf(srv)[0]
-	require.Eventually(t, func() bool { return c.queuedNow() > maxUntaken }, 10*time.Second, tickly)
+	require.Eventually(t, func() bool { return locked(c, c.budgets[keptAnswers].full) }, 10*time.Second, tickly)
 	value := string(make([]byte, 16<<10-20))
 	for _, resets := range []bool{true, false} {
 		for range 3 * maxUnfinished / 2 / len(value) {
@@ -228,10 +191,12 @@ func TestPostponedBound(t *testing.T) {
 		}
 		held := 0
 		c.mu.Lock()
-		for _, s := range c.postponed {
-			held += len(s.body)
+		for _, s := range c.calls {
+			if s.postponed != nil {
+				held += len(s.body)
+			}
 		}
-		n := len(c.postponed)
+		n := c.budgets[keptAnswers].waiting.Len()
 		c.mu.Unlock()
 		t.Logf("resets %v: %d calls hold %d MiB", resets, n, held>>20)
 		if held > maxUnfinished+1<<20 {

@@ -37,5 +37,4 @@ func TestPageComesOnce(t *testing.T) {
 	defer c.mu.Unlock()
 	require.Empty(t, c.calls)
 	require.Zero(t, c.queued)
-	require.Zero(t, c.holding)
 }

@@ -278,10 +278,10 @@ func (c *conn) open(stream uint32, complete bool) {
 	s := &Call{conn: c, id: stream, request: r, window: streamWindow, refusal: r.refusal}
 	s.call, s.base = s, r.base
 	c.opened = append(c.opened, s)
-	if r.httpStatus == 0 && s.refusal == nil {
+	if r.httpStatus == 0 && s.refusal == nil && !r.http {
 		s.refusal = c.admit(s)
 	}
-	if s.refusal == nil && r.httpStatus == 0 && r.method.stream != nil {
+	if s.refusal == nil && r.httpStatus == 0 && (r.http || r.method.stream != nil) {
 		s.openStream()
 		c.ready = append(c.ready, s)
 	}
@@ -410,41 +410,17 @@ func (c *conn) beginLocked(s *Call) bool {
 	case s.refusal != nil || s.request.httpStatus != 0:
 		s.refuseLocked()
 		return false
-	case c.queued > maxUntaken && c.holding > fewAnswers:
-		c.postponeLocked(s)
+	case c.budgets[keptAnswers].full():
+		c.postponeLocked(s, &c.budgets[keptAnswers])
 		return false
 	}
-	c.releaseLocked(s)
-	s.running, s.postponed = true, false
-	c.server.handlers.Add(1)
+	c.runLocked(s)
 	return true
 }
 
-// postponeLocked has a call wait until the client has taken its answers. What it holds meanwhile
-// counts like a message that is not complete.
-func (c *conn) postponeLocked(s *Call) {
+// runLocked notes that a handler is about to get the call.
+func (c *conn) runLocked(s *Call) {
 	c.releaseLocked(s)
-	s.keep()
-	s.held = len(s.body) + callBytes
-	if c.unfinished += s.held; c.unfinished > maxUnfinished {
-		c.removeLocked(s)
-		c.sendResetLocked(s.id, codeCalm)
-		return
-	}
-	if len(c.postponed) >= 2*len(c.calls) { // The client has given up as many as wait.
-		c.postponed = slices.DeleteFunc(c.postponed, func(s *Call) bool { return s.over })
-	}
-	s.postponed = true
-	c.postponed = append(c.postponed, s)
-}
-
-// resumeLocked starts the calls that had to wait until the client has taken its answers.
-func (c *conn) resumeLocked() {
-	if len(c.postponed) == 0 || c.queued > maxUntaken/2 && c.holding > fewAnswers/2 || c.err != nil {
-		return
-	}
-	ready := c.postponed
-	c.postponed = nil
-	ready = slices.DeleteFunc(ready, func(s *Call) bool { return !c.beginLocked(s) })
-	go c.start(ready)
+	s.running = true
+	c.server.handlers.Add(1)
 }

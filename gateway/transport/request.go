@@ -35,6 +35,8 @@ type request struct {
 	malformed  bool
 	httpStatus int
 	refusal    *status.Status
+	// http says that Config.HTTP answers the request.
+	http bool
 }
 
 // knownRequests is how many requests a connection remembers, and knownBytes how large a
@@ -121,6 +123,8 @@ func (c *conn) newRequest(fields []*field) *request {
 	var ok bool
 	r.contentType, ok = answerType(seen[fieldContentType])
 	switch {
+	case !ok && c.server.cfg.HTTP != nil:
+		r.http, r.refusal, r.base = true, nil, c.base
 	case !ok:
 		r.httpStatus = http.StatusUnsupportedMediaType
 	case seen[fieldMethod].value != http.MethodPost:

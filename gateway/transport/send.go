@@ -46,11 +46,13 @@ type sender struct {
 	// that is opened, and maxFrame how long a frame may be.
 	sendWindow, initialWindow int64
 	maxFrame                  int
+	// headerList is the size of the largest header list that the client takes.
+	headerList int
 	// line are the calls that could send if the connection could, and turn is whose turn it
-	// is. queued is how much all calls have to send, and holding how many of them.
-	line            []*Call
-	turn            int
-	queued, holding int
+	// is. queued is how much all calls have to send.
+	line   []*Call
+	turn   int
+	queued int
 
 	// parts is scratch of who writes.
 	parts [][]byte
@@ -86,7 +88,7 @@ func (c *conn) sendQueueLocked(s *Call) {
 // lineUpLocked has a call wait for its turn, if it could send something.
 func (c *conn) lineUpLocked(s *Call) {
 	if len(s.queue) > 0 && !s.lined && s.sendWindow > 0 {
-		s.lined = true
+		s.lined, s.lineAt = true, int32(len(c.line))
 		c.line = append(c.line, s)
 	}
 }
@@ -123,7 +125,6 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 		s.queue = s.queue[1:]
 	}
 	s.queue = nil
-	c.holding--
 	return true
 }
 
@@ -146,7 +147,7 @@ func (c *conn) pumpLocked() {
 // leaveLineLocked takes out who stands at a place.
 func (c *conn) leaveLineLocked(at int) {
 	last := len(c.line) - 1
-	c.line[at].lined = false
+	c.line[at].lined, c.line[last].lineAt = false, int32(at)
 	c.line[at], c.line[last] = c.line[last], nil
 	c.line = c.line[:last]
 }
@@ -170,17 +171,11 @@ func (c *conn) dropQueueLocked(s *Call) {
 			p.buffer = nil
 		}
 		go freeAll(s.queue) // Who gets it back may need the lock.
-		c.holding--
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
 	if s.lined {
-		for i, other := range c.line {
-			if other == s {
-				c.leaveLineLocked(i)
-				break
-			}
-		}
+		c.leaveLineLocked(int(s.lineAt))
 	}
 }
 
@@ -305,6 +300,5 @@ func (c *conn) written(out *output, err error) {
 	c.mu.Lock()
 	c.flushed = c.given
 	c.pumpLocked()
-	c.resumeLocked()
 	c.room.Broadcast()
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"net"
+	"net/http"
 	"reflect"
 	"sync"
 	"sync/atomic"
@@ -43,6 +44,14 @@ type Config struct {
 	Tap    tap.ServerInHandle
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
+	// Repeatable reports whether the unary call with this answer has changed nothing. If the answer
+	// finds no room, it is dropped and the call runs once more later. nil repeats no call.
+	Repeatable func(answer any) bool
+	// Stalled is told of each call that is reset because its client neither reads nor sends. It may
+	// not wait, and may be nil.
+	Stalled func(method string)
+	// HTTP serves the requests that are not gRPC's. nil refuses them.
+	HTTP http.Handler
 	// MaxMessageBytes bounds what clients send: 4 MiB.
 	MaxMessageBytes int
 	// MaxStreams bounds the calls of a connection: 0 is no bound.
@@ -51,7 +60,8 @@ type Config struct {
 	// been silent for KeepaliveInterval, two hours, is asked, and has KeepaliveTimeout, 20
 	// seconds, to answer.
 	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
-	// WriteTimeout is for how long a client may take nothing of what is sent to it: a minute.
+	// WriteTimeout is for how long a client may take nothing of what is sent to it, or leave a
+	// request incomplete: a minute.
 	WriteTimeout time.Duration
 	// Workers is how many goroutines stay to serve calls; more are started as they are
 	// needed.
@@ -304,9 +314,11 @@ func (c *conn) start(ready []*Call) {
 	direct := ready[:0]
 	for _, s := range ready {
 		switch {
+		case s.request.http:
+			go s.serveHTTP()
 		case s.incoming != nil:
 			go s.serveStream()
-		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil:
+		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil && s.dropped == 0:
 			direct = append(direct, s)
 		default:
 			c.server.assign(s)

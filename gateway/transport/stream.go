@@ -152,9 +152,19 @@ func (s *Call) serveStream() {
 	} else {
 		err = m.stream.Handler(m.service, ss)
 	}
+	s.endStream(err, s.long != nil && s.long.left != 0)
+}
+
+// endStream ends a stream whose handler has returned. broken says that the handler stopped within a
+// message, where clients do not look for a status.
+func (s *Call) endStream(err error, broken bool) {
 	c := s.conn
 	c.mu.Lock()
 	c.returnedLocked(s)
+	if broken && !s.over {
+		c.sendResetLocked(s.id, codeInternal) // etcd's clients resume their watches after this code.
+		c.removeLocked(s)
+	}
 	s.endLocked(statusOf(err))
 	s.drained.Broadcast() // Who still sends shall not.
 	c.mu.Unlock()
@@ -168,6 +178,8 @@ type serverStream struct {
 	call *Call
 	// received says that the only message of a client that sends no stream has come.
 	received bool
+	// behind says that the last message has filled the queue. It is the sender's.
+	behind bool
 }
 
 var _ grpc.ServerStream = (*serverStream)(nil)
@@ -193,6 +205,9 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 // SendMsg implements grpc.ServerStream. It waits while more is queued than streamQueue.
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
+	if ss.behind {
+		s.waitReady() // An encoded message would take memory meanwhile.
+	}
 	data, prefix, err := s.conn.server.encode(m, s.compressor)
 	if err != nil {
 		return err
@@ -208,7 +223,8 @@ func (ss *serverStream) SendMsg(m any) error {
 		return s.endedErr()
 	}
 	s.sendLocked(prefix[:], data)
-	large := s.queued >= streamQueue || c.outputLen() >= streamQueue
+	ss.behind = s.queued >= streamQueue
+	large := ss.behind || c.outputLen() >= streamQueue
 	c.mu.Unlock()
 	if large {
 		c.flush() // Others have little to add.

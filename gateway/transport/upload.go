@@ -79,8 +79,14 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 func (c *conn) collect(s *Call, p []byte) bool {
 	most := c.server.cfg.MaxMessageBytes
 	length := lengthOf(s.body, p)
+	n := len(s.body) + len(p)
 	if length > most {
-		s.refusal, s.body = tooLarge(uint64(length), most), nil
+		s.refusal = tooLarge(uint64(length), most)
+	} else if n > length+messagePrefix {
+		s.refusal = cardinality(manyMessages)
+	}
+	if s.refusal != nil {
+		s.body = nil
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.calls[s.id] == s {
@@ -88,22 +94,30 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		}
 		return false
 	}
-	if more := length + messagePrefix + 1 - len(s.body); len(p) > more {
-		p = p[:more] // One byte too many says as much as all others (checkBody).
-	}
-	n := len(s.body) + len(p)
 	if n > cap(s.body) && !c.makeRoom(s, n, length+messagePrefix) {
 		return false
 	}
+	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.kept = append(s.body, p...), true
-	if need := length + messagePrefix - n; need > s.window {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if s.over {
-			return false // at its deadline
-		}
+	// One byte more than the message lets a second message show, which would else wait for ever.
+	need := length + messagePrefix + 1 - n
+	if !progress && need <= s.window {
+		return true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.over {
+		return false // at its deadline
+	}
+	if progress {
+		s.moved = c.server.ticks.Load()
+	}
+	if need > s.window {
 		s.need += need - s.window
 		s.window = need
+	}
+	// A client that has not used the window that it has takes no place in the line.
+	if s.need > 0 && (s.large || c.large.coming < maxUploads || s.window-s.need <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
@@ -138,13 +152,17 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	// Who was not told to go on has no memory for what it may not send yet.
 	room := max(n, min(whole, ahead*n, n+s.window-s.need))
 	grown := room - s.held
-	if c.unfinished+grown > maxUnfinished {
+	most := maxUnfinished
+	if whole <= minMaxFrame {
+		most += shortReserve
+	}
+	if c.unfinished+grown > most {
 		c.resetLocked(s.id, codeCalm)
 		c.mu.Unlock()
 		return false
 	}
 	c.unfinished += grown
-	s.held = room
+	s.held, s.moved = room, c.server.ticks.Load()
 	c.mu.Unlock()
 	s.body = append(make([]byte, 0, room), s.body...)
 	return true
@@ -167,7 +185,7 @@ func (u *uploads) askLocked(c *conn, s *Call) {
 			return
 		}
 		u.coming++
-		s.large = true
+		s.large, s.moved = true, c.server.ticks.Load()
 	}
 	c.grantLocked(s.id, s.need)
 	s.need = 0
@@ -181,7 +199,12 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-func (u *uploads) endLocked(c *conn) {
+// endTurnLocked gives a call's turn, if it has one, to the next. The call keeps its window.
+func (u *uploads) endTurnLocked(c *conn, s *Call) {
+	if !s.large {
+		return
+	}
+	s.large = false
 	u.coming--
 	for u.coming < maxUploads && u.waiting.Len() > 0 {
 		s := u.waiting.Front().Value.(*Call)

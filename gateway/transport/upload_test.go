@@ -16,7 +16,7 @@ func TestUploadsGivenUp(t *testing.T) {
 	r := dialRaw(t, srv, false)
 	begin := func() uint32 {
 		b, id := r.request(pathUnary, 0)
-		_, err := r.write(b, data(id, 0, binary.BigEndian.AppendUint32([]byte{0}, 2*streamWindow)))
+		_, err := r.write(b, data(id, 0, binary.BigEndian.AppendUint32([]byte{0}, 2*streamWindow)), dataFrames(id, 0, make([]byte, streamWindow/2)))
 		require.NoError(t, err)
 		return id
 	}
@@ -24,7 +24,7 @@ func TestUploadsGivenUp(t *testing.T) {
 		begin()
 	}
 	c := connsOf(srv)[0]
-	for range 1000 {
+	for range 100 {
 		_, err := r.write(appendReset(nil, begin(), codeCancel))
 		require.NoError(t, err)
 	}
@@ -63,27 +63,6 @@ func TestUploadsWaitTheirTurn(t *testing.T) {
 	require.Equal(t, codeFlowControl, errorCode(binary.BigEndian.Uint32(code)))
 }
 
-// TestBehindTheMessage: what comes behind a call's one message is not kept, however much it is.
-func TestBehindTheMessage(t *testing.T) {
-	srv, _ := run(t, Config{})
-	r := dialRaw(t, srv, false)
-	b, id := r.request(pathUnary, 0)
-	b = append(b, data(id, 0, message("hello"))...)
-	for range 1000 {
-		b = append(b, data(id, 0, []byte("x"))...)
-	}
-	_, err := r.write(b)
-	require.NoError(t, err)
-	_, err = r.write(appendPing(nil, 0, make([]byte, 8))) // Everything before it was taken then.
-	require.NoError(t, err)
-	c := connsOf(srv)[0]
-	require.Len(t, c.callsNow()[id].body, len(message("hello"))+1)
-	require.Less(t, cap(c.callsNow()[id].body), 100)
-	_, err = r.write(data(id, flagEndStream, nil))
-	require.NoError(t, err)
-	require.Eventually(t, func() bool { return len(c.callsNow()) == 0 }, 10*time.Second, tickly)
-}
-
 // TestPaddedUploads: who pads a large message may send all of it.
 func TestPaddedUploads(t *testing.T) {
 	srv, _ := run(t, Config{})
@@ -107,7 +86,7 @@ func TestPaddedUploads(t *testing.T) {
 	_, err := r.write(b, data(id, 0, prefix))
 	require.NoError(t, err)
 	sent, padding := len(prefix), 0
-	for range 10 {
+	for range 150 { // More than half of its window, so that it waits in the line.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
 		_, err = r.write(append(appendFrame(nil, len(p), frameData, flagPadded, id), p...))

@@ -1,0 +1,104 @@
+package transport
+
+import (
+	"container/list"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// The length of an answer is not known before its handler has run, and a client may start thousands
+// of calls at once. So the bound on unread answers is enforced when an answer is ready: a read
+// whose answer finds no room drops it, waits, and runs once more with room reserved.
+
+// A budget bounds one kind of a connection's unread unary answers. conn.mu guards it.
+//
+// Invariant: while the connection lives, waiting is empty unless the budget is full.
+type budget struct {
+	// bytes is the sum of the charges of calls that have an answer queued, or run for the second time.
+	bytes   int
+	waiting list.List // of *Call
+}
+
+func (b *budget) full() bool { return b.bytes >= maxUntaken }
+
+// The kinds of answers. Each has its own budget, so that a slow reader behind a proxy delays as few
+// other calls as possible.
+const (
+	// keptAnswers are short, or come from calls that cannot be repeated. New calls wait for this budget.
+	keptAnswers = iota
+	// fittingReads fit their stream's window, and so wait only for the connection.
+	fittingReads
+	// wideReads wait until the client reads their stream.
+	wideReads
+	answerKinds
+)
+
+var errUnread = status.Error(codes.ResourceExhausted,
+	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
+
+// budgetLocked returns the budget for an answer of size bytes, and whether the call has to wait for it.
+func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
+	switch {
+	case s.budget != nil: // No call runs a third time.
+		return s.budget, false
+	case !repeatable || s.headerSent:
+		return &s.conn.budgets[keptAnswers], false
+	case int64(size) <= s.sendWindow:
+		b = &s.conn.budgets[fittingReads]
+	default:
+		b = &s.conn.budgets[wideReads]
+	}
+	return b, b.full()
+}
+
+// chargeLocked counts an answer of size bytes against b, in place of the call's reservation. The whole
+// answer counts until its last byte is sent, because one byte may keep all of its memory.
+func (s *Call) chargeLocked(b *budget, size int) {
+	charge := min(size+callBytes, maxCharge)
+	b.bytes += charge - s.charge
+	s.budget, s.charge = b, charge
+}
+
+// dischargeLocked takes a call that has ended out of its budget.
+func (c *conn) dischargeLocked(s *Call) {
+	b := s.budget
+	if s.postponed != nil {
+		b.waiting.Remove(s.postponed)
+	}
+	b.bytes -= s.charge
+	s.budget, s.charge, s.postponed = nil, 0, nil
+	c.resumeLocked(b)
+}
+
+// postponeLocked has a call wait for room in b. Its request counts as an incomplete message meanwhile.
+// It reports false if that is too much, and the call was reset.
+func (c *conn) postponeLocked(s *Call, b *budget) bool {
+	c.releaseLocked(s)
+	s.keep()
+	s.held = len(s.body) + callBytes
+	if c.unfinished += s.held; c.unfinished > maxUnfinished {
+		c.removeLocked(s)
+		c.sendResetLocked(s.id, codeCalm)
+		return false
+	}
+	s.budget, s.postponed = b, b.waiting.PushBack(s)
+	return true
+}
+
+// resumeLocked starts the waiting calls that b has room for.
+func (c *conn) resumeLocked(b *budget) {
+	var ready []*Call
+	for b.waiting.Len() > 0 && !b.full() && c.err == nil {
+		s := b.waiting.Remove(b.waiting.Front()).(*Call)
+		s.budget, s.postponed = nil, nil
+		if s.dropped > 0 {
+			s.chargeLocked(b, s.dropped)
+		}
+		c.runLocked(s)
+		ready = append(ready, s)
+	}
+	if len(ready) > 0 {
+		go c.start(ready)
+	}
+}

@@ -1,0 +1,148 @@
+package transport
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+)
+
+// A proxy sends gRPC calls and other requests over one connection. Config.HTTP serves the others, as
+// streams whose bytes are not divided into messages.
+
+// serveHTTP has Config.HTTP answer a request.
+func (s *Call) serveHTTP() {
+	w := &responseWriter{call: s, header: http.Header{}}
+	defer func() {
+		// As in net/http, a panic ends only its request.
+		s.endStream(nil, recover() != nil || w.err != nil)
+	}()
+	if r, err := s.httpRequest(); err != nil {
+		http.Error(w, "malformed path", http.StatusBadRequest)
+	} else {
+		w.head = r.Method == http.MethodHead
+		s.conn.server.cfg.HTTP.ServeHTTP(w, r)
+	}
+	w.sendHeader(nil)
+}
+
+func (s *Call) httpRequest() (*http.Request, error) {
+	r := &http.Request{
+		Proto: "HTTP/2.0", ProtoMajor: 2, Header: http.Header{}, RemoteAddr: s.conn.nc.RemoteAddr().String(),
+		Body: io.NopCloser(s.incoming), ContentLength: int64(s.request.length),
+	}
+	for _, f := range s.request.fields {
+		switch {
+		case f.kind == fieldMethod:
+			r.Method = f.value
+		case f.kind == fieldPath:
+			r.RequestURI = f.value
+		case f.kind == fieldAuthority, f.kind == fieldHost && r.Host == "":
+			r.Host = f.value
+		case !isPseudo(f):
+			r.Header.Add(f.name, f.value)
+		}
+	}
+	if p, ok := peer.FromContext(s.base); ok {
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
+			r.TLS = &info.State
+		}
+	}
+	var err error
+	r.URL, err = url.ParseRequestURI(r.RequestURI)
+	return r.WithContext(s.Context()), err
+}
+
+// Read implements io.Reader, for the body of a request.
+func (in *incoming) Read(b []byte) (int, error) {
+	if in.at == len(in.taken) {
+		if err := in.take(true); err != nil {
+			return 0, err
+		}
+	}
+	n := copy(b, in.taken[in.at:])
+	in.at += n
+	return n, nil
+}
+
+// responseWriter sends an answer of Config.HTTP. It sends no trailers and no interim answers.
+type responseWriter struct {
+	call   *Call
+	header http.Header
+	// status and fields are set by WriteHeader, and sent with the first bytes of the body.
+	status int
+	fields metadata.MD
+	// head says that the body is left out, sent that sendHeader was called.
+	head, sent bool
+	// err is why the header could not be sent.
+	err error
+}
+
+// Header implements http.ResponseWriter.
+func (w *responseWriter) Header() http.Header { return w.header }
+
+// WriteHeader implements http.ResponseWriter.
+func (w *responseWriter) WriteHeader(status int) {
+	if w.status != 0 || status < http.StatusOK {
+		return
+	}
+	w.status, w.fields = status, metadata.Pairs("date", now().UTC().Format(http.TimeFormat))
+	for name, values := range w.header {
+		switch strings.ToLower(name) {
+		case "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "trailer":
+		default:
+			if httpguts.ValidHeaderFieldName(name) && httpguts.ValidHeaderFieldValue(strings.Join(values, "")) {
+				w.fields.Set(name, values...)
+			}
+		}
+	}
+}
+
+// sendHeader sends the header, once. body is the beginning of the body.
+func (w *responseWriter) sendHeader(body []byte) {
+	if w.sent {
+		return
+	}
+	w.sent = true
+	w.WriteHeader(http.StatusOK)
+	if len(body) > 0 && w.fields["content-type"] == nil {
+		w.fields.Set("content-type", http.DetectContentType(body))
+	}
+	s, c := w.call, w.call.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.headerRoomLocked(w.fields) < 0 {
+		w.err = errHeaderList
+	} else if !s.over {
+		s.sendPageHeaderLocked(w.status, w.fields)
+	}
+}
+
+// Write implements http.ResponseWriter. It waits for the client as a stream's SendMsg does.
+func (w *responseWriter) Write(b []byte) (n int, err error) {
+	if w.sendHeader(b); w.err != nil {
+		return 0, w.err
+	}
+	for n < len(b) && !w.head {
+		part := b[n:min(len(b), n+largestFrame)]
+		w.call.waitReady()
+		if err := w.call.sendPart(mem.SliceBuffer(bytes.Clone(part))); err != nil {
+			return n, err
+		}
+		n += len(part)
+	}
+	return len(b), nil
+}
+
+// Flush implements http.Flusher.
+func (w *responseWriter) Flush() {
+	w.sendHeader(nil)
+	w.call.conn.flush()
+}

@@ -1,0 +1,63 @@
+package transport
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestHTTP: net/http's client gets pages, with bodies beyond the windows in both directions.
+func TestHTTP(t *testing.T) {
+	left := make(chan error, 1)
+	mux := http.NewServeMux()
+	mux.HandleFunc("/echo", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Transfer-Encoding", "chunked")
+		w.Header().Set("X-Seen", r.Host+r.URL.RawQuery+r.UserAgent())
+		w.WriteHeader(http.StatusAccepted)
+		_, _ = io.Copy(w, r.Body)
+	})
+	mux.HandleFunc("/panic", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	mux.HandleFunc("/endless", func(w http.ResponseWriter, _ *http.Request) {
+		var err error
+		for err == nil {
+			_, err = w.Write(make([]byte, mib))
+		}
+		left <- err
+	})
+	srv, _, address := serve(t, Config{HTTP: mux})
+	client := &http.Transport{Protocols: new(http.Protocols)}
+	client.Protocols.SetUnencryptedHTTP2(true)
+	defer client.CloseIdleConnections()
+	do := func(method, path string, body []byte) (int, http.Header, []byte) {
+		req, err := http.NewRequestWithContext(within(t), method, "http://"+address+path, bytes.NewReader(body))
+		require.NoError(t, err)
+		req.Header.Set("User-Agent", "test")
+		resp, err := client.RoundTrip(req)
+		if err != nil {
+			return 0, nil, []byte(err.Error())
+		}
+		defer resp.Body.Close()
+		got, err := io.ReadAll(io.LimitReader(resp.Body, 8*mib))
+		require.NoError(t, err)
+		return resp.StatusCode, resp.Header, got
+	}
+	for _, size := range []int{0, 1, 6 * mib} {
+		sent := anyBytes(size)
+		code, header, got := do(http.MethodPost, "/echo?a=b", sent)
+		require.Equal(t, http.StatusAccepted, code)
+		require.Equal(t, address+"a=btest", header.Get("X-Seen"))
+		require.Empty(t, header.Get("Transfer-Encoding"))
+		require.True(t, bytes.Equal(sent, got))
+	}
+	code, _, got := do(http.MethodHead, "/none", nil)
+	require.Equal(t, http.StatusNotFound, code)
+	require.Empty(t, got)
+	_, _, got = do(http.MethodGet, "/panic", nil)
+	require.Contains(t, string(got), "INTERNAL_ERROR")
+	do(http.MethodGet, "/endless", nil)
+	require.Error(t, <-left)
+	require.Len(t, connsOf(srv), 1)
+}

@@ -1,0 +1,271 @@
+package transport
+
+import (
+	"context"
+	"encoding/binary"
+	"io"
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// blank is an answer of so many zeros. All blanks share their memory.
+type blank struct {
+	size int
+	read bool
+}
+
+type blankCodec struct {
+	encoding.CodecV2
+	zeros []byte
+}
+
+func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
+	return mem.BufferSlice{mem.SliceBuffer(c.zeros[:m.(blank).size])}, nil
+}
+
+// The first byte of a request to a server of blanks. The size of the answer follows.
+const (
+	askRead  = 'r'
+	askWrite = 'w'
+	// askLong is answered by a Long of two such parts, askStream by two such messages.
+	askLong   = 'l'
+	askStream = 's'
+)
+
+const mib = 1 << 20
+
+// blanks returns the configuration of a server that answers with blanks, and whose time stands still.
+// Unary handlers call enter first.
+func blanks(enter func()) Config {
+	zeros := make([]byte, 8*mib)
+	parse := func(r any) (byte, int) {
+		v := r.(*wrapperspb.BytesValue).Value
+		return v[0], int(binary.BigEndian.Uint32(v[1:]))
+	}
+	return Config{
+		Clock: clock.NewManual(now()), Codec: blankCodec{defaultCodec(), zeros},
+		Repeatable: func(answer any) bool { return answer.(blank).read },
+		Unary: func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+			enter()
+			kind, size := parse(r)
+			if kind != askLong {
+				return blank{size, kind == askRead}, ctx.Err()
+			}
+			long, err := SendLong(ctx, 2*size)
+			for i := 0; i < 2 && err == nil; i++ {
+				_ = long.Wait()
+				err = long.Send(mem.SliceBuffer(zeros[:size]))
+			}
+			return nil, err
+		},
+		Stream: func(_ any, s grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
+			r := new(wrapperspb.BytesValue)
+			err := s.RecvMsg(r)
+			for i := 0; i < 2 && err == nil; i++ {
+				_, size := parse(r)
+				err = s.SendMsg(blank{size: size})
+			}
+			return err
+		},
+	}
+}
+
+// order is a request to a server of blanks, with padding bytes more.
+func order(kind byte, size, padding int) []byte {
+	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padding)...)))
+}
+
+// proxy is a client that reads its socket, and opens the windows of streams only when it is told to.
+type proxy struct {
+	*raw
+	t    *testing.T
+	conn *conn
+
+	// mu guards streams.
+	mu      sync.Mutex
+	streams map[uint32]seen
+}
+
+// seen is what a proxy has received on a stream.
+type seen struct {
+	bytes, granted int
+	// end is the gRPC status, or the name of the reset's code.
+	end string
+}
+
+const endOK = "0"
+
+func newProxy(t *testing.T, cfg Config) *proxy {
+	t.Helper()
+	srv, _ := run(t, cfg)
+	p := &proxy{raw: dialRaw(t, srv, true), t: t, streams: map[uint32]seen{}}
+	p.conn = connsOf(srv)[0]
+	go p.receive()
+	p.send(appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
+	return p
+}
+
+func (p *proxy) receive() {
+	framer := http2.NewFramer(io.Discard, p.Conn)
+	framer.ReadMetaHeaders = hpack.NewDecoder(tableBytes, nil)
+	for {
+		frame, err := framer.ReadFrame()
+		if err != nil {
+			return
+		}
+		p.mu.Lock()
+		s := p.streams[frame.Header().StreamID]
+		switch f := frame.(type) {
+		case *http2.DataFrame:
+			s.bytes += len(f.Data())
+		case *http2.WindowUpdateFrame:
+			s.granted += int(f.Increment)
+		case *http2.RSTStreamFrame:
+			or(&s.end, f.ErrCode.String())
+		case *http2.MetaHeadersFrame:
+			for _, field := range f.Fields {
+				if field.Name == "grpc-status" {
+					s.end = field.Value
+				}
+			}
+		}
+		p.streams[frame.Header().StreamID] = s
+		p.mu.Unlock()
+	}
+}
+
+// send returns when the server has taken the frames in.
+func (p *proxy) send(frames ...[]byte) {
+	p.t.Helper()
+	_, err := p.write(frames...)
+	require.NoError(p.t, err)
+	_, err = p.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // It is read after the others.
+	require.NoError(p.t, err)
+}
+
+// ask makes n calls at once.
+func (p *proxy) ask(n int, kind byte, size int) (ids []uint32) {
+	path := pathUnary
+	if kind == askStream {
+		path = pathStream
+	}
+	var frames [][]byte
+	for range n {
+		h, id := p.request(path, 0)
+		frames, ids = append(frames, h, data(id, flagEndStream, order(kind, size, 0))), append(ids, id)
+	}
+	p.send(frames...)
+	return ids
+}
+
+// upload begins a unary call with the first part of its message.
+func (p *proxy) upload(part []byte) uint32 {
+	h, id := p.request(pathUnary, 0)
+	p.send(h, dataFrames(id, 0, part))
+	return id
+}
+
+// dataFrames divides b into frames, of which the last has flags.
+func dataFrames(id uint32, flags byte, b []byte) (frames []byte) {
+	for ; len(b) > minMaxFrame; b = b[minMaxFrame:] {
+		frames = append(frames, data(id, 0, b[:minMaxFrame])...)
+	}
+	return append(frames, data(id, flags, b)...)
+}
+
+func (p *proxy) setWindows(n uint32) {
+	p.send(appendSetting(appendFrame(nil, 6, frameSettings, 0, 0), settingInitialWindow, n))
+}
+
+func (p *proxy) seen(id uint32) seen {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.streams[id]
+}
+
+// ends waits until the streams have ended, and counts them by their ends.
+func (p *proxy) ends(ids ...uint32) map[string]int {
+	p.t.Helper()
+	counts := map[string]int{}
+	for _, id := range ids {
+		p.until("the end of stream "+strconv.Itoa(int(id)), func() bool { return p.seen(id).end != "" })
+		counts[p.seen(id).end]++
+	}
+	return counts
+}
+
+func (p *proxy) requireOK(ids ...uint32) {
+	p.t.Helper()
+	require.Equal(p.t, map[string]int{endOK: len(ids)}, p.ends(ids...))
+}
+
+// until waits for a condition, which is evaluated with the connection's lock.
+func (p *proxy) until(what string, cond func() bool) {
+	p.t.Helper()
+	require.Eventually(p.t, func() bool { return locked(p.conn, cond) }, patience, tickly, what)
+}
+
+// settle waits until the server can do nothing without the client.
+func (p *proxy) settle() {
+	p.t.Helper()
+	p.until("rest", func() bool {
+		for _, s := range p.conn.calls {
+			if s.running && s.readyLocked() {
+				return false
+			}
+		}
+		return !p.conn.writing && p.conn.out == nil && p.conn.orphans == 0
+	})
+}
+
+// pass lets seconds pass.
+func (p *proxy) pass(seconds int) {
+	p.t.Helper()
+	for range seconds {
+		p.settle()
+		p.conn.tick(p.conn.server.ticks.Add(1))
+	}
+}
+
+// expire has the deadlines of calls pass.
+func (p *proxy) expire(ids ...uint32) {
+	p.conn.mu.Lock()
+	for _, id := range ids {
+		if s := p.conn.calls[id]; s != nil {
+			s.deadline = now()
+		}
+	}
+	p.conn.mu.Unlock()
+	p.conn.expire()
+}
+
+func (p *proxy) cancel(ids ...uint32) {
+	for _, id := range ids {
+		p.send(appendReset(nil, id, codeCancel))
+	}
+}
+
+func locked(c *conn, cond func() bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return cond()
+}
+
+// within returns a context that ends if the test hangs.
+func within(t *testing.T) context.Context {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	t.Cleanup(cancel)
+	return ctx
+}

@@ -1,0 +1,131 @@
+package transport
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/seeds"
+)
+
+// TestNoCallWaitsForNothing: whatever a client does, no call waits while nothing is queued, and all calls
+// end whether or not the client reads in the end.
+func TestNoCallWaitsForNothing(t *testing.T) {
+	waited := map[string]bool{}
+	first := seeds.First()
+	for seed := first; seed < first+8; seed++ {
+		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
+	}
+	for _, wait := range []string{"to start", "to repeat", "to upload", "to send"} {
+		require.True(t, waited[wait], "no call has waited %s", wait)
+	}
+}
+
+func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
+	t.Helper()
+	rng := rand.New(rand.NewPCG(seed, 0))
+	p := newProxy(t, blanks(runtime.Gosched))
+	upload := order(askWrite, 1, streamWindow)
+	ids, want := p.ask(1, askRead, 0), map[uint32]int{1: messagePrefix}
+	some := func() []uint32 {
+		from := rng.IntN(len(ids))
+		return ids[from:min(len(ids), from+rng.IntN(20))]
+	}
+	for range 100 {
+		switch rng.IntN(12) {
+		case 0:
+			p.cancel(some()...)
+		case 1:
+			p.expire(some()...)
+		case 2:
+			p.pass(rng.IntN(7))
+		case 3:
+			p.setWindows([]uint32{0, 100, defaultWindow}[rng.IntN(3)])
+		case 4:
+			for _, id := range some() {
+				p.send(appendWindowUpdate(nil, id, 1+rng.IntN(mib)))
+			}
+		case 5:
+			for range rng.IntN(maxUploads) {
+				p.upload(upload[:100])
+			}
+			ids = append(ids, p.upload(upload[:streamWindow]))
+		case 6:
+			p.settle()
+		default:
+			kind := []byte{askRead, askWrite, askLong, askStream}[rng.IntN(4)]
+			size := []int{1, 30_000, 200_000, 8 * mib}[rng.IntN(4)]
+			for _, id := range p.ask(1+rng.IntN(12), kind, size) {
+				ids = append(ids, id)
+				want[id] = messagePrefix + size + map[byte]int{askLong: size, askStream: messagePrefix + size}[kind]
+			}
+		}
+		requireInvariants(t, p.conn, waited)
+	}
+	if seed%4 == 0 {
+		p.setWindows(1 << 30)
+	}
+	for seconds := 0; len(p.conn.callsNow()) > 0; seconds++ {
+		require.Less(t, seconds, 1000, "calls are left")
+		p.pass(1)
+		for id, s := range p.conn.callsNow() {
+			if seconds > 100 && locked(p.conn, func() bool { return s.incoming != nil && s.running }) {
+				p.cancel(id) // Only streams may pause for ever.
+			}
+		}
+		requireInvariants(t, p.conn, waited)
+	}
+	p.settle()
+	for _, id := range ids {
+		if got := p.seen(id); got.end == endOK {
+			require.Equal(t, want[id], got.bytes, "stream %d", id)
+		}
+	}
+}
+
+// requireInvariants counts everything anew, and checks that each wait has a cause. It notes the kinds of waits.
+func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
+	t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	require.NoError(t, c.err)
+	var queued, held, coming, lined int
+	charged, waiting := map[*budget]int{}, map[*budget]int{}
+	for id, s := range c.calls {
+		queued, held = queued+s.queued, held+s.held
+		if s.queued > 0 || s.running {
+			charged[s.budget] += s.charge
+		}
+		if s.large {
+			coming++
+		}
+		switch {
+		case s.postponed != nil:
+			waiting[s.budget]++
+			waited[map[bool]string{false: "to start", true: "to repeat"}[s.dropped > 0]] = true
+		case s.place != nil:
+			waited["to upload"] = true
+		case s.lined:
+			lined++
+			require.Same(t, s, c.line[s.lineAt])
+		case s.queued > 0 && s.sendWindow <= 0:
+			waited["to send"] = true
+		case s.queued > 0, s.complete && !s.running:
+			t.Fatalf("stream %d waits for nothing", id)
+		}
+	}
+	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.coming, len(c.line)})
+	require.True(t, c.large.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
+	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "the line stands still")
+	for i := range c.budgets {
+		b := &c.budgets[i]
+		require.Equal(t, []int{charged[b], waiting[b]}, []int{b.bytes, b.waiting.Len()})
+		require.True(t, waiting[b] == 0 || b.full(), "a call waits while there is room")
+		if i != keptAnswers {
+			require.Less(t, b.bytes, maxUntaken+maxCharge)
+		}
+	}
+}

@@ -1,0 +1,77 @@
+package transport
+
+import "context"
+
+// crowdedShare is by how much Config.WriteTimeout is divided for a stalled call that holds memory
+// which others need.
+const crowdedShare = 12
+
+// resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
+// tellStalled. reached is the result of reachedLocked.
+func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
+	if c.queued == 0 && c.unfinished == 0 {
+		return nil
+	}
+	long := c.server.inTicks(c.server.cfg.WriteTimeout)
+	short := max(long/crowdedShare, turnTicks)
+	streamed := 0
+	for _, s := range c.calls {
+		streamed += s.streamedLocked()
+	}
+	for _, s := range c.calls {
+		var idle uint32
+		var crowded, mayStay bool
+		code := codeInternal // etcd's clients resume their watches after this code.
+		switch {
+		case len(s.queue) > 0 && s.budget != nil:
+			idle, crowded = c.unreadForLocked(s, reached, now), !s.lined && s.budget.waiting.Len() > 0
+		case len(s.queue) > 0:
+			idle, crowded = c.unreadForLocked(s, reached, now), streamed > maxUntaken
+			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
+		case s.held > 0 && !s.complete && s.postponed == nil && s.place == nil:
+			idle, crowded, code = now-s.moved, c.unfinished > maxUnfinished/2, codeRefused
+			if idle >= turnTicks {
+				c.large.endTurnLocked(c, s)
+			}
+		}
+		if crowded && idle >= short || !mayStay && idle >= long {
+			streamed -= s.streamedLocked()
+			c.sendResetLocked(s.id, code)
+			c.removeLocked(s)
+			stalled = append(stalled, s)
+		}
+	}
+	return stalled
+}
+
+// streamedLocked returns for how much the queue of a stream or a Long counts.
+func (s *Call) streamedLocked() int {
+	if s.budget != nil {
+		return 0
+	}
+	return min(s.queued, maxCharge)
+}
+
+// unreadForLocked returns for how many ticks the client has taken nothing of a call that has something
+// to send. The client cannot open its window before it has received all that was sent.
+func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
+	sent, moved := s.sent, s.moved
+	if s.lined { // The connection's window is shut, or others have their turn.
+		sent, moved = c.sent, max(s.moved, c.moved)
+	}
+	if sent > reached {
+		s.moved = now
+		return 0
+	}
+	return now - moved
+}
+
+// tellStalled ends the handlers of calls that resetStalledLocked has reset.
+func (c *conn) tellStalled(stalled []*Call) {
+	for _, s := range stalled {
+		s.giveUp(context.Canceled)
+		if tell := c.server.cfg.Stalled; tell != nil && s.request.method != nil {
+			tell(s.Method())
+		}
+	}
+}

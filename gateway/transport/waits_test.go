@@ -1,0 +1,268 @@
+package transport
+
+import (
+	"io"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// Tests of the waits that doc.go lists.
+
+// TestUnreadStreams: unread streams delay no other call. Those beyond the bound are reset, and the
+// others may pause for ever.
+func TestUnreadStreams(t *testing.T) {
+	cfg := blanks(func() {})
+	var stalled atomic.Int64
+	cfg.Stalled = func(string) { stalled.Add(1) }
+	p := newProxy(t, cfg)
+	ids := p.ask(100, askStream, mib+defaultWindow-messagePrefix)
+	p.settle()
+	require.Equal(t, 100*mib, p.conn.queuedNow())
+	for _, kind := range []byte{askRead, askWrite, askLong, askStream} {
+		p.requireOK(p.ask(1, kind, 20_000)...)
+	}
+	p.pass(4)
+	require.Zero(t, stalled.Load())
+	p.pass(1)
+	require.Equal(t, maxUntaken, p.conn.queuedNow())
+	p.pass(200)
+	p.setWindows(maxWindow)
+	require.Equal(t, map[string]int{endOK: 64, "INTERNAL_ERROR": 36}, p.ends(ids...))
+	require.EqualValues(t, 36, stalled.Load())
+}
+
+// burst makes calls whose handlers all run before the first answers. runs counts the handlers.
+func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runs *atomic.Int64) {
+	t.Helper()
+	var gate sync.WaitGroup
+	gate.Add(1)
+	runs = new(atomic.Int64)
+	p = newProxy(t, blanks(func() { runs.Add(1); gate.Wait() }))
+	ids = p.ask(n, kind, mib)
+	gate.Done()
+	p.settle()
+	return p, ids, runs
+}
+
+// TestBurstOfReads: the bound holds for reads that have begun, other calls pass them, and all are answered.
+func TestBurstOfReads(t *testing.T) {
+	const n = 200
+	p, ids, runs := burst(t, n, askRead)
+	require.LessOrEqual(t, p.conn.queuedNow(), maxUntaken)
+	p.requireOK(p.ask(1, askWrite, 10)...)
+	p.requireOK(p.ask(1, askRead, 50_000)...)
+	p.setWindows(maxWindow)
+	p.requireOK(ids...)
+	require.EqualValues(t, 2+n+n-maxUntaken/mib, runs.Load())
+}
+
+// TestBurstOfWrites: a write never runs twice. Its client is told if its answer was dropped.
+func TestBurstOfWrites(t *testing.T) {
+	p, ids, runs := burst(t, 300, askWrite)
+	require.LessOrEqual(t, p.conn.queuedNow(), 256*mib)
+	p.setWindows(maxWindow)
+	require.Equal(t, map[string]int{endOK: 256, "8": 44}, p.ends(ids...))
+	require.EqualValues(t, 300, runs.Load())
+}
+
+// TestPostponedCallsResume: however the answers before it end, a call that waits for them goes on.
+func TestPostponedCallsResume(t *testing.T) {
+	for name, end := range map[string]func(*proxy, ...uint32){
+		"read":     func(p *proxy, _ ...uint32) { p.setWindows(mib << 4) },
+		"canceled": (*proxy).cancel,
+		"stalled":  func(p *proxy, _ ...uint32) { p.pass(5) },
+	} {
+		for _, kind := range []byte{askRead, askWrite} {
+			t.Run(name+"/"+string(kind), func(t *testing.T) {
+				p := newProxy(t, blanks(func() {}))
+				unread := p.ask(9, kind, 8*mib)
+				p.settle()
+				waiting := p.ask(2, kind, mib)
+				p.settle()
+				p.expire(waiting[0])
+				require.Equal(t, map[string]int{"4": 1}, p.ends(waiting[0]))
+				require.Zero(t, p.seen(waiting[1]).bytes, "the call has not waited")
+				p.send(appendWindowUpdate(nil, waiting[1], mib))
+				end(p, unread...)
+				p.requireOK(waiting[1])
+			})
+		}
+	}
+}
+
+// TestSendersAreWoken: a handler that waits for its client ends with its call, and no other call is left waiting.
+func TestSendersAreWoken(t *testing.T) {
+	for name, end := range map[string]func(*proxy, ...uint32){
+		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
+	} {
+		for _, kind := range []byte{askLong, askStream} {
+			t.Run(name+"/"+string(kind), func(t *testing.T) {
+				p := newProxy(t, blanks(func() {}))
+				unread := p.ask(40, kind, 2*mib)
+				p.settle()
+				require.Greater(t, p.conn.queuedNow(), maxUntaken)
+				other := p.ask(1, askWrite, 10)
+				end(p, unread...)
+				p.requireOK(other...)
+				p.pass(60)
+				require.Empty(t, p.conn.callsNow())
+			})
+		}
+	}
+}
+
+// TestStalledUploads: uploads that stand still lose their turn, and are reset in the end.
+func TestStalledUploads(t *testing.T) {
+	p := newProxy(t, blanks(func() {}))
+	m := order(askWrite, 1, 2*streamWindow)
+	var stalled []uint32
+	for range 10 * maxUploads {
+		stalled = append(stalled, p.upload(m[:100]))
+	}
+	id := p.upload(m[:streamWindow])
+	p.settle()
+	require.Zero(t, p.seen(id).granted, "the upload has not waited")
+	p.pass(2)
+	p.until("its turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
+	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
+	p.requireOK(id)
+	// An upload that has lost its turn may go on, however slowly.
+	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
+		p.send(dataFrames(stalled[0], 0, m[:100_000]))
+		p.pass(50)
+	}
+	p.send(dataFrames(stalled[0], flagEndStream, m))
+	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, p.ends(stalled...))
+}
+
+// TestStalledUploadsGiveMemoryBack: while they have all of it short requests pass, and soon long ones too.
+func TestStalledUploadsGiveMemoryBack(t *testing.T) {
+	p := newProxy(t, blanks(func() {}))
+	m := order(askWrite, 1, 2*mib-14)
+	for range maxUploads {
+		p.upload(m[:len(m)-1])
+	}
+	p.until("no memory", func() bool { return p.conn.unfinished == maxUnfinished })
+	for _, m := range [][]byte{order(askWrite, 1, 0), m} {
+		id := p.upload(m)
+		p.send(data(id, flagEndStream, nil))
+		p.requireOK(id)
+		p.pass(5)
+	}
+}
+
+// TestSecondMessage: a unary call with more than one message is refused without waiting for its end.
+func TestSecondMessage(t *testing.T) {
+	_, _, address := serve(t, Config{})
+	c := dial(t, address)
+	for _, size := range []int{1, 100_000, streamWindow - 9, mib} {
+		s, err := c.NewStream(within(t), &grpc.StreamDesc{ClientStreams: true}, pathUnary)
+		require.NoError(t, err)
+		for range 2 {
+			_ = s.SendMsg(wrapperspb.Bytes(make([]byte, size))) // RecvMsg has the error.
+		}
+		err = s.RecvMsg(new(wrapperspb.BytesValue))
+		require.Equal(t, codes.Internal, status.Code(err), "%d bytes", size)
+		require.ErrorContains(t, err, "multiple request messages")
+	}
+}
+
+// TestReaderWaitsForOrphans: the connection is read again when canceled calls have returned.
+func TestReaderWaitsForOrphans(t *testing.T) {
+	gate := make(chan struct{})
+	p := newProxy(t, blanks(func() { <-gate }))
+	ids := p.ask(maxOrphans, askWrite, 1)
+	p.cancel(ids[1:]...)
+	_, err := p.write(appendReset(nil, ids[0], codeCancel))
+	require.NoError(t, err)
+	p.until("the bound", func() bool { return p.conn.orphans == maxOrphans })
+	close(gate)
+	p.requireOK(p.ask(1, askWrite, 1)...)
+}
+
+// TestReaderWaitsForWriter: a client that is not read from because it does not read goes on when it
+// reads, and else loses its connection.
+func TestReaderWaitsForWriter(t *testing.T) {
+	for _, reads := range []bool{true, false} {
+		srv, _ := run(t, Config{Clock: clock.NewManual(now())})
+		r := dialRaw(t, srv, true)
+		c := connsOf(srv)[0]
+		sent := make(chan error, 1)
+		go func() {
+			_, err := r.push(patience, maxUnsent, func(int) (b []byte) {
+				for range 100 {
+					h, _ := r.request("/no/Method", flagEndStream)
+					b = append(b, h...)
+				}
+				return b
+			})
+			sent <- err
+		}()
+		full := func() bool { return c.writing && c.outputLen() > maxUnsent }
+		require.Eventually(t, func() bool { return locked(c, full) }, patience, tickly)
+		if reads {
+			go func() { _, _ = io.Copy(io.Discard, r) }()
+			require.NoError(t, <-sent)
+		} else {
+			c.tick(srv.ticks.Add(60))
+			require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, tickly)
+		}
+	}
+}
+
+// TestSilentClient: a client that answers no ping loses its connection, which wakes a handler that receives.
+func TestSilentClient(t *testing.T) {
+	srv, _ := run(t, Config{Clock: clock.NewManual(now()), KeepaliveInterval: time.Minute})
+	r := dialRaw(t, srv, false)
+	c := connsOf(srv)[0]
+	h, _ := r.request(pathStream, 0)
+	_, err := r.write(h)
+	require.NoError(t, err)
+	receives := func() bool { return len(c.calls) == 1 && !c.writing }
+	require.Eventually(t, func() bool { return locked(c, receives) }, patience, tickly)
+	c.tick(srv.ticks.Add(60))
+	c.tick(srv.ticks.Add(20))
+	srv.handlers.Wait()
+	require.ErrorIs(t, c.waitForRoom(), errSilent)
+}
+
+// TestLonePingIsAnswered: the answer to a ping is sent even if nothing else is.
+func TestLonePingIsAnswered(t *testing.T) {
+	srv, _ := run(t, Config{Clock: clock.NewManual(now())})
+	r := dialRaw(t, srv, true)
+	require.NoError(t, r.SetDeadline(now().Add(patience)))
+	_, err := r.write(appendPing(nil, 0, make([]byte, 8)))
+	require.NoError(t, err)
+	kind, _, _ := r.next()
+	require.Equal(t, framePing, kind)
+}
+
+// TestEndingIsLinear: ending the calls of a connection costs about as much CPU time as queueing their
+// answers. A search of the line for each costs over thirty times as much.
+func TestEndingIsLinear(t *testing.T) {
+	c := New(Config{}).newConn(&script{}, nil)
+	c.sendWindow = 0
+	began := cpuTime()
+	for id := range uint32(200_000) {
+		s := &Call{conn: c, id: id, sendWindow: 1, headerSent: true}
+		c.calls[id] = s
+		s.sendLocked(s.prefix[:], nil)
+	}
+	require.Len(t, c.line, len(c.calls))
+	queued := cpuTime()
+	for _, s := range c.calls {
+		c.abandon(s, io.EOF)
+	}
+	require.Empty(t, c.line)
+	require.Less(t, cpuTime()-queued, 20*(queued-began))
+}
