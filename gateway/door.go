@@ -8,11 +8,18 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"slices"
+	"strconv"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
@@ -25,9 +32,11 @@ import (
 // HTTP server. So gRPC calls are served by gRPC's own transport, over TLS too.
 //
 // What a client speaks is told by the first bytes inside TLS, not by what was
-// agreed on outside: HTTP/2 is gRPC. A client that also offers HTTP/1.1 is
-// given that, because a browser, curl or a probe offers both and a gRPC client
-// only the one.
+// agreed on outside: HTTP/2 goes to the server of gRPC. A client that offers both
+// HTTP/2 and HTTP/1.1 may be curl, a gRPC client on net/http, or a proxy that
+// sends both kinds of requests. It gets HTTP/2, and gateway/transport serves its
+// pages too. grpc-go cannot do that, so with it net/http gets such a connection
+// and passes the calls on, as in etcd.
 
 // http2Preface is what an HTTP/2 client says first.
 const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -64,6 +73,11 @@ type door struct {
 	// failed bounds what is logged of handshakes that failed.
 	failed throttle.Throttle
 
+	// onlyGRPC says that the server of gRPC serves no pages. mixed has the doorConn of each tls.Conn
+	// that net/http was given for that reason.
+	onlyGRPC bool
+	mixed    sync.Map
+
 	// entrance bounds the connections. Pending are those that gRPC has accepted and not
 	// yet set up, or handed on: when the server stops, gRPC waits for them.
 	entrance *entrance.Entrance
@@ -75,6 +89,7 @@ func newDoor(cfg *Config, stopping <-chan struct{}) *door {
 	d := &door{
 		http:     make(chan net.Conn),
 		stopping: stopping,
+		onlyGRPC: cfg.Transport == TransportGRPCGo,
 		log:      cfg.Logger,
 		clock:    cfg.Clock,
 		entrance: entrance.New(entrance.Config{
@@ -87,9 +102,12 @@ func newDoor(cfg *Config, stopping <-chan struct{}) *door {
 	return d
 }
 
+// doorKey has the doorConn in the context of a handshake at the door.
+type doorKey struct{}
+
 // ServerTLS returns a configuration that is base and agrees with each client on
 // the protocol that it will be served. TLS listeners that are handed to Serve
-// need it; Config.TLS gets it by itself.
+// need it; Config.TLS gets it by itself. Other listeners prefer HTTP/1.1 with it.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()
@@ -101,6 +119,9 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
+		if dc, ok := hello.Context().Value(doorKey{}).(*doorConn); ok && slices.Contains(hello.SupportedProtos, "h2") {
+			dc.offersBoth, wantsHTTP1 = wantsHTTP1, false
+		}
 		if base.GetConfigForClient != nil {
 			c, err := base.GetConfigForClient(hello)
 			if err != nil {
@@ -173,7 +194,7 @@ func (d *door) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, erro
 		dc.Conn, dc.peeked = t, nil
 	}
 	if t != nil {
-		if err := t.Handshake(); err != nil {
+		if err := t.HandshakeContext(context.WithValue(context.Background(), doorKey{}, dc)); err != nil {
 			d.handshakeFailed(dc, err)
 			return nil, nil, err
 		}
@@ -181,6 +202,10 @@ func (d *door) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, erro
 			State:          t.ConnectionState(),
 			CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
 		}
+	}
+	if dc.offersBoth && d.onlyGRPC {
+		d.mixed.Store(t, dc)
+		return nil, nil, d.handOn(dc, t) // net/http speaks HTTP/2 only on a bare tls.Conn.
 	}
 
 	isGRPC, err := dc.sniff()
@@ -190,21 +215,55 @@ func (d *door) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, erro
 	if isGRPC {
 		return dc, info, nil
 	}
-	dc.handedOn = true
-	dc.guest.Settle()
-	if err := dc.Conn.SetDeadline(time.Time{}); err != nil {
-		return nil, nil, err
-	}
 	var hc net.Conn = &httpConn{unread{Conn: dc.Conn, peeked: dc.peeked}, dc}
 	if t != nil {
 		hc = &secureHTTPConn{hc, t}
 	}
+	return nil, nil, d.handOn(dc, hc)
+}
+
+// handOn gives dc to the HTTP server, as c. It returns the error that ends gRPC's handshake.
+func (d *door) handOn(dc *doorConn, c net.Conn) error {
+	dc.handedOn = true
+	dc.guest.Settle()
+	_ = dc.Conn.SetDeadline(time.Time{}) // The HTTP server notices a closed connection.
 	select {
-	case d.http <- hc:
-		return nil, nil, credentials.ErrConnDispatched
+	case d.http <- c:
+		return credentials.ErrConnDispatched
 	case <-d.stopping:
-		return nil, nil, io.EOF
+		return io.EOF
 	}
+}
+
+// connState frees the place of a mixed connection that the HTTP server has closed.
+func (d *door) connState(c net.Conn, state http.ConnState) {
+	if state != http.StateClosed {
+		return
+	}
+	if dc, ok := d.mixed.LoadAndDelete(c); ok {
+		dc.(*doorConn).guest.Leave()
+	}
+}
+
+// serveHTTP serves the pages of the clients' ports, and the calls of mixed connections.
+func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	const grpcType = "application/grpc"
+	if !s.door.onlyGRPC || r.ProtoMajor != 2 || !strings.HasPrefix(r.Header.Get("Content-Type"), grpcType) {
+		s.access.ServeHTTP(w, r)
+		return
+	}
+	// grpc-go calls no tap on this path.
+	md := metadata.MD{}
+	for name, values := range r.Header {
+		md.Set(name, values...)
+	}
+	if _, err := s.tap(r.Context(), &tap.Info{FullMethodName: r.URL.Path, Header: md}); err != nil {
+		w.Header().Set("Content-Type", grpcType)
+		w.Header().Set("Grpc-Status", strconv.Itoa(int(status.Code(err))))
+		w.Header().Set("Grpc-Message", status.Convert(err).Message())
+		return
+	}
+	s.loops.ServeHTTP(w, r) // Not s.grpc: GracefulStop cannot drain such a call.
 }
 
 // handshakeFailed says who could not come in, and why: the client itself is told
@@ -251,6 +310,8 @@ type doorConn struct {
 	// handedOn says that the HTTP server has the connection. It is set by the
 	// goroutine that accepted the connection, and read by it.
 	handedOn bool
+	// offersBoth says that the client has offered HTTP/2 and HTTP/1.1.
+	offersBoth bool
 }
 
 // sniff says whether the client begins as HTTP/2 does. It reads no more than

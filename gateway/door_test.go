@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -104,9 +105,14 @@ func testOnePort(t *testing.T, by Transport) {
 		proto, body, err := get(t, "https://"+addr+"/version", clientTLS)
 		require.NoError(t, err)
 		require.JSONEq(t, version, body)
-		require.Equal(t, "HTTP/1.1", proto)
+		require.Equal(t, "HTTP/2.0", proto)
 		require.Error(t, put(t, addr))
-		// A gRPC client that offers HTTP/1.1 too is told by what it says.
+		old := clientTLS.Clone()
+		old.NextProtos = []string{"http/1.1"}
+		c, err := tls.Dial("tcp", addr, old)
+		require.NoError(t, err)
+		require.Equal(t, "http/1.1", c.ConnectionState().NegotiatedProtocol)
+		require.NoError(t, c.Close())
 		both := clientTLS.Clone()
 		both.NextProtos = []string{"h2", "http/1.1"}
 		require.NoError(t, put(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(both))))
@@ -138,7 +144,7 @@ func testOnePort(t *testing.T, by Transport) {
 		require.NoError(t, put(t, addr, secure))
 		proto, _, err := get(t, "https://"+addr+"/version", clientTLS)
 		require.NoError(t, err)
-		require.Equal(t, "HTTP/1.1", proto)
+		require.Equal(t, "HTTP/2.0", proto)
 		require.Equal(t, 2, calls)
 	})
 	t.Run("TLS listener", func(t *testing.T) {
@@ -151,7 +157,7 @@ func testOnePort(t *testing.T, by Transport) {
 		proto, body, err := get(t, "https://"+l.Addr().String()+"/version", clientTLS)
 		require.NoError(t, err)
 		require.JSONEq(t, version, body)
-		require.Equal(t, "HTTP/1.1", proto)
+		require.Equal(t, "HTTP/2.0", proto)
 		s.Close()
 		require.NoError(t, <-served)
 	})
@@ -250,4 +256,39 @@ func TestHandshakeTimeout(t *testing.T) {
 	_, err = c.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
 	require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+}
+
+// TestClientsOnNetHTTP: a client that offers HTTP/2 and HTTP/1.1 gets calls, pages and JSON on one connection.
+func TestClientsOnNetHTTP(t *testing.T) {
+	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
+		t.Run(string(by), func(t *testing.T) {
+			serverTLS, clientTLS := certify(t)
+			// Only plain text is checked against the list.
+			s, addr := serve(t, Config{Transport: by, TLS: serverTLS, HostWhitelist: []string{"other"}}, newFakeStore())
+			client := &http.Transport{TLSClientConfig: clientTLS, ForceAttemptHTTP2: true}
+			const putK = "\x00\x00\x00\x00\x03\x0a\x01k"
+			for _, c := range []struct{ method, path, contentType, body, version, want, status string }{
+				{http.MethodGet, "/version", "", "", "", "etcdserver", ""},
+				{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "", "\x00", "0"},
+				{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "\xff", "", "3"},
+				{http.MethodPost, "/v3/kv/put", "application/json", `{"key":"aw=="}`, "", "revision", ""},
+			} {
+				req, err := http.NewRequestWithContext(within(t), c.method, "https://"+addr+c.path, strings.NewReader(c.body))
+				require.NoError(t, err)
+				req.Header.Set("Content-Type", c.contentType)
+				req.Header.Set("Client-Api-Version", c.version)
+				resp, err := client.RoundTrip(req)
+				require.NoError(t, err)
+				body, err := io.ReadAll(resp.Body)
+				require.NoError(t, err)
+				require.NoError(t, resp.Body.Close())
+				require.Equal(t, http.StatusOK, resp.StatusCode, c.path)
+				require.Contains(t, string(body), c.want)
+				require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
+				require.EqualValues(t, 1, s.door.entrance.Open())
+			}
+			s.Stop(within(t))
+			require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+		})
+	}
 }

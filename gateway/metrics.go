@@ -121,10 +121,10 @@ func newServerMetrics(cfg *Config, c *codec, d *door) *serverMetrics {
 	}
 	m.largeWatchBytes = auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "pebbledash", Subsystem: "gateway", Name: "large_watch_bytes",
-		Help: "Bytes of the watch response that is made of a revision with very many events.",
+		Help: "Bytes of the watch responses in memory that are made of revisions with very many events.",
 	})
 	m.stalledStreams = counter("pebbledash", "gateway", "stalled_streams_total",
-		"Lists, backups and watches of large revisions that were ended because their clients did not read.").WithLabelValues()
+		"Calls that were ended because their clients did not read or send.").WithLabelValues()
 	failures := counter("etcd", "network", "server_stream_failures_total",
 		"The total number of stream failures from the local server.", "Type", "API")
 	m.keepAliveReceive = failures.WithLabelValues("receive", "lease-keepalive")

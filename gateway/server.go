@@ -149,7 +149,9 @@ func New(cfg Config, store Store) *Server {
 
 	metrics := s.metricsHandler()
 	s.access = newAccess(s, s.clientPages(metrics))
-	s.http = newHTTPServer(s.access)
+	s.http = newHTTPServer(http.HandlerFunc(s.serveHTTP))
+	s.http.ConnState = s.door.connState
+	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 	s.pages = s.opsPages(metrics)
 	s.ops = newHTTPServer(s.pages)
 	s.background.Go(s.watchLeader)
@@ -196,6 +198,9 @@ func (s *Server) newGRPCServer() grpcServer {
 		Tap:               s.tap,
 		Unary:             s.unary,
 		Stream:            s.stream,
+		Repeatable:        changedNothing,
+		Stalled:           s.stalled,
+		HTTP:              http.HandlerFunc(s.serveHTTP),
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,
 		MaxStreams:        s.cfg.MaxConcurrentStreams,
 		KeepaliveMinTime:  s.cfg.KeepaliveMinTime,

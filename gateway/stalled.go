@@ -5,6 +5,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -41,10 +42,12 @@ type clientPatience struct {
 	method string
 	// left is for how long the client may be waited for.
 	left time.Duration
+	// stopping ends the wait too; nil for a call that a stopping server finishes.
+	stopping <-chan struct{}
 }
 
 func (s *Server) patience(method string) clientPatience {
-	return clientPatience{s, method, stallPatience}
+	return clientPatience{server: s, method: method, left: stallPatience}
 }
 
 // impatientStream is a stream with a clientPatience.
@@ -89,6 +92,8 @@ func (p *clientPatience) wait(do func() error) error {
 	case <-timer.C():
 		p.server.stalled(p.method)
 		return errStalled
+	case <-p.stopping:
+		return rpctypes.ErrGRPCStopped
 	}
 }
 
@@ -98,10 +103,27 @@ func afterMessage(left, waited time.Duration) time.Duration {
 	return min(stallPatience, left-waited+stallCredit)
 }
 
+// changedNothing reports whether an answer is that of a call that has only read. The transport repeats
+// such a call rather than keep its answer for a client that is behind.
+func changedNothing(answer any) bool {
+	switch a := answer.(type) {
+	case *pb.RangeResponse, *heldAnswer:
+		return true
+	case *pb.TxnResponse:
+		for _, op := range a.Responses {
+			if nested := op.GetResponseTxn(); op.GetResponseRange() == nil && (nested == nil || !changedNothing(nested)) {
+				return false
+			}
+		}
+		return true
+	}
+	return false
+}
+
 func (s *Server) stalled(method string) {
 	s.metrics.stalledStreams.Inc()
 	if skipped, ok := s.stalledCalls.Allow(s.clock.Now()); ok {
-		s.log.Warn("ended a call whose client does not read: it kept deleted data on the disk",
+		s.log.Warn("ended a call whose client does not read or send",
 			slog.String("method", method), slog.Int("suppressed", skipped))
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/transport"
@@ -51,8 +52,10 @@ type watchServer struct {
 	pb.UnsafeWatchServer
 	interval                  time.Duration
 	receiveFailed, sendFailed prometheus.Counter
-	// largeResponse has room for one (watch_large.go).
+	// largeResponse has room for the one response that is assembled without being measured first.
+	// measuredBytes bounds the others that are assembled (watch_large.go).
 	largeResponse chan struct{}
+	measuredBytes *semaphore.Weighted
 
 	// mu guards streams, which are told when the server or the hub stops.
 	// Nothing is taken after it.
@@ -66,7 +69,7 @@ func newWatchServer(s *Server) pb.WatchServer {
 	}
 	ws := &watchServer{
 		Server: s, interval: s.cfg.WatchProgressInterval, streams: map[*watchStream]struct{}{},
-		largeResponse: make(chan struct{}, 1),
+		largeResponse: make(chan struct{}, 1), measuredBytes: semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes)),
 	}
 	if ws.interval < minProgressInterval {
 		s.log.Warn("the interval of progress notifications is too short, using the minimum",

@@ -7,19 +7,24 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/transport"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
 // One revision may have any number of events. A client that takes fragments is given them while
 // they are read from the store. For others etcd's protocol wants all of them in one response:
 //
-//  1. Its bytes are put together, and nothing else of the events is kept.
-//  2. One response at a time is made so, and the next when the client has taken it.
-//  3. One that is longer than gRPC's clients take ends the watch, with a reason. Its client then
+//  1. One response at a time is assembled in memory, which reads the events once.
+//  2. The others do not wait for its client. They read the events twice: to measure the response, and
+//     to send it in parts.
+//  3. grpc-go, JSON and compression need a whole message. Such responses are measured, and then assembled
+//     as soon as they fit in Config.MaxWatchResponseBytes together.
+//  4. One that is longer than gRPC's clients take ends the watch, with a reason. Its client then
 //     reads the keys anew. In etcd it would ask for the same events again, for ever.
 //
 // In both cases a client that does not read ends its call, as with a list (stalled.go).
@@ -31,7 +36,11 @@ const (
 	reasonLargeRevision = "pebbledash: a revision has more events than fit in a response: read the keys anew, or watch with fragments"
 )
 
-var errLargeResponse = errors.New("gateway: a watch response is too long")
+var (
+	errLargeResponse = errors.New("gateway: a watch response is too long")
+	// errResponseChanged follows a compaction of previous values. The client resumes its watches.
+	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: a watch response is not as long as it was measured")
+)
 
 // deliverLarge sends the events of a revision that has very many.
 func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
@@ -65,28 +74,19 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	ws.server.headers.fill(&m.header, d.Revision)
 	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeBare()
 	size := bare
-	client := impatientStream{ws.rpc, ws.server.patience(pb.Watch_Watch_FullMethodName)}
-	compacted, err = ws.events.Each(ctx, d, func(events []*watchcache.Event) error {
-		for _, e := range events {
-			ev, err := ws.encoded(w, e)
-			if err != nil {
+	client := impatientStream{ws.rpc, ws.patience()}
+	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
+		n := pbencode.SizeField(len(ev))
+		if len(m.events) > 0 && size+n >= limit {
+			if err := client.SendMsg(&m); err != nil {
 				return err
 			}
-			n := pbencode.SizeField(len(ev))
-			if len(m.events) > 0 && size+n >= limit {
-				if ws.server.lifetime.Err() != nil {
-					return rpctypes.ErrGRPCStopped
-				}
-				if err := client.SendMsg(&m); err != nil {
-					return err
-				}
-				m.events, size = m.events[:0], bare
-			}
-			m.events = append(m.events, ev)
-			size += n
+			m.events, size = m.events[:0], bare
 		}
+		m.events = append(m.events, ev)
+		size += n
 		return nil
-	})
+	}))
 	if err != nil || len(m.events) == 0 {
 		return compacted, err
 	}
@@ -94,38 +94,125 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	return 0, client.SendMsg(&m)
 }
 
-func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
-	select {
-	case ws.server.largeResponse <- struct{}{}:
-	case <-ws.server.stopping:
-		return 0, rpctypes.ErrGRPCStopped
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	}
-	m := &wholeResponse{}
-	defer func() {
-		ws.server.metrics.largeWatchBytes.Set(0)
-		<-ws.server.largeResponse
-	}()
-	head := eventsMessage{id: w.id}
-	ws.server.headers.fill(&head.header, d.Revision)
-	m.add(head.sizeBare(), head.appendBare)
-	bare := m.size
-	compacted, err = ws.events.Each(ctx, d, func(events []*watchcache.Event) error {
+func (ws *watchStream) patience() clientPatience {
+	p := ws.server.patience(pb.Watch_Watch_FullMethodName)
+	p.stopping = ws.server.stopping
+	return p
+}
+
+// encoding returns a function that gives events to take, encoded for w, until the server stops.
+func (ws *watchStream) encoding(w *watch, take func(ev []byte) error) func([]*watchcache.Event) error {
+	return func(events []*watchcache.Event) error {
+		if ws.server.lifetime.Err() != nil {
+			return rpctypes.ErrGRPCStopped
+		}
 		for _, e := range events {
 			ev, err := ws.encoded(w, e)
+			if err == nil {
+				err = take(ev)
+			}
 			if err != nil {
 				return err
 			}
-			n := pbencode.SizeField(len(ev))
-			if m.size+n > ws.server.cfg.MaxWatchResponseBytes {
-				return errLargeResponse
-			}
-			m.add(n, func(b []byte) []byte { return append(pbencode.AppendHead(b, respEvents, len(ev)), ev...) })
 		}
-		ws.server.metrics.largeWatchBytes.Set(float64(m.size))
 		return nil
-	})
+	}
+}
+
+func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
+	s := ws.server
+	head := &eventsMessage{id: w.id}
+	s.headers.fill(&head.header, d.Revision)
+	select {
+	case s.largeResponse <- struct{}{}:
+		defer func() { <-s.largeResponse }()
+		return ws.sendAssembled(ctx, w, d, head)
+	default:
+	}
+	size := head.sizeBare()
+	compacted, err = ws.events.Preview(ctx, d, ws.encoding(w, func(ev []byte) error {
+		if size += pbencode.SizeField(len(ev)); size > s.cfg.MaxWatchResponseBytes {
+			return errLargeResponse
+		}
+		return nil
+	}))
+	if err != nil || size == head.sizeBare() {
+		return compacted, err
+	}
+	if transport.CanSendLong(ctx) {
+		return ws.sendInParts(ctx, w, d, head, size)
+	}
+	if err := s.measuredBytes.Acquire(ctx, int64(size)); err != nil {
+		return 0, err
+	}
+	defer s.measuredBytes.Release(int64(size))
+	return ws.sendAssembled(ctx, w, d, head)
+}
+
+// sendInParts sends a response of size bytes while it reads the events.
+func (ws *watchStream) sendInParts(
+	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
+) (compacted int64, err error) {
+	var out *transport.Long
+	client, part, left := ws.patience(), head.appendBare(nil), size
+	send := func() (err error) {
+		if out == nil { // Not earlier: the revision may have been compacted since it was measured.
+			if out, err = transport.SendLong(ctx, size); err != nil {
+				return err
+			}
+		}
+		if err := client.wait(out.Wait); err != nil {
+			return err
+		}
+		left -= len(part)
+		ws.server.codec.sent.Add(int64(len(part)))
+		return out.Send(mem.SliceBuffer(part))
+	}
+	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
+		n := pbencode.SizeField(len(ev))
+		if len(part)+n > left {
+			return errResponseChanged
+		}
+		if len(part)+n > streamChunkBytes {
+			if err := send(); err != nil {
+				return err
+			}
+			part = make([]byte, 0, streamChunkBytes)
+		}
+		part = appendEvent(part, ev)
+		return nil
+	}))
+	if err != nil || compacted != 0 {
+		return compacted, err
+	}
+	if len(part) != left {
+		return 0, errResponseChanged
+	}
+	ws.server.metrics.methods[pb.Watch_Watch_FullMethodName].sent.Inc()
+	return 0, send()
+}
+
+func appendEvent(b, ev []byte) []byte {
+	return append(pbencode.AppendHead(b, respEvents, len(ev)), ev...)
+}
+
+// sendAssembled assembles a response in memory, and returns when the client has taken it.
+func (ws *watchStream) sendAssembled(
+	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage,
+) (compacted int64, err error) {
+	m := &wholeResponse{}
+	m.add(head.sizeBare(), head.appendBare)
+	bare, held := m.size, ws.server.metrics.largeWatchBytes
+	defer func() { held.Sub(float64(m.size - bare)) }()
+	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
+		n := pbencode.SizeField(len(ev))
+		if m.size+n > ws.server.cfg.MaxWatchResponseBytes {
+			return errLargeResponse
+		}
+		m.add(n, func(b []byte) []byte { return appendEvent(b, ev) })
+		held.Add(float64(n))
+		return nil
+	}))
 	if err != nil || m.size == bare {
 		return compacted, err
 	}

@@ -12,6 +12,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -144,4 +146,60 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 	_, _ = w.next(reads)
 	events, _ := w.next(reads)
 	require.Len(t, events, 1000)
+}
+
+// watchLarge watches a largeRevision on a connection of its own, which takes little unless the stream is read.
+func (w *watched) watchLarge() pb.Watch_WatchClient {
+	w.Helper()
+	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
+	require.NoError(w, err)
+	r := on("0", "1")
+	r.StartRevision, r.PrevKv = 2, true
+	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
+	_, _ = w.next(stream)
+	return stream
+}
+
+// TestSlowReaderDelaysNoOtherWatch: while time stands still, a client gets its large responses beside
+// two that do not read theirs.
+func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
+	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
+		t.Run(string(by), func(t *testing.T) {
+			const keys = 200
+			w := largeRevision(t, Config{Transport: by, Clock: clock.NewManual(time.Unix(1, 0))}, keys)
+			first := w.watchLarge()
+			require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }, 20*time.Second, time.Millisecond)
+			second := w.watchLarge()
+			for _, stream := range []pb.Watch_WatchClient{w.watchLarge(), second, first} {
+				puts, responses := w.next(stream)
+				require.Equal(t, 1, responses)
+				deletes, _ := w.next(stream)
+				require.Len(t, puts, keys)
+				require.Len(t, deletes, keys)
+				for i := range keys {
+					value := strings.Repeat(fmt.Sprintf("%04d", i), 4096)
+					require.Equal(t, value, string(puts[i].Kv.Value))
+					require.Equal(t, value, string(deletes[i].PrevKv.Value))
+				}
+			}
+		})
+	}
+}
+
+// TestResponseInPartsIsBrokenOff: a stream that ends within a response ends with a code after which
+// etcd's clients resume, and delivers no part of the revision.
+func TestResponseInPartsIsBrokenOff(t *testing.T) {
+	w := largeRevision(t, Config{Transport: TransportPebbledash}, 200)
+	sent := func(n int64) {
+		require.Eventually(t, func() bool { return w.server.codec.sent.Load() > n }, 20*time.Second, time.Millisecond)
+	}
+	w.watchLarge()
+	sent(1 << 20)
+	before := w.server.codec.sent.Load()
+	stream := w.watchLarge()
+	sent(before + streamChunkBytes/2)
+	w.server.beginStop()
+	_, err := stream.Recv()
+	require.Equal(t, codes.Internal, status.Code(err), "%v", err)
+	require.ErrorContains(t, err, "RST_STREAM")
 }

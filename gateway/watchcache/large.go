@@ -23,12 +23,19 @@ func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 // it returns an error, which Each returns. fn may keep the events, and not the slice. If they were
 // compacted before the first call the watcher has been removed, and compacted is not 0.
 func (s *Stream) Each(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
+	return s.Preview(ctx, d, func(events []*Event) error {
+		s.hub.sent.Add(int64(len(events)))
+		return fn(events)
+	})
+}
+
+// Preview is Each without counting the events as sent.
+func (s *Stream) Preview(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
 	var some []*Event
 	size, begun := 0, false
 	var refused error
 	give := func() error {
-		h.sent.Add(int64(len(some)))
 		refused = fn(some)
 		clear(some)
 		some, size = some[:0], 0
