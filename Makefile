@@ -26,7 +26,7 @@ GOLANGCI := $(CACHE)/tools/golangci-lint-$(GOLANGCI_VERSION)/golangci-lint
 ARCHS ?= amd64,arm64
 # Flags of benchmarks/run.sh, and what there is to measure.
 BENCH ?=
-BENCH_MODES := quick full cluster lists leases large bulk compaction failover mix growth fanout overload snapshot backup console
+BENCH_MODES := quick full cluster lists leases large bulk compaction failover mix growth fanout proxies overload snapshot backup console
 # Further arguments for the servers that `make run` and `make cluster` start.
 ARGS ?=
 KILLS ?= 50

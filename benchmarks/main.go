@@ -16,6 +16,7 @@
 //	loads.go       puts, transactions and gets
 //	overload.go    too many of them
 //	fanout.go      one event to many watchers
+//	proxies.go     puts through proxies, beside clients that do not read
 //	console.go     the pages of the console on a large cluster
 //	store.go       a store filled for a snapshot or backups
 //	snapshot.go    a snapshot of it

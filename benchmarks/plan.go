@@ -97,6 +97,7 @@ var modes = map[string]mode{
 		around: []string{overload.Storm, overload.Lists},
 	}},
 	"fanout":     {runFanouts, plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
+	"proxies":    {runProxies, plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
 	"snapshot":   {runSnapshot, plan{turns: 1, measure: time.Second, members: 1, fill: 5 << 30, value: 8 << 10}},
 	"backup":     {runBackups, plan{turns: 1, measure: time.Second, members: 1, fill: 1 << 30, value: 1 << 10}},
 	"lists":      {runLists, plan{turns: 3, measure: 3 * time.Second, members: 1, keys: 100_000}},

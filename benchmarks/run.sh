@@ -55,6 +55,9 @@ main() {
 		else
 			args=("-server=pebbledash=$root/bin/pebbledash" "${args[@]}")
 		fi
+		if [[ $mode == proxies ]]; then
+			args+=("-server=released=$("$here/peers/build.sh" pebbledash-released-2)")
+		fi
 		# These measure what only pebbledash has.
 		if [[ $mode != backup && $mode != console ]]; then
 			args+=("-server=etcd=$etcd")

@@ -1,0 +1,216 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
+	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/pkg/ports"
+)
+
+var (
+	failedPuts = &metric{"failed %"}
+	proxySheet = sheet{
+		"proxies", "puts beside clients that have stopped reading", "proxy, unread", []*metric{p50, p99, failedPuts, memory},
+	}
+)
+
+const (
+	// The unread calls are about unreadKey, which has unreadVersions of 1 MiB: more than any proxy buffers.
+	unreadKey      = "/unread"
+	unreadVersions = 12
+	// callsPerConn is below every proxy's limit of streams.
+	callsPerConn = 50
+	// A put that takes putPatience has failed.
+	putPatience = 2 * time.Second
+	proxyRate   = 200
+)
+
+// proxy is a program in front of the server. FRONT, BACK, DIR and FILE are replaced in args and config.
+type proxy struct{ name, args, config string }
+
+// noProxy has all clients share one connection to the server.
+const noProxy = "none"
+
+var proxies = []proxy{
+	{name: noProxy},
+	{"nginx", "-p DIR -e stderr -c FILE", `daemon off; master_process off; pid DIR/pid;
+events { worker_connections 4096; }
+http {
+  access_log off; client_max_body_size 0; keepalive_requests 1000000;
+  client_body_temp_path DIR; proxy_temp_path DIR; fastcgi_temp_path DIR; uwsgi_temp_path DIR; scgi_temp_path DIR;
+  upstream store { server BACK; keepalive 16; }
+  server { listen FRONT http2; location / { grpc_pass grpc://store; } }
+}
+`},
+	{"haproxy", "-db -f FILE", `global
+  maxconn 1000
+listen store
+  mode http
+  timeout connect 5s
+  timeout client 60s
+  timeout server 60s
+  http-reuse always
+  bind FRONT proto h2
+  server member BACK proto h2
+`},
+	{
+		"traefik",
+		"--global.checkNewVersion=false --global.sendAnonymousUsage=false --entryPoints.front.address=FRONT --providers.file.filename=FILE",
+		`http:
+  routers: {store: {rule: 'PathPrefix("/")', service: store}}
+  services: {store: {loadBalancer: {servers: [{url: "h2c://BACK"}]}}}
+`,
+	},
+}
+
+// unread are calls whose answers are never read.
+type unread struct {
+	name, method string
+	calls        int
+	request      any
+}
+
+// runProxies measures puts through each proxy that is installed, beside each kind of unread calls.
+func runProxies(ctx context.Context, t *turn) error {
+	watch := &pb.WatchCreateRequest{Key: []byte(unreadKey), StartRevision: 1}
+	for _, p := range proxies {
+		if _, err := exec.LookPath(p.name); err != nil && p.name != noProxy {
+			fmt.Fprintf(t.progress, "left out: %v\n", err)
+			continue
+		}
+		for _, u := range []unread{
+			{name: "nothing"},
+			{"100 watches", pb.Watch_Watch_FullMethodName, 100, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watch}}},
+			{"500 gets", pb.KV_Range_FullMethodName, 500, &pb.RangeRequest{Key: []byte(unreadKey)}},
+		} {
+			if err := t.behind(ctx, p, u); err != nil {
+				return fmt.Errorf("%s, %s: %w", p.name, u.name, err)
+			}
+		}
+	}
+	return nil
+}
+
+// behind measures one row, on a new server.
+func (t *turn) behind(ctx context.Context, p proxy, u unread) (err error) {
+	server, stop, err := t.start(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, stop()) }()
+	ctx, cancel := context.WithCancel(ctx) // which ends the proxy and the connections
+	defer cancel()
+	address, err := p.start(ctx, t.dir, server[0].Address)
+	if err != nil {
+		return err
+	}
+	conn, err := dialNarrow(ctx, address)
+	if err != nil {
+		return err
+	}
+	kv := pb.NewKVClient(conn)
+	for range unreadVersions {
+		if _, err := kv.Put(ctx, &pb.PutRequest{Key: []byte(unreadKey), Value: make([]byte, 1<<20)}); err != nil {
+			return err
+		}
+	}
+	for i := range u.calls {
+		if i%callsPerConn == 0 && p.name != noProxy {
+			if conn, err = dialNarrow(ctx, address); err != nil {
+				return err
+			}
+		}
+		s, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: u.method == pb.Watch_Watch_FullMethodName}, u.method)
+		if err != nil {
+			return err
+		}
+		if err := s.SendMsg(u.request); err != nil {
+			return err
+		}
+	}
+	one := t.impatientPuts(ctx, kv)
+	peak, err := server.PeakBytes()
+	one[memory] = mib(peak)
+	t.add(proxySheet, p.name+", "+u.name, one)
+	return errors.Join(err, ctx.Err())
+}
+
+// impatientPuts puts at a fixed rate once the warm-up is over. A put that fails counts as putPatience.
+func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
+	begin := time.Now().Add(t.warmup)
+	end := begin.Add(t.measure)
+	times := openloop.NewRecorder(begin, end)
+	var failed atomic.Int64
+	openloop.Run(ctx, proxyRate, 1, begin, end, func(i int, due time.Time) {
+		ctx, cancel := context.WithDeadline(ctx, due.Add(putPatience))
+		defer cancel()
+		if _, err := kv.Put(ctx, &pb.PutRequest{Key: storeKey(i, false), Value: make([]byte, 1<<10)}); err != nil {
+			failed.Add(1)
+			times.Took(due, putPatience)
+			return
+		}
+		times.Done(due)
+	})
+	all := times.Latencies()
+	return sample{p50: milliseconds(all, 0.5), p99: milliseconds(all, 0.99), failedPuts: 100 * float64(failed.Load()) / float64(len(all))}
+}
+
+// start runs the proxy until ctx ends, and returns its address once a call passes.
+func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
+	if p.name == noProxy {
+		return back, nil
+	}
+	free, err := ports.Free(1)
+	if err != nil {
+		return "", err
+	}
+	file := filepath.Join(dir, "proxy.yml") // Only Traefik looks at the name.
+	fill := strings.NewReplacer("FRONT", free[0], "BACK", back, "DIR", dir, "FILE", file).Replace
+	if err := os.WriteFile(file, []byte(fill(p.config)), 0o600); err != nil {
+		return "", err
+	}
+	cmd := exec.CommandContext(ctx, p.name, strings.Fields(fill(p.args))...)
+	cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if _, err := process.Launch(cmd); err != nil {
+		return "", err
+	}
+	conn, err := process.Dial(free[0])
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	starting, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	for {
+		_, err := pb.NewKVClient(conn).Range(starting, &pb.RangeRequest{Key: []byte(unreadKey)})
+		if err == nil || openloop.Sleep(starting, 50*time.Millisecond) != nil {
+			return free[0], err
+		}
+	}
+}
+
+// dialNarrow opens a connection, until ctx ends, that takes 64 KiB of a stream that is not read.
+func dialNarrow(ctx context.Context, address string) (*grpc.ClientConn, error) {
+	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(4<<20))
+	if err == nil {
+		context.AfterFunc(ctx, func() { _ = conn.Close() })
+	}
+	return conn, err
+}
