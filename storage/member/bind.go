@@ -257,7 +257,7 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion
 	failures := make(chan error, len(urls))
 	for _, url := range urls {
 		go func() {
-			reply, err := peer.Ask(ctx, []string{url}, cfg.PeerTLS, methodJoin, question)
+			reply, err := peer.Ask(ctx, []string{url}, cfg.origin(), methodJoin, question)
 			var answer joinAnswer
 			if err == nil {
 				err = json.Unmarshal(reply, &answer)

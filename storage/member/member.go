@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -58,6 +59,8 @@ type Config struct {
 	// PeerTLS makes the configuration of a connection to them.
 	PeerListeners []net.Listener
 	PeerTLS       func() *tls.Config
+	// PeerLocalAddr is the source address of connections to them; if it is zero, the system chooses one.
+	PeerLocalAddr netip.Addr
 	// SpreadLeaders gives each group's lead another home.
 	SpreadLeaders bool
 	// LaxReconfig leaves out the checks that a change of the members would not

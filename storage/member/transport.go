@@ -25,13 +25,15 @@ func (m *Member) openPeers() error {
 	}
 	m.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, Together: m.serveTogether, Answered: m.returned,
-		Listeners: m.cfg.PeerListeners, DialTLS: m.cfg.PeerTLS,
+		Listeners: m.cfg.PeerListeners, Origin: m.cfg.origin(),
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// A follower waits for its leader for up to two election timeouts.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 	return nil
 }
+
+func (c *Config) origin() peer.Origin { return peer.Origin{TLS: c.PeerTLS, Addr: c.PeerLocalAddr} }
 
 func (m *Member) servePeers(ctx context.Context) {
 	if err := m.peers.Serve(); err != nil && ctx.Err() == nil {

@@ -52,12 +52,12 @@ func (t *Transport) newServer() *grpc.Server {
 			PermitWithoutStream: true,
 		}),
 	)
-	streams := func(name string, handle func(grpc.ServerStream) error) grpc.StreamDesc {
+	streams := func(name string, handle func(stream, net.Conn) error) grpc.StreamDesc {
 		return grpc.StreamDesc{
 			StreamName:    name,
 			ClientStreams: true,
 			ServerStreams: true,
-			Handler:       func(_ any, s grpc.ServerStream) error { return handle(s) },
+			Handler:       func(_ any, s grpc.ServerStream) error { return handle(s, rawConn(s.Context())) },
 		}
 	}
 	unary := func(name string, handle func(context.Context, []byte) ([]byte, error)) grpc.MethodDesc {
@@ -76,7 +76,7 @@ func (t *Transport) newServer() *grpc.Server {
 	s.RegisterService(&grpc.ServiceDesc{
 		ServiceName: serviceName,
 		HandlerType: (*any)(nil),
-		Streams:     []grpc.StreamDesc{streams("Talk", t.talk), streams("Snapshot", t.snapshot)},
+		Streams:     []grpc.StreamDesc{streams("Talk", t.talk), streams("Snapshot", t.snapshot), streams("CallBack", t.takeCallback)},
 		Methods: []grpc.MethodDesc{
 			unary("Ask", t.answerAsk),
 			unary("Ping", func(context.Context, []byte) ([]byte, error) { return nil, nil }),
@@ -147,8 +147,7 @@ func rawConn(ctx context.Context) net.Conn {
 
 // admit takes the greeting of a stream, and answers it if it is not fine. Then it
 // returns false, or an error if the stream broke.
-func (t *Transport) admit(s grpc.ServerStream) (h hello, ok bool, err error) {
-	raw := rawConn(s.Context())
+func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
 	timer := t.clock.NewTimer(t.cfg.DialTimeout)
 	go func() {
@@ -185,11 +184,13 @@ func (t *Transport) admit(s grpc.ServerStream) (h hello, ok bool, err error) {
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection that another member has dialed.
+// inbound is a connection that another member has dialed, or has asked this one to dial.
 type inbound struct {
 	session
 	// ctx ends with the connection.
 	ctx context.Context
+	// callsBack reports whether the member understands a request to call back.
+	callsBack bool
 	// finished is closed when nothing of it is passed on any more, replies excepted.
 	finished chan struct{}
 	// came are the calls of the frame that is being read; they belong to the reader.
@@ -205,14 +206,14 @@ type inbound struct {
 }
 
 // talk serves a connection of another member.
-func (t *Transport) talk(st grpc.ServerStream) error {
-	h, ok, err := t.admit(st)
+func (t *Transport) talk(st stream, raw net.Conn) error {
+	h, ok, err := t.admit(st, raw)
 	if !ok {
 		return err
 	}
 	from := h.from
 	ctx, cancel := context.WithCancel(st.Context())
-	raw, id := rawConn(st.Context()), formatID(from)
+	id := formatID(from)
 	in := &inbound{
 		session: session{
 			t:      t,
@@ -229,9 +230,10 @@ func (t *Transport) talk(st grpc.ServerStream) error {
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
 		},
-		ctx:      ctx,
-		finished: make(chan struct{}),
-		open:     map[uint64]*Incoming{},
+		ctx:       ctx,
+		callsBack: h.newest >= callbackVersion,
+		finished:  make(chan struct{}),
+		open:      map[uint64]*Incoming{},
 	}
 	defer in.cut()
 	defer t.leave(in)
@@ -394,7 +396,11 @@ func (s *inbound) fail(id uint64, f failure) error {
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.count -= len(batch)
+	for i := range batch {
+		if batch[i].kind != recordCallBack {
+			s.count--
+		}
+	}
 }
 
 // limitedListener closes connections that are too many.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
 	"sync/atomic"
 	"syscall"
@@ -34,17 +35,35 @@ const (
 	serviceName    = "pebbledash.Peer"
 	talkMethod     = "/" + serviceName + "/Talk"
 	snapshotMethod = "/" + serviceName + "/Snapshot"
+	callBackMethod = "/" + serviceName + "/CallBack"
 	askMethod      = "/" + serviceName + "/Ask"
 	pingMethod     = "/" + serviceName + "/Ping"
 )
 
+// Origin says how a member presents itself when it connects to another.
+type Origin struct {
+	// TLS returns the configuration of one connection to an https URL. Without a ServerName
+	// the URL's host is taken. May be nil.
+	TLS func() *tls.Config
+	// Addr is the source address of TCP connections. If it is zero, the system chooses one.
+	Addr netip.Addr
+}
+
 // dialer opens links.
 type dialer struct {
-	// tls returns the configuration for one connection. It is nil if there is none.
-	tls     func() *tls.Config
+	origin  Origin
 	timeout time.Duration
 	clock   clock.Clock
 	buffers *bufferPool
+}
+
+// line is the connection under a stream that this member has asked for: a link or a callback.
+type line interface {
+	// cut ends the stream at once. close also releases the line.
+	cut()
+	close()
+	// watch cuts the line if the other side is silent. It returns when ctx ends, or earlier.
+	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 
 // link is a connection that we have dialed. It connects once.
@@ -88,8 +107,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	case address == "" || network == "tcp" && u.Port() == "":
 		return nil, fmt.Errorf("peer: the URL %q has no host and port", rawURL)
 	case u.Scheme == "http" || u.Scheme == "unix":
-	case secure && d.tls != nil:
-		config = d.tls()
+	case secure && d.origin.TLS != nil:
+		config = d.origin.TLS()
 		if config.ServerName == "" {
 			config.ServerName = u.Hostname()
 		}
@@ -109,6 +128,9 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			return nil, errClosed
 		}
 		var nd net.Dialer
+		if network == "tcp" && d.origin.Addr.IsValid() {
+			nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(d.origin.Addr, 0))
+		}
 		c, err := nd.DialContext(ctx, network, address)
 		if err != nil {
 			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
@@ -206,14 +228,7 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 	if err != nil {
 		return nil, err
 	}
-	if err := s.SendMsg(outgoing(h.encode())); err != nil {
-		return nil, err
-	}
-	var m message
-	if err := s.RecvMsg(&m); err != nil {
-		return nil, err
-	}
-	return s, h.checkAnswer(m.take())
+	return s, h.say(s)
 }
 
 // unreachableError says that nobody listens at a URL.

@@ -5,7 +5,7 @@
 // Each member connects to each other one, so there are two connections between two members. A
 // member sends its messages, and receives the replies to its calls, over the connection that it
 // made. All groups share it. A snapshot has a connection of its own, so that nothing waits behind
-// it.
+// it. A member that can't dial another asks that one to dial for it (callback.go).
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
@@ -48,8 +48,9 @@
 //	         4 cancel    id
 //	         5 reply     id, length, payload
 //	         6 failure   id, class byte, code byte, length, message
+//	         7 call back (since version 2)
 //
-// The dialing side sends 1 to 4, the other side 5 and 6. Talk and Snapshot begin with the greeting,
+// The dialing side sends 1 to 4, the other side 5 to 7. All streams begin with the greeting,
 // one message of each side:
 //
 //	hello    newest and oldest version: a byte each; cluster, sender, receiver:
@@ -60,6 +61,9 @@
 // Method Snapshot, a stream, after the greeting; the last message is the receiver's:
 //
 //	1 header    2 chunk    3 end    answer
+//
+// Method CallBack, a stream, is the answer to record 7. After the greeting the accepting side sends the
+// full name of Talk or Snapshot. That method follows, with its own greeting and with swapped sides.
 //
 // Methods Ask and Ping are unary. Ask takes a method byte and a payload and returns an answer. Ping
 // is empty.

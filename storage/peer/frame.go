@@ -29,12 +29,13 @@ const (
 
 // The kinds of records. They are part of the protocol, and should not be changed.
 const (
-	recordRaft    = 1
-	recordNotice  = 2
-	recordCall    = 3
-	recordCancel  = 4
-	recordReply   = 5
-	recordFailure = 6
+	recordRaft     = 1
+	recordNotice   = 2
+	recordCall     = 3
+	recordCancel   = 4
+	recordReply    = 5
+	recordFailure  = 6
+	recordCallBack = 7
 )
 
 // record is one thing in a frame, or in the queue for it.
@@ -62,6 +63,8 @@ func (r *record) appendHead(b []byte) []byte {
 		b = append(binary.AppendUvarint(b, r.id), r.method)
 	case recordFailure:
 		b = append(binary.AppendUvarint(b, r.id), r.method, r.code)
+	case recordCallBack:
+		return b
 	case recordCancel:
 		return binary.AppendUvarint(b, r.id)
 	default:
@@ -164,6 +167,8 @@ func (d *decoder) next(r *record) bool {
 	case recordCancel:
 		r.id = d.uint()
 		return d.err == nil
+	case recordCallBack:
+		return true
 	default:
 		d.fail(fmt.Sprintf("a record of kind %d", r.kind))
 	}

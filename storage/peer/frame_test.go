@@ -12,8 +12,10 @@ import (
 )
 
 func randomRecord(rng *rand.Rand) record {
-	r := record{kind: byte(1 + rng.IntN(6))}
+	r := record{kind: byte(1 + rng.IntN(recordCallBack))}
 	switch r.kind {
+	case recordCallBack:
+		return r
 	case recordRaft:
 		r.id = uint64(rng.IntN(math.MaxUint16 + 1))
 	case recordNotice:

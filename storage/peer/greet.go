@@ -8,8 +8,10 @@ import (
 // version is the newest version of the protocol, oldestVersion the oldest, that this
 // code speaks.
 const (
-	version       = 1
+	version       = 2
 	oldestVersion = 1
+	// callbackVersion is the first version with callbacks.
+	callbackVersion = 2
 )
 
 // hello is what the dialing side says first.
@@ -70,6 +72,18 @@ func (h hello) welcome() []byte {
 	b = append(b, classNone, min(version, h.newest))
 	b = binary.BigEndian.AppendUint64(b, h.cluster)
 	return binary.BigEndian.AppendUint64(b, h.to)
+}
+
+// say sends the greeting, and checks the answer.
+func (h hello) say(s stream) error {
+	if err := s.SendMsg(outgoing(h.encode())); err != nil {
+		return err
+	}
+	var m message
+	if err := s.RecvMsg(&m); err != nil {
+		return err
+	}
+	return h.checkAnswer(m.take())
 }
 
 // checkAnswer returns why the other side did not take our greeting, or is not who we

@@ -279,3 +279,29 @@ func TestAnswersThatFindNoRoom(t *testing.T) {
 	}
 	require.Equal(t, map[uint64]byte{0: 0, 1: classUnknown, 2: classRemote, 3: 0}, classes)
 }
+
+// TestAbandonedCalls: a call that has failed as not sent is never sent, for its caller sends it elsewhere.
+func TestAbandonedCalls(t *testing.T) {
+	s := &outbound{
+		session: session{t: &Transport{}, out: newOutbox(10, 1<<10, time.Hour, clock.Real{})},
+		calls:   callTable{max: 10},
+	}
+	call := func(method byte) <-chan error {
+		done, queued := make(chan error, 1), s.out.messages.Load()
+		go func() {
+			_, err := s.call(t.Context(), method, nil)
+			done <- err
+		}()
+		require.Eventually(t, func() bool { return s.out.messages.Load() > queued }, time.Minute, time.Millisecond)
+		return done
+	}
+	sent := call(1)
+	call(2)
+	first := s.out.take(nil)[0]
+	unsent := call(1)
+	s.abandon(func(method byte) bool { return method == 1 })
+	require.ErrorIs(t, <-sent, ErrUnknown)
+	require.ErrorIs(t, <-unsent, ErrNotSent)
+	require.Equal(t, []record{{kind: recordCancel, id: first.id}}, s.out.take(nil))
+	require.Equal(t, 1, s.calls.len(), "a call of another method stays")
+}

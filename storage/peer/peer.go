@@ -26,6 +26,10 @@ type peer struct {
 	cancel     context.CancelFunc
 	// kicked has room for one, and shortens a pause between two attempts.
 	kicked chan struct{}
+	// callbacks passes a callback of the member to a goroutine that has asked for one.
+	callbacks chan *callback
+	// callingBack bounds this member's callbacks to it.
+	callingBack chan struct{}
 
 	// session is the connection, nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
@@ -41,10 +45,10 @@ type peer struct {
 	failures map[string]string
 }
 
-// outbound is a connection that we have dialed.
+// outbound is a connection that we have dialed, or have asked the member to dial.
 type outbound struct {
 	session
-	link  *link
+	link  line
 	url   string
 	since time.Time
 	calls callTable
@@ -55,13 +59,15 @@ type outbound struct {
 
 func newPeer(t *Transport, id uint64, urls []string) *peer {
 	p := &peer{
-		t:        t,
-		id:       id,
-		log:      t.log.With(slog.String("peer", formatID(id))),
-		dropped:  t.metrics.sentFailures.WithLabelValues(formatID(id)),
-		kicked:   make(chan struct{}, 1),
-		urls:     urls,
-		failures: map[string]string{},
+		t:           t,
+		id:          id,
+		log:         t.log.With(slog.String("peer", formatID(id))),
+		dropped:     t.metrics.sentFailures.WithLabelValues(formatID(id)),
+		kicked:      make(chan struct{}, 1),
+		callbacks:   make(chan *callback),
+		callingBack: make(chan struct{}, t.cfg.MaxSnapshots+1),
+		urls:        urls,
+		failures:    map[string]string{},
 	}
 	for _, why := range [...]string{dropUnconnected, dropFull, dropLong} {
 		t.metrics.dropped.WithLabelValues(formatID(id), why) // 0 is worth to be seen, too
@@ -185,16 +191,17 @@ func (p *peer) sleep(d time.Duration) bool {
 	return true
 }
 
-// connect tries each URL. Without a connection it says whether nobody listened at
-// any of them.
+func (p *peer) hello() hello {
+	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id}
+}
+
+// connect tries each URL, and then a callback. Without a connection it reports whether nobody
+// listened at any of the URLs.
 func (p *peer) connect() (s *outbound, nobody bool) {
-	p.mu.Lock()
-	urls := p.urls
-	p.mu.Unlock()
-	h := hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id}
+	urls := p.routes()
 	nobody = len(urls) > 0
 	for _, url := range urls {
-		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, h)
+		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, p.hello())
 		if err == nil {
 			clear(p.failures)
 			return p.newSession(url, l, stream), false
@@ -206,7 +213,36 @@ func (p *peer) connect() (s *outbound, nobody bool) {
 		nobody = nobody && unreachable
 		p.failed(url, err, unreachable)
 	}
+	c, err := p.askForCallback(p.ctx, talkMethod)
+	if err == nil {
+		return p.newSession(callbackURL, c, c), false
+	}
+	if errors.As(err, new(*refusedError)) {
+		p.failed(callbackURL, err, false)
+	}
 	return nil, nobody
+}
+
+// routes returns the member's URLs, beginning with the one in use.
+func (p *peer) routes() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := p.session.Load()
+	if s == nil || s.url == callbackURL {
+		return p.urls
+	}
+	return append([]string{s.url}, slices.DeleteFunc(slices.Clone(p.urls), func(u string) bool { return u == s.url })...)
+}
+
+// dial opens one more connection, to the first URL that answers.
+func (p *peer) dial(ctx context.Context, method string) (l *link, st stream, err error) {
+	err = errors.New("peer: the member has no URL")
+	for _, url := range p.routes() {
+		if l, st, err = p.t.dialer.greet(ctx, url, method, p.hello()); err == nil {
+			break
+		}
+	}
+	return l, st, err
 }
 
 // failed tells of an attempt to connect that failed.
@@ -227,7 +263,7 @@ func (p *peer) failed(url string, err error, unreachable bool) {
 	}
 }
 
-func (p *peer) newSession(url string, l *link, st stream) *outbound {
+func (p *peer) newSession(url string, l line, st stream) *outbound {
 	id, m := formatID(p.id), p.t.metrics
 	return &outbound{
 		session: session{
@@ -264,7 +300,7 @@ func (p *peer) converse(s *outbound) {
 	p.log.Info("connected to a member", slog.String("url", s.url))
 	p.t.cfg.Handler.Connected(p.id)
 
-	err := s.read(s.take, func() {
+	err := s.read(func(r *record) error { return p.take(s, r) }, func() {
 		p.t.answered(s.answers)
 		s.answers = nil
 	})
@@ -304,10 +340,13 @@ func (p *peer) end(s *outbound, cause error) {
 }
 
 // take takes what comes back.
-func (s *outbound) take(r *record) error {
+func (p *peer) take(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:
 		s.answered(r)
+		return nil
+	case recordCallBack:
+		p.callBack()
 		return nil
 	default:
 		return unexpected(r)

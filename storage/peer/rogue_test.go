@@ -46,6 +46,7 @@ type rogue struct {
 	url   string
 	hello hello
 	sink  sink
+	other *Transport
 }
 
 // newRogue connects to a member that waits for greetings so long.
@@ -66,7 +67,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	})
 	return &rogue{
 		dialer: dialer{timeout: 10 * time.Second, clock: clock.Real{}, buffers: new(bufferPool)},
-		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2}, sink: s,
+		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2}, sink: s, other: tr,
 	}
 }
 
@@ -219,4 +220,18 @@ func TestSnapshotWithoutItsEnd(t *testing.T) {
 	require.NoError(t, st.RecvMsg(&m))
 	_, err := answer(m.take())
 	require.ErrorAs(t, err, new(*RemoteError))
+}
+
+// TestOlderMemberIsNotAskedToCallBack: it would end the connection at a record that it does not know.
+func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
+	for newest, want := range map[byte]int64{callbackVersion - 1: 0, callbackVersion: 1} {
+		r := newRogue(t, time.Minute)
+		r.hello.newest = newest
+		r.stream(t, talkMethod)
+		ended, end := context.WithCancel(t.Context())
+		end()
+		_, err := newPeer(r.other, r.hello.from, nil).askForCallback(ended, talkMethod)
+		require.ErrorIs(t, err, errNoCallback)
+		require.EqualValues(t, want, r.other.accepted[r.hello.from].out.pushed)
+	}
 }

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"slices"
+	"net"
+	"sync"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 )
 
@@ -58,18 +58,25 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 		return fmt.Errorf("%w: %w", ErrNotSent, orContext(parent, err))
 	}
 	defer l.close()
-	watched := make(chan struct{})
-	go func() {
-		defer close(watched)
-		l.watch(st.Context(), &p.t.cfg, func(time.Duration) {})
-	}()
-	defer func() { l.cut(); <-watched }()
+	var helpers sync.WaitGroup
+	defer helpers.Wait()
+	defer l.cut()
+	helpers.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
+	// The answer may come before the end. The cut then stops the sending.
+	answered := make(chan error, 1)
+	helpers.Go(func() {
+		defer l.cut()
+		var reply message
+		if err := st.RecvMsg(&reply); err != nil {
+			answered <- sendingFailed(parent, err)
+			return
+		}
+		_, err := answer(reply.take())
+		answered <- err
+	})
 
 	out := snapshotSender{stream: st, buffers: &p.t.buffers}
-	if err := out.send(snapshotHeader, header); err != nil {
-		return sendingFailed(parent, err)
-	}
-	// io.EOF from the stream says that the other side has answered already.
+	err = out.send(snapshotHeader, header)
 	for err == nil {
 		var chunk []byte
 		if chunk, err = next(); errors.Is(err, io.EOF) {
@@ -89,46 +96,39 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	if err != nil && !errors.Is(err, io.EOF) {
 		return sendingFailed(parent, err)
 	}
-	var reply message
-	if err := st.RecvMsg(&reply); err != nil {
-		return sendingFailed(parent, err)
-	}
-	_, err = answer(reply.take())
-	return err
+	return <-answered
 }
 
 func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot connects to the URL that is in use, or else to the first that
-// answers.
-func (p *peer) dialForSnapshot(ctx context.Context) (*link, grpc.ClientStream, error) {
-	p.mu.Lock()
-	urls := p.urls
-	p.mu.Unlock()
-	if s := p.session.Load(); s != nil {
-		urls = append([]string{s.url}, slices.DeleteFunc(slices.Clone(urls), func(u string) bool { return u == s.url })...)
-	}
-	h := hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id}
-	err := errors.New("peer: the member has no URL")
-	for _, url := range urls {
-		l, st, failed := p.t.dialer.greet(ctx, url, snapshotMethod, h)
-		if failed == nil {
-			return l, st, nil
+// dialForSnapshot opens a line in the way that has worked for messages, or else in the other.
+func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
+	s := p.session.Load()
+	viaCallback := s != nil && s.url == callbackURL
+	if viaCallback {
+		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
+			return c, c, nil
 		}
-		err = failed
 	}
-	return nil, nil, err
+	l, st, err := p.dial(ctx, snapshotMethod)
+	if err != nil && !viaCallback {
+		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
+			return c, c, nil
+		}
+	}
+	return l, st, err
 }
 
 // snapshotSender sends the messages of a snapshot.
 type snapshotSender struct {
-	stream  grpc.ClientStream
+	stream  stream
 	buffers *bufferPool
 }
 
-// send sends b, of which it has a copy when it returns.
+// send sends b, of which it has a copy when it returns. io.EOF means that the stream has ended, and
+// its reader knows why.
 func (s *snapshotSender) send(kind byte, b []byte) error {
 	if len(b) > MaxPayloadBytes {
 		return fmt.Errorf("peer: %d bytes of a snapshot at once", len(b))
@@ -136,12 +136,15 @@ func (s *snapshotSender) send(kind byte, b []byte) error {
 	buf := s.buffers.Get(1 + len(b))
 	(*buf)[0] = kind
 	copy((*buf)[1:], b)
-	return s.stream.SendMsg(&message{buffers: mem.BufferSlice{mem.NewBuffer(buf, s.buffers)}})
+	if s.stream.SendMsg(&message{buffers: mem.BufferSlice{mem.NewBuffer(buf, s.buffers)}}) != nil {
+		return io.EOF
+	}
+	return nil
 }
 
 // snapshot serves a connection that is for a snapshot.
-func (t *Transport) snapshot(st grpc.ServerStream) error {
-	h, ok, err := t.admit(st)
+func (t *Transport) snapshot(st stream, raw net.Conn) error {
+	h, ok, err := t.admit(st, raw)
 	if !ok {
 		return err
 	}
@@ -173,7 +176,7 @@ func (t *Transport) snapshot(st grpc.ServerStream) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-func (t *Transport) takeSnapshot(st grpc.ServerStream, from uint64) error {
+func (t *Transport) takeSnapshot(st stream, from uint64) error {
 	in := snapshotReceiver{stream: st}
 	header, err := in.receive(snapshotHeader)
 	if err != nil {
@@ -184,7 +187,7 @@ func (t *Transport) takeSnapshot(st grpc.ServerStream, from uint64) error {
 
 // snapshotReceiver receives the messages of a snapshot.
 type snapshotReceiver struct {
-	stream grpc.ServerStream
+	stream stream
 	// err is what next returns from now on.
 	err error
 }

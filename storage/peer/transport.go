@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -64,10 +63,8 @@ type Config struct {
 	Together func(from uint64, calls []*Incoming)
 	Answered func(calls []*Later)
 	// Listeners are plain or TLS listeners; the Transport closes them.
-	Listeners []net.Listener
-	// DialTLS makes the configuration of a connection to an https URL, which may be
-	// another one each time. With no ServerName the URL's host is taken.
-	DialTLS    func() *tls.Config
+	Listeners  []net.Listener
+	Origin     Origin
 	Logger     *slog.Logger
 	Clock      clock.Clock
 	Registerer prometheus.Registerer
@@ -209,7 +206,7 @@ func New(cfg Config) *Transport {
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(&map[uint64]*peer{})
-	t.dialer = dialer{tls: cfg.DialTLS, timeout: cfg.DialTimeout, clock: t.clock, buffers: &t.buffers}
+	t.dialer = dialer{origin: cfg.Origin, timeout: cfg.DialTimeout, clock: t.clock, buffers: &t.buffers}
 	t.metrics = newMetrics(cfg.Registerer, t)
 	t.grpc = t.newServer()
 	return t

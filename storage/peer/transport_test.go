@@ -28,7 +28,7 @@ func secure(tb testing.TB) func(*peer.Config) {
 	server, client := certificate(tb)
 	return func(c *peer.Config) {
 		c.Listeners[0] = tls.NewListener(c.Listeners[0], server)
-		c.DialTLS = client.Clone
+		c.Origin.TLS = client.Clone
 	}
 }
 
@@ -66,7 +66,7 @@ func TestEverythingOverTLS(t *testing.T) {
 	require.Equal(t, "2 9 what?", string(reply))
 	require.NoError(t, a.SendSnapshot(t.Context(), 2, nil, chunks(3, 10)))
 	_, client := certificate(t)
-	_, err = peer.Ask(t.Context(), []string{a.secureURL()}, client.Clone, 1, nil)
+	_, err = peer.Ask(t.Context(), []string{a.secureURL()}, peer.Origin{TLS: client.Clone}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent, "a certificate that nobody knows")
 
 	require.True(t, a.Connected(2))

@@ -166,6 +166,7 @@ func (j *joined) memberConfig(ver string) member.Config {
 		Routes:          c.Routes,
 		PeerListeners:   netListeners(env.PeerListeners),
 		PeerTLS:         env.PeerDialTLS,
+		PeerLocalAddr:   c.PeerLocalAddr,
 		SpreadLeaders:   c.SpreadLeaders,
 		LaxReconfig:     !c.StrictReconfigCheck,
 		MaxLearners:     c.MaxLearners,

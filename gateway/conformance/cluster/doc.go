@@ -7,6 +7,8 @@
 //	session_test.go   the members and their processes
 //	etcdctl_test.go   etcdctl, and what of its output differs from run to run
 //	handover_test.go  how fast a leader that is told to stop is replaced
+//	waits_test.go     writes while the leader is paused, stopped or removed
+//	oneway_test.go    members that can connect in one direction only
 //	certs_test.go     certificates for members
 //
 // The same scripts run against etcd, which has to print the same:

@@ -96,9 +96,12 @@ func writesDuring(t *testing.T, members []*server.Server, event func()) (failure
 		}
 	}
 	progress := func() {
+		var before []int64
 		for _, done := range counts {
-			want := done.Load() + 2
-			require.Eventually(t, func() bool { return done.Load() >= want }, patience, pause, "writes stand still")
+			before = append(before, done.Load())
+		}
+		for i, done := range counts {
+			require.Eventually(t, func() bool { return done.Load() >= before[i]+2 }, patience, pause, "writes stand still")
 		}
 	}
 	progress()

@@ -3,6 +3,7 @@ package options
 import (
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 const (
 	initialCorruptCheck = "InitialCorruptCheck"
 	compactHashCheck    = "CompactHashCheck"
+	setMemberLocalAddr  = "SetMemberLocalAddr"
 )
 
 // gates are etcd's features: what there is to say of each that does nothing, or is
@@ -22,13 +24,13 @@ const (
 var gates = map[string]string{
 	initialCorruptCheck:            "",
 	compactHashCheck:               "",
+	setMemberLocalAddr:             "",
 	"AllAlpha":                     "it turns on no feature here",
 	"AllBeta":                      "it turns on no feature here",
 	"FastLeaseKeepAlive":           "renewals never wait for the log to be applied",
 	"LeaseCheckpoint":              "the remaining time of leases is always recorded",
 	"LeaseCheckpointPersist":       "the remaining time of leases is always recorded",
 	"PriorityRequest":              "requests are queued by their flow (--max-requests-inflight)",
-	"SetMemberLocalAddr":           "the system chooses the address",
 	"StopGRPCServiceOnDefrag":      "there is nothing to defragment",
 	"TxnModeWriteWithSharedBuffer": whyBolt,
 }
@@ -46,7 +48,8 @@ func newCheckOptions() *CheckOptions { return &CheckOptions{CompactHashTime: tim
 func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Gates, "feature-gates", o.Gates,
 		"Features of etcd, as name=true,name=false. With InitialCorruptCheck a member compares its data with the others before it "+
-			"serves requests. With CompactHashCheck the leader compares all members after compactions.")
+			"serves requests. With CompactHashCheck the leader compares all members after compactions. "+
+			"With SetMemberLocalAddr a member connects to others from the first IP address in --initial-advertise-peer-urls that is not a loopback address.")
 	fs.DurationVar(&o.CorruptCheckTime, "corrupt-check-time", o.CorruptCheckTime,
 		"How often the leader compares the data of all members, which reads all keys; 0 for never. A difference raises the alarm CORRUPT.")
 	fs.DurationVar(&o.CompactHashTime, "compact-hash-check-time", o.CompactHashTime,
@@ -100,9 +103,25 @@ func (o *CheckOptions) applyTo(c *CompletedConfig) {
 	if on[compactHashCheck] {
 		c.CompactHashCheckTime = o.CompactHashTime
 	}
+	if on[setMemberLocalAddr] {
+		c.setPeerLocalAddr()
+	}
 	for _, name := range slices.Sorted(maps.Keys(on)) {
 		if why := gates[name]; why != "" {
 			c.Warnings = append(c.Warnings, fmt.Sprintf("--feature-gates=%s=%v has no effect: %s", name, on[name], why))
 		}
 	}
+}
+
+// setPeerLocalAddr chooses the address that the member connects from, by etcd's rule.
+// REQUIRES: AdvertisePeerURLs is set.
+func (c *CompletedConfig) setPeerLocalAddr() {
+	for _, u := range c.AdvertisePeerURLs {
+		if addr, err := netip.ParseAddr(u.Hostname()); err == nil && !addr.IsLoopback() && !addr.IsUnspecified() {
+			c.PeerLocalAddr = addr
+			return
+		}
+	}
+	c.Warnings = append(c.Warnings, "--feature-gates=SetMemberLocalAddr=true has no effect: "+
+		"--initial-advertise-peer-urls has only names, loopback or unspecified addresses")
 }

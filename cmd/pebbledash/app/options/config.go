@@ -2,6 +2,7 @@ package options
 
 import (
 	"log/slog"
+	"net/netip"
 	"net/url"
 	"time"
 
@@ -21,6 +22,8 @@ type CompletedConfig struct {
 
 	ListenPeerURLs    []url.URL
 	AdvertisePeerURLs []url.URL
+	// PeerLocalAddr is the source address of connections to other members, or zero.
+	PeerLocalAddr netip.Addr
 	// PeerTLS is for serving other members and for connecting to them. Where
 	// PeerAutoTLS asks for a certificate that the member makes, its files are not
 	// named yet.

@@ -2,6 +2,7 @@ package options
 
 import (
 	"fmt"
+	"net/netip"
 	"net/url"
 	"reflect"
 	"slices"
@@ -128,7 +129,7 @@ func printDifference(b *strings.Builder, prefix string, standard, v reflect.Valu
 				fmt.Fprintf(b, "%s: %s\n", name, strings.Join(x, "; "))
 			}
 		default:
-			if is.Kind() == reflect.Struct {
+			if _, isAddr := x.(netip.Addr); is.Kind() == reflect.Struct && !isAddr {
 				printDifference(b, name+".", was, is)
 			} else if was.Interface() != x {
 				fmt.Fprintf(b, "%s: %v\n", name, x)

@@ -1,0 +1,137 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+)
+
+// A member may be unable to dial another one that can dial it: a firewall or a NAT is in between, a name
+// does not resolve yet, or its certificate lacks the address that it connects from. It then asks the other
+// member to call back. On that connection the two swap roles, and go on as if the asking member had dialed.
+
+// callbackURL stands for the URL of a callback, also in the log.
+const callbackURL = "(callback)"
+
+var errNoCallback = errors.New("peer: the member does not call back")
+
+// callback is a stream that another member has dialed for this one.
+type callback struct {
+	stream
+	raw net.Conn
+	// release lets the stream's handler return.
+	release func()
+}
+
+func (c *callback) cut() { _ = c.raw.Close() }
+
+func (c *callback) close() {
+	c.cut()
+	c.release()
+}
+
+// watch has nothing to do: gRPC's keepalive watches accepted connections.
+func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
+
+// askForCallback returns a greeted stream of a method, within the dial timeout. The stream ends with ctx.
+func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
+	p.t.mu.Lock()
+	in := p.t.accepted[p.id]
+	p.t.mu.Unlock()
+	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
+		return nil, errNoCallback
+	}
+	limit, cancel := context.WithTimeout(ctx, p.t.cfg.DialTimeout)
+	defer cancel()
+	var c *callback
+	select {
+	case c = <-p.callbacks:
+	case <-in.ctx.Done():
+		return nil, errNoCallback
+	case <-limit.Done():
+		return nil, errNoCallback
+	}
+	defer context.AfterFunc(limit, c.cut)()
+	err := c.SendMsg(outgoing([]byte(method)))
+	if err == nil {
+		err = p.hello().say(c)
+	}
+	if err != nil {
+		c.close()
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, c.cut)
+	context.AfterFunc(c.Context(), func() { stop() })
+	return c, nil
+}
+
+// takeCallback passes a stream to askForCallback, and keeps it open while it is in use.
+func (t *Transport) takeCallback(st stream, raw net.Conn) error {
+	h, ok, err := t.admit(st, raw)
+	if !ok {
+		return err
+	}
+	p := t.peer(h.from)
+	if p == nil {
+		return errClosed
+	}
+	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
+		return err
+	}
+	limit, cancel := context.WithTimeout(st.Context(), t.cfg.DialTimeout)
+	defer cancel()
+	released := make(chan struct{})
+	select {
+	case p.callbacks <- &callback{st, raw, sync.OnceFunc(func() { close(released) })}:
+		<-released
+	case <-limit.Done(): // It has come too late.
+	}
+	return nil
+}
+
+// callBack answers the member's request for a callback, unless there are too many. It does not block.
+func (p *peer) callBack() {
+	select {
+	case p.callingBack <- struct{}{}:
+	default:
+		return
+	}
+	p.t.background.Go(func() {
+		defer func() { <-p.callingBack }()
+		if err := p.serveCallback(); err != nil {
+			p.log.Debug("a callback has ended", slog.Any("error", err))
+		}
+	})
+}
+
+// serveCallback dials the member, and serves the method that it names.
+func (p *peer) serveCallback() error {
+	l, st, err := p.dial(p.ctx, callBackMethod)
+	if err != nil {
+		return err
+	}
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer l.close()
+	watcher.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
+	var m message
+	if err := st.RecvMsg(&m); err != nil {
+		return err
+	}
+	switch string(m.take()) {
+	case talkMethod:
+		err = p.t.talk(st, l.conn.Load())
+	case snapshotMethod:
+		err = p.t.snapshot(st, l.conn.Load())
+	default:
+		err = ErrProtocol
+	}
+	// The last answer may still be on its way. The other side ends the stream when it has that.
+	for err == nil && st.RecvMsg(&m) == nil {
+		m.free()
+	}
+	return err
+}

@@ -1,0 +1,62 @@
+package peer_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// oneWay connects two members, of which the first can't dial. The second dials through the proxy.
+func oneWay(t *testing.T, h *handler) (a, b *node, p *proxy) {
+	t.Helper()
+	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence = patience, time.Hour }
+	a, b = start(t, 1, &handler{}, unhurried), start(t, 2, h, unhurried)
+	p = newProxy(t, a)
+	a.SetPeer(2, []string{"unix://nowhere:1"})
+	b.SetPeer(1, []string{p.url})
+	a.expect(t, "connected 2")
+	b.expect(t, "connected 1")
+	return a, b, p
+}
+
+func TestCallbackCarriesMessages(t *testing.T) {
+	raft := make(chan string, 1)
+	a, b, p := oneWay(t, &handler{raft: func(_ uint64, _ uint16, p []byte) { raft <- string(p) }})
+	for range 3 {
+		a.Send(2, 1, []byte("message"), false)
+		require.Equal(t, "message", receive(t, raft))
+		reply, err := a.Call(t.Context(), 2, 1, []byte("echo"))
+		require.NoError(t, err)
+		require.Equal(t, "echo", string(reply))
+		p.cut()
+		a.await(t, "connected 2")
+	}
+	b.Close()
+	a.expect(t, "lost 2")
+}
+
+func TestCallbackCarriesSnapshots(t *testing.T) {
+	giving, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	a, _, _ := oneWay(t, &handler{snapshot: func(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
+		switch string(header) {
+		case "refuse":
+			return errors.New("no room")
+		case "hang":
+			giveUp()
+			<-ctx.Done()
+		}
+		return new(handler).Snapshot(ctx, from, header, next)
+	}})
+	for range 40 { // More than there may be at once.
+		require.NoError(t, a.SendSnapshot(t.Context(), 2, nil, chunks(3, 1<<10)))
+	}
+	const endless = -1
+	require.ErrorContains(t, a.SendSnapshot(t.Context(), 2, []byte("refuse"), chunks(endless, 64<<10)), "no room")
+	require.ErrorIs(t, a.SendSnapshot(giving, 2, []byte("hang"), chunks(endless, 64<<10)), peer.ErrUnknown)
+}
