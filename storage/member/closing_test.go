@@ -328,11 +328,12 @@ func testReadsWhileStopping(t *testing.T, routes *route.Table) {
 	readers.Wait()
 }
 
-// TestHandOverWaits: a leader that stops on slow disks answers those who wait, and then hands over.
-func TestHandOverWaits(t *testing.T) {
+// onSilentLogs starts a cluster of three members whose logs can be made to hang.
+func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[string]*silence) {
+	t.Helper()
 	disks := map[string]*silence{"a": newSilence(), "b": newSilence(), "c": newSilence()}
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		configure(cfg)
 		disk := disks[cfg.Name]
 		cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if strings.HasPrefix(op.Path, "data/raft") {
@@ -341,6 +342,12 @@ func TestHandOverWaits(t *testing.T) {
 			return nil
 		}))
 	})
+	return c, disks
+}
+
+// TestHandOverWaits: a leader that stops on slow disks answers those who wait, and then hands over.
+func TestHandOverWaits(t *testing.T) {
+	c, disks := onSilentLogs(t, steady)
 	leader := c.leader()
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
 	for _, n := range others {

@@ -84,3 +84,17 @@ func (m *Member) Unshown() int {
 
 // Patient returns a context for requests without a time limit.
 func Patient(ctx context.Context) context.Context { return context.WithValue(ctx, patienceKey{}, true) }
+
+// LeadsAreSettled reports whether each group has the leader that it should have.
+func (m *Member) LeadsAreSettled() bool {
+	for _, r := range m.replicas[1:] {
+		want := m.Leader()
+		if m.cfg.SpreadLeaders {
+			want = m.home(r)
+		}
+		if r.Status().Leader != want {
+			return false
+		}
+	}
+	return true
+}

@@ -119,21 +119,19 @@ func TestVanishedLeader(t *testing.T) {
 
 // TestAllLeadsMoveBeforeTheStop: a member that has stopped has seen others take over all groups.
 func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
+	t.Parallel()
 	for name, spread := range map[string]bool{"together": false, "spread": true} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 3, func(cfg *member.Config) {
 				steady(cfg)
 				cfg.SpreadLeaders = spread
 			})
-			n, leaders := c.leader(), 1
+			n := c.leader()
 			if spread {
-				n, leaders = c.except(n)[0], 3
+				n = c.except(n)[0]
 			}
 			id, stopped := n.id(), n.Member
-			c.eventually(func() bool {
-				ids := slices.Compact(slices.Sorted(slices.Values(n.GroupLeaders())))
-				return len(ids) == leaders && ids[0] != 0
-			}, "the leads do not settle")
+			c.eventually(n.LeadsAreSettled, "the leads do not settle")
 			n.close()
 			require.NotContains(t, stopped.GroupLeaders(), id)
 		})
@@ -165,6 +163,18 @@ func TestFailedChangeStaysUndone(t *testing.T) {
 	first()
 	second()
 	unchanged()
+}
+
+// TestChangeInTheLogTimesOut: the others answer heartbeats, but can't log the change.
+func TestChangeInTheLogTimesOut(t *testing.T) {
+	c, disks := onSilentLogs(t, func(*member.Config) {})
+	leader := c.leader()
+	for _, n := range c.except(leader) {
+		disks[n.name].on.Store(true)
+		t.Cleanup(func() { close(disks[n.name].over) })
+	}
+	_, _, err := leader.MemberAdd(t.Context(), []string{"unix://nowhere:1"}, true)
+	require.ErrorIs(t, err, group.ErrTimeout)
 }
 
 // TestSilentSuccessor: a move of the lead to a silent member is refused, and that member does not keep the
@@ -199,4 +209,42 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	for _, n := range []*node{leader, stranger} {
 		require.Equal(t, 1, n.log.count("a member's connection is refused"), n.name)
 	}
+}
+
+// TestStalledLeaderIsReplaced: the leader's disk hangs while its heartbeats go on.
+func TestStalledLeaderIsReplaced(t *testing.T) {
+	c, disks := onSilentLogs(t, steady)
+	leader := c.leader()
+	other, disk := c.except(leader)[0], disks[leader.name]
+	disk.on.Store(true)
+	defer close(disk.over)
+	other.put("k", "v")
+	c.eventually(func() bool { return leader.log.count("the disk of the log has stalled, giving the lead away") > 0 }, "the leader stays")
+	for _, key := range groupKeys {
+		other.put(key, "v")
+	}
+}
+
+// TestJoinOfASilentCluster: a member that joins does not wait for ever.
+func TestJoinOfASilentCluster(t *testing.T) {
+	c, hosts := onHosts(t)
+	for _, h := range hosts {
+		h.pause(t)
+	}
+	c.add(true).refused("not sent")
+}
+
+// TestSnapshotsInOneDirection restores a member that the leader can't dial.
+func TestSnapshotsInOneDirection(t *testing.T) {
+	c := newCluster(t, 1, nil)
+	for _, key := range groupKeys {
+		c.nodes[0].put(key, "v")
+	}
+	added := c.add(true)
+	added.url = "unix://nowhere:1"
+	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
+	require.NoError(t, err)
+	c.open(added)
+	c.same()
+	require.Positive(t, added.log.count("taking a snapshot"))
 }

@@ -39,6 +39,9 @@ func TestPages(t *testing.T) {
 		if name == "README" && filepath.Dir(file) == pages {
 			continue // begins the others
 		}
+		if name == "waits" {
+			continue // has no commands
+		}
 		if name == "README" {
 			name = "systemd"
 		}
