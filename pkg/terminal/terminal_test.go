@@ -19,6 +19,12 @@ func TestWriter(t *testing.T) {
 	require.Same(t, &out, Raw(w))
 }
 
+func TestYAML(t *testing.T) {
+	text, err := YAML(map[string]string{"a": "\x1b\x7f\u0085\u009b\uffff"})
+	require.NoError(t, err)
+	require.Equal(t, `a: "\e\x7F\N\x9B\uFFFF"`+"\n", string(text))
+}
+
 func FuzzEscape(f *testing.F) {
 	for _, seed := range []string{"", "plain ä", "\x1b]0;title\a", "a\nb\r", "\x7f\u009b\x9b", "\u202e"} {
 		f.Add(seed)

@@ -7,7 +7,6 @@ import (
 	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"sigs.k8s.io/yaml"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -41,7 +40,7 @@ func valueYAML(value []byte) []byte {
 		note = "# " + terminal.Line(err.Error()) + "\n"
 	}
 	if obj != nil {
-		if doc, err := yaml.Marshal(obj.Object); err == nil {
+		if doc, err := terminal.YAML(obj.Object); err == nil {
 			return append(doc, note...)
 		}
 	}
@@ -49,7 +48,7 @@ func valueYAML(value []byte) []byte {
 	if utf8.Valid(value) {
 		plain = map[string]any{"value": string(value)}
 	}
-	doc, err := yaml.Marshal(plain)
+	doc, err := terminal.YAML(plain)
 	if err != nil {
 		return []byte("# it can't be written as YAML: " + terminal.Line(err.Error()) + "\n")
 	}
