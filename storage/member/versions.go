@@ -40,6 +40,9 @@ type VersionsRequest struct {
 	Changed bool
 	// Few says that the first few versions are enough: no more than these are read at once.
 	Few bool
+	// Visible reports whether the caller may see a key; nil allows all. No version of another key is
+	// kept or emitted. It may be called for a key several times, and must not keep it.
+	Visible func(key []byte) (bool, error)
 }
 
 // VersionsHead is what is said before the versions.
@@ -126,7 +129,7 @@ func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*V
 		if span.Empty() {
 			continue
 		}
-		w := window{wanted: h, changed: r.Changed, limit: limit, lo: place{key: span.Key}}
+		w := window{wanted: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: place{key: span.Key}}
 		for more := true; more; {
 			err := m.reading(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
@@ -351,7 +354,7 @@ func (m *Member) since(span mvcc.Span, h *VersionsHead) (err error) {
 	return err
 }
 
-// namespace returns where the objects of a namespace are, and where it is itself.
+// namespace returns the parts of registry that hold a namespace and its objects.
 func (m *Member) namespace(ctx context.Context, registry mvcc.Span, name string) ([]mvcc.Span, error) {
 	prefix := route.Prefix(strings.TrimSuffix(string(registry.Key), "/"))
 	if prefix == "" {
@@ -384,8 +387,13 @@ func (m *Member) namespace(ctx context.Context, registry mvcc.Span, name string)
 	}
 	spans := []mvcc.Span{mvcc.SpanOf([]byte(prefix.Join("namespaces/"+name)), nil)}
 	for path := range paths {
-		if of := []byte(path + name + "/"); registry.Contains(of) {
-			spans = append(spans, mvcc.Span{Key: of, End: behind(of)})
+		of := []byte(path + name + "/")
+		spans = append(spans, mvcc.Span{Key: of, End: behind(of)})
+	}
+	spans = slices.DeleteFunc(spans, func(s mvcc.Span) bool { return !registry.Contains(s.Key) })
+	for i := range spans {
+		if !registry.Contains(spans[i].End) {
+			spans[i].End = registry.End
 		}
 	}
 	slices.SortFunc(spans, func(a, b mvcc.Span) int { return bytes.Compare(a.Key, b.Key) })
@@ -463,8 +471,9 @@ func (p place) compare(key []byte, rev mvcc.Revision) int {
 // the next begins where it ends.
 type window struct {
 	wanted VersionsHead
-	// changed is VersionsRequest's.
+	// changed and visible are VersionsRequest's.
 	changed bool
+	visible func(key []byte) (bool, error)
 	// limit is about how many bytes fit.
 	limit int
 	lo    place
@@ -488,7 +497,11 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.ended && bytes.Compare(key, w.hi.key) > 0 {
 		return false, archive.ErrNextSlot
 	}
-	return rev.Main <= w.wanted.To && w.lo.compare(key, rev) <= 0 && (!w.ended || w.hi.compare(key, rev) > 0), nil
+	inside := rev.Main <= w.wanted.To && w.lo.compare(key, rev) <= 0 && (!w.ended || w.hi.compare(key, rev) > 0)
+	if !inside || w.visible == nil {
+		return inside, nil
+	}
+	return w.visible(key)
 }
 
 // wants says whether add needs a version of the state. Of a key the newest is asked about first.
@@ -569,6 +582,6 @@ func (w *window) shrink() {
 // next begins the next window. It returns false if there is none.
 func (w *window) next() bool {
 	more := w.ended
-	*w = window{wanted: w.wanted, changed: w.changed, limit: w.limit, lo: w.hi}
+	*w = window{wanted: w.wanted, changed: w.changed, visible: w.visible, limit: w.limit, lo: w.hi}
 	return more
 }
