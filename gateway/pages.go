@@ -8,8 +8,11 @@ import (
 	"net/http/pprof"
 	"slices"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -37,6 +40,16 @@ func (p *Pages) ServeHTTP(w http.ResponseWriter, r *http.Request) { p.mux.ServeH
 // Ops are the pages of the listeners of metrics. More can be added until one of
 // them is served.
 func (s *Server) Ops() *Pages { return s.pages }
+
+// newOpsServer returns the HTTP server of the listeners of metrics.
+func (s *Server) newOpsServer() *http.Server {
+	server := newHTTPServer(s.pages)
+	connections := entrance.LimitHTTP(server)
+	promauto.With(s.cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_gateway_metrics_connections", Help: "Open connections of --listen-metrics-urls.",
+	}, func() float64 { return float64(connections.Open()) })
+	return server
+}
 
 // clientPages are what the clients' ports have beside gRPC: what etcd's have.
 func (s *Server) clientPages(metrics http.Handler) *Pages {

@@ -153,7 +153,7 @@ func New(cfg Config, store Store) *Server {
 	s.http.ConnState = s.door.connState
 	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 	s.pages = s.opsPages(metrics)
-	s.ops = newHTTPServer(s.pages)
+	s.ops = s.newOpsServer()
 	s.background.Go(s.watchLeader)
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
 		s.background.Go(s.watchMembers)

@@ -1,0 +1,126 @@
+package entrance
+
+import (
+	"container/list"
+	"context"
+	"net"
+	"net/http"
+	"sync"
+	"syscall"
+)
+
+// An HTTP server keeps at most maxHTTP connections, and at most one in filesPerHTTP of the files
+// that the process may open.
+const (
+	maxHTTP      = 1024
+	filesPerHTTP = 8
+)
+
+// HTTP bounds the connections of an HTTP server. It never refuses a new connection, because a probe
+// may come from the same address as a flood. It closes the connection that has been idle longest.
+// If over three quarters are busy in a handler, it closes the one that has been busy longest.
+type HTTP struct {
+	limit int
+
+	// mu guards the fields below, and all visitors. Nothing is taken after it.
+	mu       sync.Mutex
+	visitors map[net.Conn]*visitor
+	// idle and busy hold net.Conns, the oldest first. Invariant: each visitor is in one of them.
+	idle, busy list.List
+}
+
+// visitor is a connection of an HTTP server.
+type visitor struct {
+	place    *list.Element
+	handlers int
+	// hijacked is set if the server will not report the connection's end. It ends with its handler.
+	hijacked bool
+}
+
+type connKey struct{}
+
+// LimitHTTP bounds the connections of s. It wraps s.Handler, and sets s.ConnContext and s.ConnState.
+func LimitHTTP(s *http.Server) *HTTP {
+	h := &HTTP{limit: maxHTTP, visitors: map[net.Conn]*visitor{}}
+	var files syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) == nil {
+		h.limit = int(max(1, min(maxHTTP, files.Cur/filesPerHTTP)))
+	}
+	next := s.Handler
+	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c, _ := r.Context().Value(connKey{}).(net.Conn)
+		h.addHandlers(c, 1)
+		defer h.addHandlers(c, -1)
+		next.ServeHTTP(w, r)
+	})
+	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
+		if victim := h.enter(c); victim != nil {
+			_ = beneath(victim).Close()
+		}
+		return context.WithValue(ctx, connKey{}, c)
+	}
+	s.ConnState = h.noteState
+	return h
+}
+
+// Open returns the number of connections.
+func (h *HTTP) Open() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.visitors)
+}
+
+// enter adds c, and returns the connection that must make room for it, if any.
+func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.visitors) >= h.limit {
+		oldest := h.idle.Front()
+		if oldest == nil || h.busy.Len() > share(h.limit) {
+			oldest = h.busy.Front()
+		}
+		victim = oldest.Value.(net.Conn)
+		h.removeLocked(victim)
+	}
+	h.visitors[c] = &visitor{place: h.idle.PushBack(c)}
+	return victim
+}
+
+func (h *HTTP) noteState(c net.Conn, state http.ConnState) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch v := h.visitors[c]; {
+	case v == nil:
+	case state == http.StateHijacked:
+		v.hijacked = true
+	case state == http.StateClosed:
+		h.removeLocked(c)
+	}
+}
+
+func (h *HTTP) addHandlers(c net.Conn, n int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch v := h.visitors[c]; {
+	case v == nil:
+	case v.hijacked:
+		h.removeLocked(c)
+	default:
+		h.listOf(v).Remove(v.place)
+		v.handlers += n
+		v.place = h.listOf(v).PushBack(c)
+	}
+}
+
+func (h *HTTP) removeLocked(c net.Conn) {
+	v := h.visitors[c]
+	h.listOf(v).Remove(v.place)
+	delete(h.visitors, c)
+}
+
+func (h *HTTP) listOf(v *visitor) *list.List {
+	if v.handlers > 0 {
+		return &h.busy
+	}
+	return &h.idle
+}

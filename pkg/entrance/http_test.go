@@ -1,0 +1,38 @@
+package entrance
+
+import (
+	"net"
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestHTTPMakesRoom(t *testing.T) {
+	h := &HTTP{limit: 8, visitors: map[net.Conn]*visitor{}}
+	var all []net.Conn
+	enter := func() net.Conn {
+		all = append(all, &conn{})
+		return h.enter(all[len(all)-1])
+	}
+	for range h.limit {
+		require.Nil(t, enter())
+	}
+	h.addHandlers(all[0], 1)
+	h.addHandlers(all[1], 1)
+	h.addHandlers(all[1], -1)
+	require.Same(t, all[2], enter(), "it has been idle longest")
+	h.addHandlers(all[2], 1) // Its request was under way.
+
+	for _, c := range all[3:] {
+		h.addHandlers(c, 1)
+	}
+	require.Same(t, all[0], enter(), "busy connections leave no room for new ones")
+
+	h.noteState(all[3], http.StateHijacked)
+	require.Equal(t, 8, h.Open())
+	h.addHandlers(all[3], -1)
+	h.noteState(all[1], http.StateClosed)
+	require.Equal(t, 6, h.Open())
+	require.Equal(t, 6, h.idle.Len()+h.busy.Len())
+}
