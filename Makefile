@@ -125,6 +125,7 @@ test-dist:
 run: build
 	exec ./bin/pebbledash --data-dir=data --log-format=console \
 		--listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379 \
+		--cors=http://127.0.0.1:2379 --host-whitelist=localhost,127.0.0.1 \
 		--listen-operators-urls=http://127.0.0.1:2383 --console $(ARGS)
 
 .PHONY: cluster
