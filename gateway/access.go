@@ -68,12 +68,10 @@ func (a *access) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if rest, ok := strings.CutPrefix(r.URL.Path, jsonAlias); ok {
 		r.URL.Path = jsonPath + rest
 	}
-	if r.TLS == nil {
-		if host := hostname(r); !allowed(a.hosts, host) {
-			a.refuseHost(w, host)
-			return
-		}
-	} else if a.server.ignoresName(r) {
+	if !a.server.CheckHost(w, r) {
+		return
+	}
+	if r.TLS != nil && a.server.ignoresName(r) {
 		http.Error(w, "CommonName of client sending a request against gateway will be ignored and not used as expected", http.StatusBadRequest)
 		return
 	}
@@ -96,6 +94,23 @@ func (a *access) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	a.next.ServeHTTP(w, r)
+}
+
+// CheckHost reports whether a request has TLS or a host of Config.HostWhitelist. If not, it answers
+// the request.
+func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
+	if host := hostname(r); r.TLS == nil && !allowed(s.access.hosts, host) {
+		s.access.refuseHost(w, host)
+		return false
+	}
+	return true
+}
+
+// HasForeignOrigin reports whether a request names an origin other than the host that it asks.
+func HasForeignOrigin(r *http.Request) bool {
+	origin := r.Header.Get("Origin")
+	_, host, ok := strings.Cut(origin, "://")
+	return origin != "" && (!ok || host != r.Host)
 }
 
 func (a *access) refuseHost(w http.ResponseWriter, host string) {

@@ -25,11 +25,19 @@ func (c Caller) User() string { return c.by.who.User }
 // MayRead says whether the caller may read the keys from key to end.
 func (c Caller) MayRead(key, end []byte) bool { return c.by.CheckRange(c.by.who, key, end) == nil }
 
+// Visible is MayRead of one key, for member.VersionsRequest.
+func (c Caller) Visible(key []byte) (bool, error) { return c.MayRead(key, nil), nil }
+
+// IsKnown reports whether a request comes from a user, or with a verified certificate.
+func (c Caller) IsKnown(r *http.Request) bool {
+	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+}
+
 // MaySeeValues says whether a request may be answered with values of keys: one of a user, or with a
 // certificate. While nobody has to say who they are, it must come from this machine, and not from a
 // page that has given this machine a name of its own.
 func (c Caller) MaySeeValues(r *http.Request) bool {
-	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0 || isLocal(r) && isAddress(r.Host)
+	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }
 
 // isLocal says whether a request comes from this machine, by its loopback.
@@ -69,6 +77,9 @@ func (s *Server) Caller(r *http.Request) (Caller, error) {
 	if err == nil {
 		err = somebody(by)
 	}
+	if err == nil && by.Enabled() {
+		_, err = by.User(by.who.User) // A certificate or a JSON Web Token outlives its user.
+	}
 	return Caller{by}, toGRPC(err)
 }
 
@@ -77,7 +88,9 @@ func (s *Server) Caller(r *http.Request) (Caller, error) {
 func (s *Server) logIn(ctx context.Context, name, password string) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := s.logins.get(key); ok {
-		if _, good := s.auth.tokens.Verify(s.auth.current(), token); good {
+		// A JSON Web Token stays valid after a change of users and roles, but permits nothing.
+		st := s.auth.current()
+		if who, good := s.auth.tokens.Verify(st, token); good && who.Revision >= st.Revision() {
 			return token, nil
 		}
 	}

@@ -51,6 +51,7 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	if err != nil {
 		return err
 	}
+	req.Visible = Caller{by}.Visible
 	send := func(msg *historypb.VersionsResponse) error {
 		if err := s.stillMayRead(ctx, by, read); err != nil {
 			return err
@@ -111,7 +112,7 @@ func (s *historyServer) tell(ctx context.Context, req *member.VersionsRequest, b
 // emit may end it by an error, which is returned as it is.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
-	req.Serializable = true
+	req.Serializable, req.Visible = true, by.Visible
 	if !by.MayRead(req.Key, req.End) {
 		return rpctypes.ErrGRPCPermissionDenied
 	}

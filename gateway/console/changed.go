@@ -161,7 +161,7 @@ func (c *console) isWanted(p *changesPage, key []byte) bool {
 	return p.Of == "" || strings.HasPrefix(string(key[len(path):]), p.Of+"/") || string(key) == c.Prefix.Join("namespaces/"+p.Of)
 }
 
-// recent reads changes that no compaction has freed, the last first. Who asks may read the range.
+// recent reads changes that no compaction has freed, the last first.
 func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	if p.Head.From < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted
@@ -169,7 +169,7 @@ func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *ch
 	read, to := 0, p.Head.To
 	for revisions := int64(firstRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && !all.cut; revisions *= 2 {
 		from := max(p.Head.From+1, to-revisions+1)
-		err := c.Source.Changes(ctx, ask.Key, ask.End, from, to, func(e *mvccpb.Event) error {
+		err := c.eachChange(ctx, ask.Key, ask.End, from, to, func(e *mvccpb.Event) error {
 			read++
 			if c.isWanted(p, e.Kv.Key) {
 				v := versionOf(e.Kv)

@@ -51,8 +51,7 @@ type Config struct {
 	Name string
 	// API is the operators' API. Requests are passed on to it with what says who asks.
 	API http.Handler
-	// Verify judges the certificate of who asks, and Caller says who that is.
-	Verify func(*http.Request) error
+	// Caller authenticates a request; operators.Server's does.
 	Caller func(*http.Request) (gateway.Caller, error)
 	Prefix route.Prefix
 	// QuotaBytes is what all versions of keys may take, 0 or less is any.
@@ -166,13 +165,10 @@ func (c *console) guard(next http.Handler) http.Handler {
 			http.Error(w, "pages of other sites may not ask", http.StatusForbidden)
 			return
 		}
-		who, err := gateway.Caller{}, c.Verify(r)
-		if err == nil {
-			who, err = c.Caller(r)
-		}
+		who, err := c.Caller(r)
 		if err != nil {
 			h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
-			http.Error(w, "a user of the store must say who they are", http.StatusUnauthorized)
+			http.Error(w, "the console needs a client's credentials: "+failureOf(err).Text, http.StatusUnauthorized)
 			return
 		}
 		if !who.MaySeeValues(r) {
@@ -191,8 +187,7 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	_, host, ok := strings.Cut(r.Header.Get("Origin"), "://")
-	return r.Header.Get("Origin") != "" && (!ok || host != r.Host)
+	return gateway.HasForeignOrigin(r)
 }
 
 // errForbidden says that whoever asks may not see something.

@@ -17,7 +17,7 @@ import (
 // told nothing: there is no store to be read here.
 func TestStrangers(t *testing.T) {
 	pages, err := New(Config{
-		API: http.NotFoundHandler(), Verify: func(*http.Request) error { return nil },
+		API:    http.NotFoundHandler(),
 		Caller: func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },
 		Prefix: "/registry", Gatherer: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
 	})

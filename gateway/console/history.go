@@ -1,6 +1,7 @@
 package console
 
 import (
+	"fmt"
 	"net/http"
 	"regexp"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/history"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -135,16 +137,37 @@ func at(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10
 // plainWord is what no shell takes for anything else.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
 
-// command returns a command of "pebbledash history", to be copied into a shell.
+// command returns a command of "pebbledash history", to be copied into a shell. It has printable
+// characters only, because a terminal obeys pasted control characters even between quotes. It is
+// empty if an argument can't be written so.
 func command(name string, args ...string) string {
 	text := "pebbledash history " + name
 	for _, arg := range args {
-		if !plainWord.MatchString(arg) {
+		switch {
+		case plainWord.MatchString(arg):
+		case terminal.Line(arg) == arg:
 			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
+			return ""
+		default:
+			arg = `"$(printf '` + octal(arg) + `')"`
 		}
 		text += " " + arg
 	}
 	return text
+}
+
+// octal returns a format for the shell's printf that prints s.
+func octal(s string) string {
+	var format []byte
+	for i := range len(s) {
+		if plainWord.MatchString(s[i:i+1]) && (i > 0 || s[i] != '-') {
+			format = append(format, s[i])
+		} else {
+			format = fmt.Appendf(format, `\%03o`, s[i])
+		}
+	}
+	return string(format)
 }
 
 // commandFor returns a command about a key, empty for those that the command would take for something

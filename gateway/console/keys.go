@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -28,12 +27,6 @@ type keysPage struct {
 	More    string // the name behind which the next page begins
 	After   string
 	Then    then
-}
-
-// read answers a serializable read of this member.
-func (c *console) read(ctx context.Context, key, end []byte, limit int64, keysOnly bool) (evaluate.Result, error) {
-	op := &evaluate.Range{Key: key, End: end, Limit: limit, KeysOnly: keysOnly}
-	return c.Source.Read(ctx, op, true, member.TableVersion{})
 }
 
 // endOf returns the first key behind all that begin with prefix, as etcd's API has it.
@@ -61,9 +54,6 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	start, end := []byte(p.Prefix), endOf(p.Prefix)
 	if len(start) == 0 {
 		start = []byte{0}
-	}
-	if !callerOf(r).MayRead(start, end) {
-		return "", nil, errForbidden
 	}
 	for i := range p.Prefix {
 		if p.Prefix[i] == '/' && i > 0 {

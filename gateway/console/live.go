@@ -79,8 +79,8 @@ func (c *console) since(r *http.Request, from int64) (answer changes, err error)
 	if len(s.start) == 0 {
 		s.start = []byte{0}
 	}
-	if !callerOf(r).MayRead(s.start, s.end) {
-		return answer, errForbidden
+	if err := checkRange(r.Context(), s.start, s.end); err != nil {
+		return answer, err
 	}
 	// In a large cluster there would be nothing else to see.
 	s.hidesHeartbeats = q.Get("all") != "yes" && !history.IsHeartbeat(c.root(), prefix)
@@ -136,7 +136,7 @@ type stretch struct {
 
 // changesIn adds the changes of a stretch, and says where to go on if there are more than fit.
 func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
-	err := c.Source.Changes(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
+	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if s.hidesHeartbeats && history.IsHeartbeat(c.root(), string(e.Kv.Key)) {
 			return nil
 		}

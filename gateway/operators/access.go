@@ -2,6 +2,7 @@ package operators
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"google.golang.org/grpc/codes"
@@ -28,16 +29,41 @@ type direct struct{ *Config }
 // proxiedUser is the header in which a kube-apiserver says for whom it asks.
 const proxiedUser = "X-Remote-User"
 
+// errAnonymous keeps callers from going around kube-apiserver's RBAC.
+var errAnonymous = errors.New("with --operators-kubeconfig a direct request needs a client certificate or a user of the store")
+
+// identify returns the caller of a direct request, for the API and the console.
+func (d direct) identify(r *http.Request) (gateway.Caller, error) {
+	if err := d.Verify(r); err != nil {
+		return gateway.Caller{}, err
+	}
+	who, err := d.Caller(r)
+	if err == nil && d.Kubeconfig != "" && !who.IsKnown(r) {
+		err = errAnonymous
+	}
+	return who, err
+}
+
+// refuseForeignPages refuses requests from web pages of other sites. A browser opens a WebSocket for
+// any page, and adds its user's credentials. kube-apiserver passes on the Origin of its own clients,
+// and no page can set its header.
+func (d direct) refuseForeignPages(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, proxied := r.Header[proxiedUser]; !proxied && gateway.HasForeignOrigin(r) {
+			http.Error(w, "pages of other sites may not ask", http.StatusForbidden)
+		} else if d.CheckHost(w, r) {
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
 // AuthenticateRequest implements authenticator.Request.
 func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
 		// A kube-apiserver that is not known, or not yet. Its users have no rights of the store's.
 		return nil, false, nil
 	}
-	if d.Verify(r) != nil {
-		return nil, false, nil // as if there were no certificate
-	}
-	who, err := d.Caller(r)
+	who, err := d.identify(r)
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unavailable, codes.DeadlineExceeded:

@@ -7,9 +7,8 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/wait"
-	"k8s.io/apiserver/pkg/authentication/authenticator"
+	"k8s.io/apiserver/pkg/authentication/group"
 	"k8s.io/apiserver/pkg/authentication/request/headerrequest"
-	"k8s.io/apiserver/pkg/authorization/authorizer"
 	"k8s.io/apiserver/pkg/authorization/authorizerfactory"
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
 	"k8s.io/client-go/kubernetes"
@@ -34,16 +33,9 @@ const (
 	kubeBurst = 400
 )
 
-// kube recognises the users of a kube-apiserver that asks for them, and asks it what they
-// may do.
-type kube struct {
-	authenticator authenticator.Request
-	authorizer    authorizer.Authorizer
-}
-
-// delegate follows the kube-apiserver until ctx ends. It does not wait for it: that one may
-// need this member to start.
-func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*kube, error) {
+// delegate returns the gate for users of a kube-apiserver, which it follows until ctx ends. It does
+// not wait for kube-apiserver, which may need this member to start.
+func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", kubeconfig, err)
@@ -71,13 +63,14 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*kub
 		return nil, err
 	}
 	logger.Info("the operators' API asks a kube-apiserver what its users may see", "server", config.Host)
-	return &kube{
-		authenticator: headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
+	return &gate{
+		// kube-aggregator asks for OpenAPI without groups, and RBAC opens it to system:authenticated.
+		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),
 			headerrequest.StringSliceProviderFunc(headers.UIDHeaders),
 			headerrequest.StringSliceProviderFunc(headers.GroupHeaders),
-			headerrequest.StringSliceProviderFunc(headers.ExtraHeaderPrefixes)),
+			headerrequest.StringSliceProviderFunc(headers.ExtraHeaderPrefixes))),
 		authorizer: may,
 	}, nil
 }

@@ -11,8 +11,11 @@
 //  2. A kube-apiserver that has an APIService for this API asks for its users. It proves
 //     itself by its front proxy's certificate, and says by its authorization what they may see
 //     (delegation.go).
-//  3. Whoever asks for versions of an object must have the right to read the object (rights.go).
-//  4. Nobody can change anything.
+//  3. Beside such a kube-apiserver, a direct request without a user or a certificate is refused.
+//  4. Versions of an object need the right to read the object. It is checked for each key, where the
+//     member reads it (rights.go).
+//  5. A watch is authenticated and authorized again before each batch of events (recheck.go).
+//  6. Nobody can change anything.
 //
 // # Invariants
 //

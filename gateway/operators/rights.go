@@ -48,72 +48,94 @@ func (r *rights) resource(path string) schema.GroupResource {
 	return everything
 }
 
-// check returns an error if whoever asks may not read what a query is about, and else what says
-// of each object whether they may.
-func (r *rights) check(ctx context.Context, q *query) (func(*place) bool, error) {
+// check returns the caller's filter of keys, which alone decides what is read. It refuses a query
+// for a resource or an object that the caller may not read, so that the answer is no empty list.
+func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
-		return nil, apierrors.NewUnauthorized("nobody asks")
+		return nil, apierrors.NewUnauthorized("the request has no user")
 	}
-	may := r.asKube(ctx, who)
+	named, allowed := place{path: q.path, namespace: q.namespace, name: q.name}, q.path == ""
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
 				errors.New("objects are shown only to this machine while the store has no users: switch authentication on, or have clients show certificates"))
 		}
-		may = func(at place) bool {
-			key := strings.TrimSuffix(string(r.prefix), "/") + "/" + at.path + "/"
-			if at.namespace != "" {
-				key += at.namespace + "/"
-			}
-			if at.name != "" {
-				return by.MayRead([]byte(key+at.name), nil)
-			}
-			return by.MayRead([]byte(key), []byte(key[:len(key)-1]+string(rune('/'+1))))
+		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
+	} else {
+		by := &kubeUser{rights: r, who: who, known: map[place]bool{}}
+		visible = func(key []byte) (bool, error) { return by.mayReadAny(ctx, q.grants(placeOf(r.prefix, key))...) }
+		if !allowed {
+			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	known := map[place]bool{}
-	remembered := func(at place) bool {
-		allowed, ok := known[at]
-		if !ok {
-			allowed = may(at)
-			known[at] = allowed
-		}
-		return allowed
+	if err == nil && !allowed {
+		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("reading versions needs the permission to read the object"))
 	}
-	if q.path == "" {
-		return func(at *place) bool {
-			if at.path == namespacesPath {
-				return remembered(place{path: at.path, name: at.name})
-			}
-			return q.namespace == "" && remembered(place{path: at.path}) ||
-				at.namespace != "" && remembered(place{path: at.path, namespace: at.namespace})
-		}, nil
-	}
-	if !may(place{path: q.path, namespace: q.namespace, name: q.name}) {
-		return nil, apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("who may not read an object may not read its versions"))
-	}
-	return func(*place) bool { return true }, nil
+	return visible, err
 }
 
-// asKube asks kube-apiserver. An answer that does not come is a no.
-func (r *rights) asKube(ctx context.Context, who user.Info) func(place) bool {
-	return func(at place) bool {
-		if r.kube == nil {
-			return false
-		}
-		resource := r.resource(at.path)
-		what := authorizer.AttributesRecord{
-			User: who, Verb: "list", Namespace: at.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
-			ResourceRequest: true,
-		}
-		if at.name != "" {
-			what.Verb, what.Name = "get", at.name
-		}
-		if at.path == namespacesPath {
-			what.Namespace = at.name // as kube-apiserver has it
-		}
-		decision, _, err := r.kube.Authorize(ctx, what)
-		return err == nil && decision == authorizer.DecisionAllow
+// grants returns places that contain an object: the permission for any of them shows it. The widest
+// comes first, because one answer for it serves most objects.
+func (q *query) grants(at *place) (all []place) {
+	if at == nil {
+		return nil
 	}
+	wide := place{path: at.path}
+	if q.name != "" {
+		wide.name = at.name
+	}
+	if q.namespace == "" {
+		all = append(all, wide)
+	}
+	switch {
+	case at.namespace != "":
+		all = append(all, place{path: at.path, namespace: at.namespace, name: wide.name})
+	case at.path == namespacesPath:
+		all = append(all, *at)
+	}
+	return all
+}
+
+// kubeUser is a user of kube-apiserver during one request.
+type kubeUser struct {
+	*rights
+	who   user.Info
+	known map[place]bool
+}
+
+// mayReadAny reports whether the user may read one of the places. It fails if kube-apiserver does not
+// answer: a list must not silently lack objects.
+func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error) {
+	for _, at := range places {
+		allowed, ok := u.known[at]
+		if !ok {
+			decision, _, err := u.kube.Authorize(ctx, u.attributes(at))
+			if err != nil {
+				return false, err
+			}
+			allowed = decision == authorizer.DecisionAllow
+			u.known[at] = allowed
+		}
+		if allowed {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// attributes describes the request that would read a place from kube-apiserver.
+func (u *kubeUser) attributes(at place) authorizer.AttributesRecord {
+	resource := u.resource(at.path)
+	a := authorizer.AttributesRecord{
+		User: u.who, Verb: "list", Namespace: at.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
+		ResourceRequest: true,
+	}
+	if at.name != "" {
+		a.Verb, a.Name = "get", at.name
+	}
+	if at.path == namespacesPath {
+		a.Namespace = at.name // as kube-apiserver has it
+	}
+	return a
 }

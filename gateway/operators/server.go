@@ -23,6 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -48,8 +49,10 @@ type Config struct {
 	Caller func(*http.Request) (gateway.Caller, error)
 	// Verify judges the certificate of who asks directly.
 	Verify func(*http.Request) error
-	Routes *route.Table
-	Prefix route.Prefix
+	// CheckHost refuses a request for a foreign host name; gateway.Server's does.
+	CheckHost func(http.ResponseWriter, *http.Request) bool
+	Routes    *route.Table
+	Prefix    route.Prefix
 	// Kubeconfig names the kube-apiserver whose users may ask through it; empty for none.
 	Kubeconfig string
 	Logger     *slog.Logger
@@ -58,9 +61,11 @@ type Config struct {
 
 // Server serves the API.
 type Server struct {
-	http  *http.Server
-	api   *genericapiserver.GenericAPIServer
-	pages *http.ServeMux
+	direct      direct
+	connections *entrance.HTTP
+	http        *http.Server
+	api         *genericapiserver.GenericAPIServer
+	pages       *http.ServeMux
 	// ctx ends with the server.
 	ctx  context.Context //nolint:containedctx // The server's life.
 	stop context.CancelFunc
@@ -72,12 +77,13 @@ const (
 	// requestTimeout is how long the first count of a large store may take.
 	requestTimeout = time.Minute
 	headerTimeout  = 10 * time.Second
+	idleTimeout    = 2 * time.Minute
 	headerBytes    = 64 << 10
 )
 
 // New makes a server. Stop must follow, also if Serve was never called.
 func New(cfg Config) (*Server, error) {
-	s := &Server{}
+	s := &Server{direct: direct{&cfg}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	if err := s.build(&cfg); err != nil {
 		s.stop()
@@ -86,10 +92,11 @@ func New(cfg Config) (*Server, error) {
 	s.pages = http.NewServeMux()
 	s.pages.Handle("/", s.api.Handler)
 	s.http = &http.Server{
-		Handler: s.pages, ReadHeaderTimeout: headerTimeout, MaxHeaderBytes: headerBytes,
+		Handler: s.direct.refuseForeignPages(s.pages), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: headerBytes,
 		BaseContext: func(net.Listener) context.Context { return s.ctx },
 		ErrorLog:    slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
 	}
+	s.connections = entrance.LimitHTTP(s.http)
 	return s, nil
 }
 
@@ -114,17 +121,19 @@ func (s *Server) build(cfg *Config) error {
 	server.OpenAPIV3Config = genericapiserver.DefaultOpenAPIV3Config(v1alpha1.GetOpenAPIDefinitions, names)
 	server.OpenAPIConfig.Info.Title, server.OpenAPIV3Config.Info.Title = "Pebbledash", "Pebbledash"
 
-	server.Authentication.Authenticator = direct{cfg}
-	server.Authorization.Authorizer = readOnly(nil)
+	g := &gate{s.direct, readOnly(nil)}
 	mayRead := newRights(cfg.Prefix, nil)
 	if cfg.Kubeconfig != "" {
 		k, err := delegate(s.ctx, cfg.Kubeconfig, cfg.Logger)
 		if err != nil {
 			return err
 		}
-		server.Authentication.Authenticator = union.New(k.authenticator, direct{cfg})
-		server.Authorization.Authorizer = readOnly(k.authorizer)
+		g = &gate{union.New(k.authenticator, s.direct), readOnly(k.authorizer)}
 		mayRead.kube = k.authorizer
+	}
+	server.Authentication.Authenticator, server.Authorization.Authorizer = g.authenticator, g.authorizer
+	server.BuildHandlerChainFunc = func(api http.Handler, c *genericapiserver.Config) http.Handler {
+		return keepOriginal(genericapiserver.DefaultBuildHandlerChain(api, c))
 	}
 
 	api, err := server.Complete(nil).New("pebbledash", genericapiserver.NewEmptyDelegate())
@@ -132,7 +141,7 @@ func (s *Server) build(cfg *Config) error {
 		return err
 	}
 	group := genericapiserver.NewDefaultAPIGroupInfo(v1alpha1.GroupVersion.Group, scheme, metav1.ParameterCodec, codecs)
-	group.VersionedResourcesStorageMap[v1alpha1.GroupVersion.Version] = storages(cfg, mayRead)
+	group.VersionedResourcesStorageMap[v1alpha1.GroupVersion.Version] = storages(cfg, g, mayRead)
 	if err := api.InstallAPIGroup(&group); err != nil {
 		return err
 	}
@@ -142,7 +151,7 @@ func (s *Server) build(cfg *Config) error {
 	return nil
 }
 
-func storages(cfg *Config, mayRead *rights) map[string]rest.Storage {
+func storages(cfg *Config, g *gate, mayRead *rights) map[string]rest.Storage {
 	// A process starts later than the one before it has made its last version.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	count := &counter{source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
@@ -152,7 +161,7 @@ func storages(cfg *Config, mayRead *rights) map[string]rest.Storage {
 		{kind: raftGroups(), collection: newCollection(first, lookAtGroups(cfg.Source))},
 		{kind: storedResources(), collection: newCollection(first, count.look), visible: count.mayRead},
 	} {
-		s.clock = cfg.Clock
+		s.clock, s.gate = cfg.Clock, g
 		all[s.plural] = s
 	}
 	v := newVersions(cfg, mayRead)
@@ -162,6 +171,12 @@ func storages(cfg *Config, mayRead *rights) map[string]rest.Storage {
 
 // API is the API without a listener.
 func (s *Server) API() http.Handler { return s.api.Handler }
+
+// Caller authenticates a direct request as the API does.
+func (s *Server) Caller(r *http.Request) (gateway.Caller, error) { return s.direct.identify(r) }
+
+// Connections returns the number of open connections.
+func (s *Server) Connections() int { return s.connections.Open() }
 
 // Handle adds pages below a path, beside the API. They see to it themselves who may ask. There
 // must not be any requests yet.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // watchInterval is how often a watch looks for what has changed.
@@ -38,6 +39,7 @@ type storage struct {
 	kind
 	collection *collection
 	clock      clock.Clock
+	gate       *gate
 	// visible says whether whoever asks may see an object; nil if everybody may.
 	visible func(context.Context, object) bool
 }
@@ -132,7 +134,9 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		first, err = w.begin(ctx, initial)
+		// NB: k8s.io/apiserver sets SendInitialEvents by default, and panics at a bookmark that the
+		// client has not allowed.
+		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)
 		if bad != nil {
@@ -176,36 +180,42 @@ func (w *watcher) begin(ctx context.Context, bookmark bool) ([]watch.Event, erro
 	return events, nil
 }
 
-// run sends events until the client, or the server, has had enough.
+// run sends events until the client or the server ends the watch, or the user loses the right to it.
 func (w *watcher) run(ctx context.Context, events []watch.Event) {
 	defer close(w.events)
+	if err := w.follow(ctx, events); err != nil && ctx.Err() == nil {
+		status := apierrors.NewInternalError(err).Status()
+		if known, ok := err.(apierrors.APIStatus); ok {
+			status = known.Status()
+		}
+		w.send(ctx, watch.Event{Type: watch.Error, Object: &status})
+	}
+}
+
+func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 	ticker := w.storage.clock.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
+		// The check follows the read, so that no event is newer than the rights that show it.
+		checked, err := w.storage.gate.recheck(ctx)
+		if err != nil {
+			return err
+		}
 		for _, e := range events {
-			if !w.send(ctx, e) {
-				return
+			if !w.send(checked, e) {
+				return nil
 			}
 		}
 		select {
 		case <-ticker.C():
 		case <-w.out.StopChan():
-			return
+			return nil
 		case <-ctx.Done():
-			return
+			return nil
 		}
-		var err error
-		var version uint64
-		if events, version, err = w.storage.collection.since(ctx, w.version); err != nil {
-			status := apierrors.NewInternalError(err).Status()
-			if known, ok := err.(apierrors.APIStatus); ok {
-				status = known.Status()
-			}
-			events = []watch.Event{{Type: watch.Error, Object: &status}}
-			w.send(ctx, events[0])
-			return
+		if events, w.version, err = w.storage.collection.since(ctx, w.version); err != nil {
+			return err
 		}
-		w.version = version
 	}
 }
 
@@ -235,7 +245,13 @@ func (k *kind) ConvertToTable(_ context.Context, in runtime.Object, options runt
 	}
 	row := func(o runtime.Object) error {
 		if one, ok := o.(object); ok {
-			table.Rows = append(table.Rows, metav1.TableRow{Cells: k.cells(one), Object: runtime.RawExtension{Object: o}})
+			cells := k.cells(one)
+			for i, cell := range cells {
+				if text, ok := cell.(string); ok {
+					cells[i] = terminal.Line(text) // kubectl escapes only some control characters.
+				}
+			}
+			table.Rows = append(table.Rows, metav1.TableRow{Cells: cells, Object: runtime.RawExtension{Object: o}})
 		}
 		return nil
 	}

@@ -34,7 +34,7 @@ import (
 
 const (
 	// A page of a list has at most pageVersions versions. It ends earlier when it has pageBytes,
-	// or when scanBytes were read for it, of objects that whoever asks may not see.
+	// or when scanBytes were read for it, of objects without the selected labels.
 	pageVersions = 500
 	pageBytes    = 8 << 20
 	scanBytes    = 64 << 20
@@ -268,6 +268,20 @@ func placeOf(prefix route.Prefix, key []byte) *place {
 	return p
 }
 
+// keys returns the range of a place, as in a Range. Empty fields stand for all.
+func (p place) keys(prefix route.Prefix) (key, end []byte) {
+	folder := strings.TrimSuffix(string(prefix), "/")
+	for _, part := range []string{p.path, p.namespace} {
+		if part != "" {
+			folder += "/" + part
+		}
+	}
+	if p.name != "" {
+		return []byte(folder + "/" + p.name), nil
+	}
+	return []byte(folder + "/"), append([]byte(folder), '/'+1)
+}
+
 // errFull ends a page.
 var errFull = errors.New("the page is full")
 
@@ -275,8 +289,7 @@ var errFull = errors.New("the page is full")
 type page struct {
 	*versions
 	*query
-	ctx     context.Context //nolint:containedctx // The request's.
-	may     func(*place) bool
+	may     func(key []byte) (bool, error)
 	list    v1alpha1.ObjectVersionList
 	past    history.Past
 	bytes   int
@@ -295,14 +308,14 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many histories are read at once", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, ctx: ctx, may: may, past: history.Past{Plain: func(_, value []byte) string {
+	p := &page{versions: s, query: q, may: may, past: history.Past{Plain: func(_, value []byte) string {
 		return fmt.Sprintf("%d bytes that are no object", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
 		// The versions of one object may be on several pages.
-		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to}
+		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		err = s.source.Versions(ctx, &rest, p.begin, func(v *member.PastVersion) error {
 			return p.add(v, v.Rev.Main <= q.after.Revision)
 		})
@@ -327,21 +340,25 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 
 // span returns the request for the keys that a query is about.
 func (p *page) span() member.VersionsRequest {
-	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions}
-	path := strings.TrimSuffix(string(p.prefix), "/") + "/"
+	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
+	at := place{path: p.path, namespace: p.namespace, name: p.name}
 	switch {
 	case p.path == "":
-		r.Namespace = p.namespace
-	case p.namespace == "":
-		path += p.path + "/"
-	default:
-		path += p.path + "/" + p.namespace + "/"
+		r.Namespace, at = p.namespace, place{}
+	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
+		at.name = "" // Any namespace may have an object of the name.
 	}
-	r.Key, r.End = []byte(path), []byte(path[:len(path)-1]+string(rune('/'+1)))
-	if p.name != "" && (p.namespace != "" || objects.ScopeOf(p.path) == objects.ClusterWide) {
-		r.Key, r.End = []byte(path+p.name), nil
-	}
+	r.Key, r.End = at.keys(p.prefix)
 	return r
+}
+
+// visible reports whether the query is about a key, and the caller may read it. The page gets no
+// other key, so its continue token names none.
+func (p *page) visible(key []byte) (bool, error) {
+	if at := placeOf(p.prefix, key); at == nil || !p.wants(at) {
+		return false, nil
+	}
+	return p.may(key)
 }
 
 func (p *page) begin(h *member.VersionsHead) error {
@@ -377,15 +394,13 @@ func (q *query) wants(at *place) bool {
 // add adds a version to the page, unless it is only needed for what the next one has changed.
 func (p *page) add(v *member.PastVersion, before bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
-	if at := placeOf(p.prefix, v.Key); at != nil && p.wants(at) && p.may(at) {
-		item, labelled, err := p.tell(v, at)
-		if err != nil {
-			return err
-		}
-		if !before && labelled {
-			p.list.Items = append(p.list.Items, *item)
-			p.bytes += len(v.Value)
-		}
+	item, labelled, err := p.tell(v, placeOf(p.prefix, v.Key))
+	if err != nil {
+		return err
+	}
+	if !before && labelled {
+		p.list.Items = append(p.list.Items, *item)
+		p.bytes += len(v.Value)
 	}
 	p.marked.Key, p.marked.Revision = v.Key, v.Rev.Main
 	if len(p.list.Items) >= p.limit || p.bytes >= pageBytes || p.scanned >= scanBytes {

@@ -284,11 +284,14 @@ func (t *TLS) Asking() *tls.Config {
 	return c
 }
 
-// Verify judges who has come to a listener with the configuration Asking as the one of
-// Server would have, and notes what vouches for them in the request.
+// Verify checks a request's certificate as the configuration of Server would have, and adds the
+// verified chains to the request. If there are authorities, a request without TLS fails.
 func (t *TLS) Verify(r *http.Request) error {
-	if r.TLS == nil || t.ca == nil {
+	if t.ca == nil {
 		return nil
+	}
+	if r.TLS == nil {
+		return errors.New("clients need a certificate, and this connection has no TLS")
 	}
 	shown := r.TLS.PeerCertificates
 	if len(shown) == 0 {

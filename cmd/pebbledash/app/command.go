@@ -125,6 +125,11 @@ kube-apiserver's --etcd-servers at it.
 
 The flags are etcd's. Each flag has a variable: --data-dir can be set as
 ETCD_DATA_DIR. A flag wins over its variable.`,
+		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
+			if cmd.HasParent() {
+				createPrivately()
+			}
+		},
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args: func(_ *cobra.Command, args []string) error {

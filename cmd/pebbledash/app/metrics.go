@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/pebbledash/pebbledash/gateway/operators"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 )
 
@@ -62,4 +63,16 @@ func fileLimit() float64 {
 		return 0
 	}
 	return float64(l.Cur)
+}
+
+// operatorsConnections counts the connections of the operators' API. s is nil if it is off.
+func operatorsConnections(s *operators.Server) prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_operators_connections", Help: "Open connections of --listen-operators-urls.",
+	}, func() float64 {
+		if s == nil {
+			return 0
+		}
+		return float64(s.Connections())
+	})
 }

@@ -105,6 +105,9 @@ func open(ctx context.Context, env *Env) (server, error) {
 		traces.stop(context.Background())
 		return nil, err
 	}
+	if err := member.MakePrivate(c.DataDir); err != nil {
+		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
+	}
 	j.hub.Start(j.member, j.member.Closed())
 	j.gateway = gateway.New(j.gatewayConfig(ver, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
@@ -118,6 +121,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 			return nil, errors.Join(err, j.Stop(context.Background()))
 		}
 	}
+	env.Registry.MustRegister(operatorsConnections(j.operators))
 	j.keepHeap()
 	serving.InstallPages(j.gateway.Ops(), c.Flags, ver, etcdversion.Version)
 	return j, nil
@@ -128,13 +132,13 @@ func (j *joined) openOperators(prefix route.Prefix) (err error) {
 	env, c := j.env, j.env.Config
 	j.operators, err = operators.New(operators.Config{
 		Source: j.member, HistoryTurn: j.gateway.HistoryTurn, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
-		Kubeconfig: c.OperatorsKubeconfig, Logger: env.Logger, Clock: env.Clock,
+		Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil || !c.Console {
 		return err
 	}
 	pages, err := console.New(console.Config{
-		Source: j.member, API: j.operators.API(), Caller: j.gateway.Caller, Verify: env.VerifyClient, Prefix: prefix, Name: c.Name,
+		Source: j.member, API: j.operators.API(), Caller: j.operators.Caller, Prefix: prefix, Name: c.Name,
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
 		History: j.gateway.History, Logger: env.Logger, Clock: env.Clock,
 	})

@@ -127,6 +127,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if err != nil {
 		return err
 	}
+	createPrivately()
 	stopFollowing := follow(certs)
 	defer stopFollowing()
 	defer func() { err = errors.Join(err, env.closeListeners()) }()

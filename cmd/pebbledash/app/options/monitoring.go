@@ -56,9 +56,16 @@ func (o *MonitoringOptions) Validate() []error {
 	return errs
 }
 
+// applyTo comes after that of SecurityOptions.
 func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.ListenMetricsURLs = o.ListenMetricsURLs.list()
 	c.ListenOperatorsURLs, c.OperatorsKubeconfig = o.ListenOperatorsURLs.list(), o.OperatorsKubeconfig
+	for _, u := range c.ListenOperatorsURLs {
+		if !Secure(u) && c.TLS.TrustedCAFile != "" {
+			c.Warnings = append(c.Warnings, fmt.Sprintf(
+				"--listen-operators-urls=%s refuses every request: with --trusted-ca-file clients need a certificate, so use https", u.String()))
+		}
+	}
 	c.Console = o.Console
 	c.EnablePprof = o.EnablePprof
 	c.ExtensiveMetrics = o.Metrics == extensiveMetrics

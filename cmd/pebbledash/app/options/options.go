@@ -188,7 +188,7 @@ func (c CompletedOptions) Validate() []error {
 func (c CompletedOptions) validateListeners() []error {
 	var errs []error
 	shared := append(c.o.Client.ListenURLs.list(), c.o.Client.ListenHTTPURLs.list()...)
-	clients := append(shared[:len(shared):len(shared)], c.o.Monitoring.ListenMetricsURLs.list()...)
+	clients := slices.Concat(shared, c.o.Monitoring.ListenMetricsURLs.list(), c.o.Monitoring.ListenOperatorsURLs.list())
 	for _, u := range c.o.Groups.ListenURLs {
 		clients = append(clients, u.URL)
 	}

@@ -1,0 +1,55 @@
+package operators
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apiserver/pkg/authentication/authenticator"
+	"k8s.io/apiserver/pkg/authorization/authorizer"
+	"k8s.io/apiserver/pkg/endpoints/filters"
+	"k8s.io/apiserver/pkg/endpoints/request"
+
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+)
+
+// gate authenticates and authorizes requests. k8s.io/apiserver asks it once for each request, and
+// watches ask again while they last.
+type gate struct {
+	authenticator authenticator.Request
+	authorizer    authorizer.Authorizer
+}
+
+type originalKey struct{}
+
+// keepOriginal keeps a copy of each request in its context, because authentication removes the
+// credentials from the headers.
+func keepOriginal(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := r.Context()
+		next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, originalKey{}, r.Clone(ctx))))
+	})
+}
+
+// recheck judges the request of ctx as if it came now, and returns ctx with the user's current rights.
+// REQUIRES: the request has passed keepOriginal.
+func (g *gate) recheck(ctx context.Context) (context.Context, error) {
+	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalKey{}).(*http.Request).Clone(ctx))
+	if err != nil || !ok {
+		return nil, apierrors.NewUnauthorized("the credentials are no longer valid")
+	}
+	ctx = request.WithUser(ctx, answer.User)
+	attributes, err := filters.GetAuthorizerAttributes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	switch decision, _, err := g.authorizer.Authorize(ctx, attributes); {
+	case decision == authorizer.DecisionAllow:
+		return ctx, nil
+	case err != nil:
+		return nil, err
+	}
+	return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource(attributes.GetResource()).GroupResource(),
+		attributes.GetName(), errors.New("the permission was revoked"))
+}

@@ -1,0 +1,44 @@
+package member
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// MakePrivate removes the permissions of group and others from the member's files in a data
+// directory: released versions left them to the umask. The directory itself and the operator's
+// files in it stay as they are. It changes all that it can, and returns the first error.
+func MakePrivate(dir string) error {
+	var first error
+	note := func(err error) {
+		if !errors.Is(err, fs.ErrNotExist) {
+			first = cmp.Or(first, err)
+		}
+	}
+	for _, name := range []string{
+		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
+		versionName, tempName, lockName, holderName, peersName, FixturesName,
+	} {
+		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // It may be on another disk.
+		if err == nil {
+			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
+				if filepath.Base(path) == lostAndFound {
+					return filepath.SkipDir // root is a mount point.
+				}
+				if err == nil && info.Mode().Type() != fs.ModeSymlink && info.Mode()&OthersMode != 0 {
+					err = os.Chmod(path, info.Mode()&^OthersMode)
+				}
+				note(err)
+				return nil
+			})
+		}
+		note(err)
+	}
+	return first
+}
+
+// OthersMode are the permissions that no file of a member has.
+const OthersMode = 0o077
