@@ -1,4 +1,4 @@
-# kubeadm's /etc/kubernetes/manifests/etcd.yaml, with another image and another command,
+# kubeadm's /etc/kubernetes/manifests/etcd.yaml, with another image, command and user,
 # and nothing else. See README.md for what to change.
 apiVersion: v1
 kind: Pod
@@ -82,6 +82,8 @@ spec:
   priority: 2000001000
   priorityClassName: system-node-critical
   securityContext:
+    # As in etcd's image: only root may read kubeadm's keys and /var/lib/etcd.
+    runAsUser: 0
     seccompProfile:
       type: RuntimeDefault
   volumes:
