@@ -1,4 +1,8 @@
 # The operators' API behind kube-apiserver: see README.md for what to change.
+#
+# The members need an https URL and a --cert-file for pebbledash-operators.kube-system.svc. They
+# recognise kube-apiserver by its front proxy's certificate. Anybody else needs a certificate of
+# --trusted-ca-file or a user of the store.
 apiVersion: apiregistration.k8s.io/v1
 kind: APIService
 metadata:
