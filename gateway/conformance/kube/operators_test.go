@@ -5,11 +5,15 @@ package kube
 import (
 	"context"
 	"encoding/base64"
+	"net/http"
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
+
+	"k8s.io/client-go/transport"
 )
 
 const (
@@ -18,6 +22,7 @@ const (
 	storeUser, frontProxy = "pebbledash", "front-proxy"
 
 	operatorsPort = "2383"
+	operatorsPath = "/apis/pebbledash.github.io/v1alpha1/"
 )
 
 // serveOperators has the first member serve the operators' API, for users of kube-apiserver.
@@ -71,6 +76,135 @@ func (c *cluster) testOperators(t *testing.T) {
 			t.Errorf("there is no %s: %s", want, out)
 		}
 	}
-	c.refuseKubectl(t, "forbidden", "", "get", "storedresources", "--as=stranger")
+	t.Run("rights", c.testOperatorsRights)
+	t.Run("direct", c.testOperatorsDirectly)
+	// These wait for the cache of decisions, and for kube-aggregator, which retries after minutes.
+	if !testing.Short() && c.layout.name == layouts[0].name {
+		t.Run("revocation", c.testOperatorsRevocation)
+		poll(t, 3*slow, "kubectl explain to work", func(context.Context) bool {
+			out, err := c.tryKubectl(t, "", "explain", "storedresources.status", "--as=stranger")
+			return err == nil && strings.Contains(out, "noOpWrites")
+		})
+	}
 	c.kubectl(t, "delete", "apiservice", "v1alpha1.pebbledash.github.io")
+}
+
+// testOperatorsDirectly asks the member without a certificate, and as kube-aggregator does.
+func (c *cluster) testOperatorsDirectly(t *testing.T) {
+	const member = "https://127.0.0.1:" + operatorsPort
+	if code := newAPI(member, "", c.creds.ca).status(t.Context(), operatorsPath+"clustermembers"); code != http.StatusUnauthorized {
+		t.Errorf("a request that goes around kube-apiserver gets %d", code)
+	}
+	proxy, err := transport.New(&transport.Config{TLS: transport.TLSConfig{
+		CAFile: c.creds.path("ca.crt"), CertFile: c.creds.path("proxy.crt"), KeyFile: c.creds.path("proxy.key"),
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	aggregator := api{base: member, client: &http.Client{Transport: transport.NewAuthProxyRoundTripper("system:aggregator", "", nil, nil, proxy)}}
+	for path, want := range map[string]int{
+		"/openapi/v2": http.StatusOK, "/openapi/v3": http.StatusOK, operatorsPath + "clustermembers": http.StatusForbidden,
+	} {
+		if code := aggregator.status(t.Context(), path); code != want {
+			t.Errorf("kube-aggregator gets %d for %s, want %d", code, path, want)
+		}
+	}
+}
+
+// testOperatorsRights has the rows of the table of rights (../rights) for users of kube-apiserver. The
+// reader has the role view in one namespace, and the owner has admin there.
+func (c *cluster) testOperatorsRights(t *testing.T) {
+	const ns = "tenant"
+	c.kubectl(t, "create", "namespace", ns)
+	c.kubectl(t, "create", "configmap", "planted-config", "-n", ns)
+	c.kubectl(t, "create", "secret", "generic", "planted-secret", "-n", ns)
+	c.kubectl(t, "create", "secret", "generic", "planted-foreign", "-n", "kube-system")
+	clients := []*api{c.apiAs("stranger"), c.apiAs(viewer), c.apiAs("reader"), c.apiAs("owner"), c.api}
+	for user, role := range map[string]string{"reader": "view", "owner": "admin"} {
+		c.kubectl(t, "create", "rolebinding", user, "-n", ns, "--clusterrole="+role, "--user="+user)
+		poll(t, slow, "the rights of "+user, func(ctx context.Context) bool {
+			return c.apiAs(user).status(ctx, operatorsPath+"namespaces/"+ns+"/objectversions") == http.StatusOK
+		})
+	}
+	const own, secrets = "namespaces/" + ns + "/objectversions", "resource=secrets"
+	var covered []string
+	for _, row := range []struct{ path, fields, want string }{
+		// The results are those of stranger, viewer, reader, owner and the cluster's administrator.
+		{"clustermembers", "", "403 200 403 403 200"},
+		{"raftgroups", "", "403 200 403 403 200"},
+		{"storedresources", "", "403 200 403 403 200"},
+		{own, "", "403 403 200+config 200+config+secret 200+config+secret"},
+		{own, secrets, "403 403 403 200+secret 200+secret"},
+		{own, secrets + ",objectName=planted-secret", "403 403 403 200+secret 200+secret"},
+		{own + "/secrets:planted-secret:2", "", "403 403 403 404 404"},
+		{"namespaces/kube-system/objectversions", secrets, "403 403 403 403 200+foreign"},
+		{"objectversions", secrets + ",objectName=planted-foreign", "403 403 403 403 200+foreign"},
+	} {
+		var got []string
+		for _, client := range clients {
+			got = append(got, plantedIn(t, client, operatorsPath+row.path, row.fields))
+		}
+		if got := strings.Join(got, " "); got != row.want {
+			t.Errorf("%s %s: got %s, want %s", row.path, row.fields, got, row.want)
+		}
+		covered = append(covered, row.path)
+	}
+	discovery, err := c.api.get(t.Context(), operatorsPath)
+	if err != nil || len(discovery.Resources) == 0 {
+		t.Fatalf("the API names no resources: %v", err)
+	}
+	for _, resource := range discovery.Resources {
+		if !slices.Contains(covered, resource.Name) {
+			t.Errorf("%s needs a row", resource.Name)
+		}
+	}
+}
+
+// apiAs returns a client that impersonates a user.
+func (c *cluster) apiAs(user string) *api {
+	as := *c.api
+	as.client = &http.Client{Transport: transport.NewImpersonatingRoundTripper(transport.ImpersonationConfig{UserName: user}, c.api.client.Transport)}
+	return &as
+}
+
+// plantedIn returns the status of an answer, and the planted objects in it.
+func plantedIn(t *testing.T, client *api, path, fields string) string {
+	t.Helper()
+	list, err := client.get(t.Context(), path, "fieldSelector", fields)
+	for _, code := range []int{http.StatusForbidden, http.StatusNotFound} {
+		if refused(err, code) {
+			return strconv.Itoa(code)
+		}
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := []string{"200"}
+	for i := range list.Items {
+		if name := regexp.MustCompile(`planted-(\w+)`).FindStringSubmatch(list.Items[i].Metadata.Name); name != nil {
+			found = append(found, name[1])
+		}
+	}
+	return strings.Join(found, "+")
+}
+
+// testOperatorsRevocation removes the viewer's binding during a watch.
+func (c *cluster) testOperatorsRevocation(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), slow)
+	defer cancel()
+	w, err := c.apiAs(viewer).watch(ctx, operatorsPath+"clustermembers", "allowWatchBookmarks", "true")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.close()
+	c.kubectl(t, "delete", "clusterrolebinding", "viewer")
+	var last event
+	for last.Type != "ERROR" {
+		if last, err = w.next(); err != nil {
+			t.Fatalf("the watch has not ended with a refusal: %v", err)
+		}
+	}
+	if last.Object.Code != http.StatusForbidden {
+		t.Errorf("the watch has ended with %v", last)
+	}
 }

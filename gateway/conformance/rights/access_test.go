@@ -1,0 +1,208 @@
+package rights
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/gorilla/websocket"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+// refusesAnonymous checks that the operators' http URL shows nothing without credentials.
+func (m *member) refusesAnonymous(t *testing.T) {
+	t.Helper()
+	m.put(t, "/registry/secrets/a/b", "secret")
+	for _, path := range []string{
+		group + "objectversions", group + "clustermembers", group + "storedresources",
+		"/console/", "/console/object?reveal=yes&key=/registry/secrets/a/b",
+	} {
+		code, _ := get(t, nil, m.plain+path)
+		assert.Equal(t, http.StatusUnauthorized, code, path)
+	}
+}
+
+func TestPlainURLBesideClientCertificates(t *testing.T) {
+	t.Parallel()
+	m := start(t, newAuthority(t), server.Config{})
+	m.refusesAnonymous(t)
+	log, err := os.ReadFile(m.LogPath())
+	require.NoError(t, err)
+	require.Contains(t, string(log), m.plain+" refuses every request")
+}
+
+func TestNoWayAroundKubeAPIServer(t *testing.T) {
+	t.Parallel()
+	absent, err := server.FreeURLs(1)
+	require.NoError(t, err)
+	config := filepath.Join(t.TempDir(), "kubeconfig")
+	require.NoError(t, os.WriteFile(config, []byte(`{"apiVersion":"v1","kind":"Config","current-context":"c",
+		"clusters":[{"name":"c","cluster":{"server":"`+absent[0]+`"}}],"contexts":[{"name":"c","context":{"cluster":"c"}}]}`), 0o600))
+	m := start(t, nil, server.Config{Args: []string{"--operators-kubeconfig=" + config}})
+	m.refusesAnonymous(t)
+	m.enableAuth(t)
+	code, body := get(t, nil, withPassword(m.plain, "root")+group+"clustermembers")
+	require.Equal(t, http.StatusOK, code, body)
+}
+
+// withPassword adds the name and the password of a user of addUser to a URL.
+func withPassword(url, user string) string {
+	return strings.Replace(url, "//", "//"+user+":"+user+"@", 1)
+}
+
+// The keys that a request reads may differ from those that it seems to name.
+func TestRightsApplyToKeysRead(t *testing.T) {
+	t.Parallel()
+	m := start(t, newAuthority(t), server.Config{})
+	for _, key := range []string{"configmaps/shop/a", "configmaps/shop/z", "namespaces/shop", "secrets/kube-system/shop-admin", "secrets/shop/shop-admin"} {
+		m.put(t, "/registry/"+key, "value")
+	}
+	m.addUser(t, "shop", "/registry/secrets/shop", "/registry/secrets/shoq")
+	m.addUser(t, "half", "/registry/", "/registry/configmaps/shop/m")
+	m.enableAuth(t)
+
+	_, body := get(t, m.as(t, "shop"), m.secure+group+"objectversions?fieldSelector=resource=secrets,objectName=shop-admin")
+	assert.Contains(t, body, `"namespace":"shop"`)
+	assert.NotContains(t, body, "kube-system")
+	for _, user := range []string{"half", "root"} {
+		_, body = m.call(t, m.as(t, user),
+			`pebbledash.history.v1.History/Versions key:"/registry/" range_end:"/registry/configmaps/shop/m" namespace:"shop"`)
+		assert.Equal(t, []string{"/registry/configmaps/shop/a"}, regexp.MustCompile(`/registry/[^"]*`).FindAllString(body, -1), user)
+	}
+}
+
+func TestContinueTokenNamesNothingHidden(t *testing.T) {
+	t.Parallel()
+	m := start(t, nil, server.Config{})
+	for i := range 65 { // more than is read for one page
+		m.put(t, fmt.Sprint("/registry/secrets/hidden/", i), strings.Repeat("x", 1<<20))
+	}
+	m.put(t, "/registry/secrets/shop/a", "value")
+	m.addUser(t, "shop", "/registry/secrets/shop/", "/registry/secrets/shop0")
+	m.enableAuth(t)
+
+	_, body := get(t, nil, withPassword(m.plain, "shop")+group+"objectversions?limit=1")
+	var list struct{ Metadata struct{ Continue string } }
+	require.NoError(t, json.Unmarshal([]byte(body), &list))
+	text, err := base64.RawURLEncoding.DecodeString(list.Metadata.Continue)
+	require.NoError(t, err)
+	var token struct{ Key []byte }
+	require.NoError(t, json.Unmarshal(text, &token), body)
+	require.Equal(t, "/registry/secrets/shop/a", string(token.Key))
+}
+
+// The member keeps the token of a password, and a JSON Web Token permits nothing once a role has changed.
+func TestPasswordOutlivesItsToken(t *testing.T) {
+	t.Parallel()
+	key := filepath.Join(t.TempDir(), "key")
+	require.NoError(t, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
+	m := start(t, newAuthority(t), server.Config{Args: []string{"--auth-token=jwt,sign-method=HS256,priv-key=" + key}})
+	m.enableAuth(t)
+	for _, role := range []string{"a", "b"} {
+		_, err := m.root.RoleAdd(t.Context(), role)
+		require.NoError(t, err)
+		code, _ := get(t, m.as(t, "nobody"), withPassword(m.secure, "root")+"/console/keys")
+		require.Equal(t, http.StatusOK, code)
+	}
+}
+
+// The configurations that ship without TLS keep web pages out, also by DNS rebinding.
+func TestShippedConfigurationsRefuseWebPages(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"Makefile", "manifests/packages/files/pebbledash.env"} {
+		text, err := os.ReadFile("../../../" + file)
+		require.NoError(t, err)
+		m := start(t, nil, server.Config{
+			Args: regexp.MustCompile(`--(cors|host-whitelist)=\S+`).FindAllString(string(text), -1),
+			Env:  regexp.MustCompile(`(?m)^ETCD_(CORS|HOST_WHITELIST)=.*`).FindAllString(string(text), -1),
+		})
+		for want, header := range map[int][]string{
+			http.StatusOK:                 nil,
+			http.StatusForbidden:          {"Origin", "http://pages.example"},
+			http.StatusMisdirectedRequest: {"Origin", "http://pages.example", "Host", "pages.example"},
+		} {
+			for method, url := range map[string]string{
+				http.MethodPost: m.Endpoint() + "/v3/maintenance/status", http.MethodGet: m.plain + group + "storedresources",
+			} {
+				resp, err := send(t.Context(), nil, method, url, header...)
+				require.NoError(t, err)
+				require.NoError(t, resp.Body.Close())
+				assert.Equal(t, want, resp.StatusCode, "%s: %s %q", file, url, header)
+				assert.Empty(t, resp.Header.Get("Access-Control-Allow-Origin"))
+			}
+		}
+	}
+}
+
+func TestWebSocketOrigin(t *testing.T) {
+	t.Parallel()
+	m := start(t, nil, server.Config{})
+	for origin, want := range map[string]int{
+		m.plain: http.StatusSwitchingProtocols, "http://pages.example": http.StatusForbidden, m.metrics: http.StatusForbidden,
+	} {
+		url := strings.Replace(m.plain, "http", "ws", 1) + group + "raftgroups?watch=true"
+		conn, resp, err := websocket.DefaultDialer.DialContext(t.Context(), url, http.Header{"Origin": {origin}})
+		if err == nil {
+			require.NoError(t, conn.Close())
+		}
+		require.NotNil(t, resp, err)
+		require.NoError(t, resp.Body.Close())
+		assert.Equal(t, want, resp.StatusCode, origin)
+	}
+}
+
+func TestWatchWithoutResourceVersion(t *testing.T) {
+	t.Parallel()
+	m := start(t, nil, server.Config{})
+	code, body := get(t, nil, m.plain+group+"clustermembers?watch=true&timeoutSeconds=1")
+	require.Equal(t, http.StatusOK, code)
+	require.NotContains(t, body, "BOOKMARK")
+}
+
+// A watch stops showing a resource when the permission goes, and ends when its user goes.
+func TestWatchFollowsRights(t *testing.T) {
+	t.Parallel()
+	m := start(t, newAuthority(t), server.Config{})
+	m.put(t, "/registry/secrets/a/b", "value")
+	m.addUser(t, "reader", "/registry/secrets/", "/registry/secrets0")
+	m.addUser(t, "pods", "/registry/pods/", "/registry/pods0")
+	m.enableAuth(t)
+	resp, err := send(t.Context(), m.as(t, "reader"), http.MethodGet, m.secure+group+"storedresources?watch=true&allowWatchBookmarks=true")
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	events := json.NewDecoder(resp.Body)
+	// until returns the events up to the first that contains text.
+	until := func(text string) string {
+		var all strings.Builder
+		for !strings.Contains(all.String(), text) {
+			var event json.RawMessage
+			require.NoError(t, events.Decode(&event), "after %s", &all)
+			all.Write(event)
+		}
+		return all.String()
+	}
+	require.Contains(t, until("BOOKMARK"), `"name":"secrets"`)
+
+	_, err = m.root.UserRevokeRole(t.Context(), "reader", "reader")
+	require.NoError(t, err)
+	_, err = m.root.UserGrantRole(t.Context(), "reader", "pods")
+	require.NoError(t, err)
+	m.put(t, "/registry/secrets/hidden/b", "value")
+	m.put(t, "/registry/pods/later/b", "value")
+	require.NotContains(t, until("later"), "hidden")
+
+	_, err = m.root.UserDelete(t.Context(), "reader")
+	require.NoError(t, err)
+	require.NotContains(t, until(`"code":401`), "hidden")
+	require.ErrorIs(t, events.Decode(new(any)), io.EOF)
+}

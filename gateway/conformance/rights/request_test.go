@@ -1,0 +1,94 @@
+package rights
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+)
+
+// fetch returns the status and the body of a page, or "-" if the connection is refused. Of a watch it
+// reads the initial events.
+func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
+	t.Helper()
+	if strings.Contains(url, "/watch/") {
+		url += "?watch=true&allowWatchBookmarks=true"
+	}
+	resp, err := send(t.Context(), as, http.MethodGet, url)
+	if err != nil {
+		return "-", ""
+	}
+	defer resp.Body.Close()
+	var all strings.Builder
+	for lines := bufio.NewReader(resp.Body); err == nil && !strings.HasPrefix(body, `{"type":"BOOKMARK"`); {
+		body, err = lines.ReadString('\n')
+		require.True(t, err == nil || errors.Is(err, io.EOF), "%s: %v", url, err)
+		all.WriteString(body)
+	}
+	if strings.Contains(all.String(), counting) {
+		return fetch(t, as, url)
+	}
+	return strconv.Itoa(resp.StatusCode), all.String()
+}
+
+// counting is on a page of the console that asks to be loaded again.
+const counting = "is being counted"
+
+// denial matches etcd's refusals. Not all have a code of their own, and a watch has them in an answer.
+var denial = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
+
+// call makes a gRPC call: a method, and behind a blank its request in protobuf's text format. It
+// returns "denied", "-" if the connection is refused, or else "passes", even if the call then fails.
+func (m *member) call(t *testing.T, as *tls.Config, request string) (result, body string) {
+	t.Helper()
+	name, text, _ := strings.Cut(request, " ")
+	found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.Replace(name, "/", ".", 1)))
+	require.NoError(t, err, name)
+	method := found.(protoreflect.MethodDescriptor)
+	in := dynamicpb.NewMessage(method.Input())
+	require.NoError(t, prototext.Unmarshal([]byte(text), in))
+
+	conn, err := grpc.NewClient(strings.TrimPrefix(m.Endpoint(), "https://"), grpc.WithTransportCredentials(credentials.NewTLS(as)))
+	require.NoError(t, err)
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, "/"+name)
+	if err != nil {
+		return "-", ""
+	}
+	require.NoError(t, stream.SendMsg(in))
+	answers := 1
+	if name == "etcdserverpb.Watch/Watch" || method.Name() == "Versions" {
+		answers++ // The first is a header.
+	}
+	for ; answers > 0 && err == nil; answers-- {
+		out := dynamicpb.NewMessage(method.Output())
+		err = stream.RecvMsg(out)
+		require.NotEqual(t, codes.DeadlineExceeded, status.Code(err), request)
+		if body = fmt.Sprint(body, out, err); denial.MatchString(body) {
+			return "denied", body
+		}
+	}
+	if method.Name() == "Snapshot" {
+		return "passes", "" // The values may be in any of its messages.
+	}
+	return "passes", body
+}
