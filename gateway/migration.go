@@ -236,6 +236,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	of := m.finished
 	if m.on != nil {
 		of, resp.On = m.on, true
+		resp.NoRoom = s.quota.shortage()
 	}
 	if of != nil {
 		resp.Source = &migrationpb.Source{ClusterId: of.ClusterID, Name: of.Name}
@@ -359,6 +360,9 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		}
 		if err == nil && revision != r.Revision {
 			err = status.Errorf(codes.FailedPrecondition, "pebbledash: the cluster is at revision %d, not at %d", revision, r.Revision)
+		}
+		if why := s.quota.shortage(); err == nil && why != "" {
+			err = status.Error(codes.ResourceExhausted, "pebbledash: no room: "+why)
 		}
 		if err == nil {
 			err = s.takeUsers(ctx, r.Users)

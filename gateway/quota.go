@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"fmt"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -98,6 +99,25 @@ func (q *quota) hasRoom(op evaluate.Op) bool {
 	n := cost(op)
 	now := q.alarms.now.Load()
 	return n == 0 || !now.noSpace && now.groups == 0 && len(q.of) == 0 && (q.bytes <= 0 || q.store.Bytes()+n < q.bytes)
+}
+
+// shortage returns why writes would soon be refused, and the remedy. It returns "" if a tenth of every
+// quota is free, and no alarm forbids to use it.
+func (q *quota) shortage() string {
+	const text = "%s takes %d bytes, over 90%% of its quota of %d: restart the members with a greater %s"
+	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }
+	if used := q.store.Bytes(); short(used, q.bytes) {
+		return fmt.Sprintf(text, "the store", used, q.bytes, "--quota-backend-bytes")
+	}
+	for id, most := range q.of {
+		if used := q.store.GroupBytes(id); short(used, most) {
+			return fmt.Sprintf(text, "group "+q.name(id), used, most, "--group-quota-backend-bytes")
+		}
+	}
+	if now := q.alarms.now.Load(); now.noSpace || now.groups != 0 {
+		return "the alarm NOSPACE is raised: run etcdctl alarm disarm"
+	}
+	return ""
 }
 
 func (q *quota) name(id mvcc.GroupID) string {

@@ -36,6 +36,8 @@ type batch struct {
 	// answered what the destination has.
 	after, answered int64
 	unanswered      int
+	// subs is the place behind the last change of revision after.
+	subs int64
 	// oldest is when the first change of next came, and of those under way.
 	oldest   time.Time
 	underway []time.Time
@@ -84,8 +86,17 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 	}
 	last := b.next.Revisions[len(b.next.Revisions)-1]
 	last.Changes = append(last.Changes, c)
+	b.subs = sub + 1
 	b.size += changeBytes + len(kv.Key) + len(kv.Value)
 	return nil
+}
+
+// nextSub returns the place behind the changes that were added to a revision.
+func (b *batch) nextSub(revision int64) int64 {
+	if revision != b.after {
+		return 0
+	}
+	return b.subs
 }
 
 // jump begins a revision.
@@ -95,7 +106,7 @@ func (b *batch) jump(ctx context.Context, revision int64) error {
 			return err
 		}
 	}
-	b.after = revision
+	b.after, b.subs = revision, 0
 	b.next.Revisions = append(b.next.Revisions, &migrationpb.Revision{Revision: revision})
 	b.size += changeBytes
 	return nil

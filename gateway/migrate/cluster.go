@@ -40,6 +40,8 @@ type cluster struct {
 	maintenance pb.MaintenanceClient
 	auth        pb.AuthClient
 	migration   migrationpb.MigrationClient
+	// ours is set for a Pebbledash, whose revisions may have gaps.
+	ours bool
 }
 
 // token is a user's, for each call.
@@ -129,13 +131,36 @@ func (c *cluster) leases(ctx context.Context) (map[int64]bool, error) {
 	return ids, err
 }
 
-// ttl returns the TTL with which a lease was granted, 0 if there is none.
-func (c *cluster) ttl(ctx context.Context, id int64) (int64, error) {
+// timeToLive describes a lease. The result is nil if the lease has ended.
+func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
 	if status.Code(err) == codes.NotFound || err == nil && r.TTL < 0 {
-		return 0, nil
+		r, err = nil, nil
 	}
+	return r, err
+}
+
+// ttl returns the TTL with which a lease was granted, 0 if there is none.
+func (c *cluster) ttl(ctx context.Context, id int64) (int64, error) {
+	r, err := c.timeToLive(ctx, id)
 	return r.GetGrantedTTL(), err
+}
+
+// watchAll watches all keys with the options of r. It returns once the watch is created.
+func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Watch_WatchClient, error) {
+	w, err := c.watch.Watch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.Key, r.RangeEnd = []byte{0}, []byte{0}
+	if err := w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
+		return nil, err
+	}
+	created, err := w.Recv()
+	if err != nil {
+		return nil, err
+	}
+	return w, watchEnded(created)
 }
 
 // compacted returns the compacted revision if it is greater than known, which is the

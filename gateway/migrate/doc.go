@@ -13,7 +13,8 @@
 //
 // It stores nothing but the snapshot, until that is replayed. The destination's revision is its
 // progress: after a restart it continues there, and repeated changes are left out
-// (evaluate.Mirror). Two migrations of the same pair may run at once.
+// (evaluate.Mirror). If the source has compacted that revision, a newer snapshot fills the gap.
+// Two migrations of the same pair may run at once.
 //
 // gateway/migration.go decides what the destination accepts.
 //

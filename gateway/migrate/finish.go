@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -16,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// ErrStillWritten says that the source has gone on while it was compared.
+// ErrStillWritten means that a client has written to the source while it was compared.
 var ErrStillWritten = errors.New("the source is still written to: stop what writes to it, and finish again")
 
 // Finished is what Finish has found and done.
@@ -25,8 +23,8 @@ type Finished struct {
 	Revision, Compacted int64
 	Hash                uint32
 	Leases              int
-	// Lost is how many revisions the source has gone on since: they are not at the
-	// destination. 0 is as it should be.
+	// Lost counts the revisions that clients have written to the source since. The destination
+	// lacks them.
 	Lost int64
 	// Users says that users and roles came over; authentication is as at the source.
 	Users bool
@@ -35,8 +33,8 @@ type Finished struct {
 }
 
 // Finish waits until the destination has what the source has now, compares the two,
-// and ends the migration. It refuses if they differ, and unless force is set, if the
-// source was changed meanwhile.
+// and ends the migration. It refuses if they differ, if the destination has no room, and
+// unless force is set, if a client has written to the source meanwhile. Leases may expire.
 func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err error) {
 	st, err := Status(ctx, cfg.To)
 	if err != nil {
@@ -50,33 +48,35 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return err
 	})
 	if errors.Is(err, ErrFinished) && done.asked {
-		done.Lost, err = askLost(ctx, cfg.From, done.Revision) // only the answer was lost
+		done.Lost, err = askLost(ctx, cfg, done.Revision) // only the answer was lost
 	}
 	return done, err
 }
 
-// askLost connects to a source for lost.
-func askLost(ctx context.Context, from Endpoint, revision int64) (int64, error) {
-	c, err := connect(ctx, from, 0)
+// askLost connects to the source for lost.
+func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
+	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
 		return 0, fmt.Errorf("the migration was finished, at revision %d, but the source can't be asked whether it has gone on: %w", revision, err)
 	}
-	defer c.close()
-	return c.lost(ctx, revision), nil
+	defer m.close()
+	return m.lost(ctx, revision), nil
 }
 
-// lost returns how many revisions a source has gone on behind the one that the migration
-// was finished at. Nothing could keep it from that; where it is gone by now it can't be
-// asked.
-func (c *cluster) lost(ctx context.Context, revision int64) int64 {
-	now, err := c.head(ctx)
+// lost counts the revisions that clients have written to the source after the one at which the
+// migration was finished. Revisions that can't be examined all count. A source that is gone has none.
+func (m *mirror) lost(ctx context.Context, revision int64) int64 {
+	w, err := m.writesAfter(ctx, revision)
 	if err != nil {
-		return 0
+		return max(w.head-revision, 0)
 	}
-	return now.Revision - revision
+	return w.count
 }
 
 func (m *mirror) finish(ctx context.Context, force bool) (done Finished, err error) {
+	if m.noRoom != "" {
+		return done, fmt.Errorf("the destination has no room: %s", m.noRoom)
+	}
 	// First what takes long: the clients wait.
 	users, err := m.users(ctx)
 	if err != nil {
@@ -87,102 +87,63 @@ func (m *mirror) finish(ctx context.Context, force bool) (done Finished, err err
 	if err != nil {
 		return done, fmt.Errorf("source: %w", err)
 	}
-	m.head, done.Revision = head.Revision, head.Revision
-	if err := m.follow(ctx, done.Revision); err != nil {
+	if err := m.catchUp(ctx, head.Revision, true); err != nil {
 		return done, err
 	}
-	if err := m.followLeases(ctx, true); err != nil {
+	compared := m.batch.answered
+	if done.Leases, err = m.compareLeases(ctx); err != nil && (!force || !errors.Is(err, ErrStillWritten)) {
 		return done, err
 	}
-	if err := m.batch.drain(ctx); err != nil {
+	if done.Hash, done.Compacted, err = m.compareKeys(ctx, compared); err != nil {
 		return done, err
 	}
-	// More may have come with it than was there when it was asked.
-	done.Revision = max(done.Revision, m.batch.answered)
-	if done.Leases, err = m.compareLeases(ctx); err != nil {
-		return done, err
-	}
-	if done.Hash, done.Compacted, err = m.compareKeys(ctx, done.Revision); err != nil {
-		return done, err
-	}
-	now, err := m.src.head(ctx)
+	since, err := m.writesAfter(ctx, head.Revision)
 	if err != nil {
 		return done, fmt.Errorf("source: %w", err)
 	}
-	if now.Revision != done.Revision && !force {
-		return done, fmt.Errorf("%w (it went from revision %d to %d)", ErrStillWritten, done.Revision, now.Revision)
+	if since.count > 0 && !force {
+		return done, fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, head.Revision, since.key)
+	}
+	if err := m.catchUp(ctx, since.head, false); err != nil {
+		return done, err
 	}
 	if revision, err := m.authRevision(ctx); err != nil || revision != users.revision {
 		return done, errors.Join(err, ErrStillWritten)
 	}
 	done.asked = true
-	_, err = m.dst.migration.Finish(ctx, &migrationpb.FinishRequest{
-		ClusterId: m.source.ClusterId, Revision: done.Revision, Users: users.rows,
-	})
-	if err != nil {
+	if done.Revision, err = m.end(ctx, users.rows); err != nil {
 		return done, fmt.Errorf("destination: %w", err)
 	}
-	done.Lost = m.src.lost(ctx, done.Revision)
+	done.Lost = m.lost(ctx, done.Revision)
 	return done, nil
 }
 
-// compareKeys compares all versions of keys up to a revision. They have the same hash
-// only if both are compacted at the same revision.
-func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
-	for {
-		want, err := m.src.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-		if err != nil {
-			return 0, 0, fmt.Errorf("source: %w", err)
-		}
-		compacted = max(want.CompactRevision, 0) // before the first it is -1
-		m.compacted = max(m.compacted, compacted)
-		m.tellCompacted()
-		if err := m.batch.drain(ctx); err != nil {
-			return 0, 0, err
-		}
-		got, err := m.dst.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-		switch {
-		case err != nil:
-			return 0, 0, fmt.Errorf("destination: %w", err)
-		case max(got.CompactRevision, 0) > compacted:
-			continue // the source was compacted in between, and another mirror has told
-		case max(got.CompactRevision, 0) < compacted:
-			return 0, 0, fmt.Errorf("the destination is compacted at revision %d, the source at %d", got.CompactRevision, compacted)
-		case got.Hash != want.Hash:
-			return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d, compacted at %d, its hash is %x, and the source's %x; do not go over, but empty it and start over",
-				revision, compacted, got.Hash, want.Hash)
-		}
-		return got.Hash, compacted, nil
+// catchUp mirrors the changes up to a revision, and the leases. allLeases is as in followLeases.
+func (m *mirror) catchUp(ctx context.Context, revision int64, allLeases bool) error {
+	m.head = revision
+	if err := m.follow(ctx, revision); err != nil {
+		return err
 	}
+	if err := m.followLeases(ctx, allLeases); err != nil {
+		return err
+	}
+	return m.batch.drain(ctx)
 }
 
-// compareLeases compares all leases, and returns how many there are.
-func (m *mirror) compareLeases(ctx context.Context) (int, error) {
-	want, err := m.src.leases(ctx)
-	if err != nil {
-		return 0, fmt.Errorf("source: %w", err)
-	}
-	got, err := m.dst.leases(ctx)
-	if err != nil {
-		return 0, fmt.Errorf("destination: %w", err)
-	}
-	for _, id := range slices.Sorted(maps.Keys(want)) {
-		wanted, err := m.src.ttl(ctx, id)
-		if err != nil {
-			return 0, fmt.Errorf("source: %w", err)
+// end ends the migration at the destination's revision, and returns that. A migration that runs
+// beside this one may still advance it.
+func (m *mirror) end(ctx context.Context, users []*migrationpb.Row) (int64, error) {
+	for revision := m.batch.answered; ; {
+		_, err := m.dst.migration.Finish(ctx, &migrationpb.FinishRequest{ClusterId: m.source.ClusterId, Revision: revision, Users: users})
+		if status.Code(err) != codes.FailedPrecondition {
+			return revision, err
 		}
-		has, err := m.dst.ttl(ctx, id)
-		if err != nil {
-			return 0, fmt.Errorf("destination: %w", err)
+		now, failed := m.dst.head(ctx)
+		if failed != nil || now.Revision == revision {
+			return revision, errors.Join(failed, err)
 		}
-		if wanted != has {
-			return 0, fmt.Errorf("%w (lease %x has a TTL of %d s, and at the destination of %d s)", ErrStillWritten, id, wanted, has)
-		}
+		revision = now.Revision
 	}
-	if len(got) != len(want) {
-		return 0, fmt.Errorf("%w (it has %d leases, the destination %d)", ErrStillWritten, len(want), len(got))
-	}
-	return len(want), nil
 }
 
 // users are those of the source as the destination keeps them.

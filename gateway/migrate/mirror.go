@@ -1,7 +1,7 @@
 package migrate
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +19,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
 const (
@@ -65,6 +64,8 @@ type Progress struct {
 	// Lag is the time from when a change was seen at the source until it was there at
 	// the destination, for the last that were.
 	Lag time.Duration
+	// NoRoom says why the destination would soon refuse writes. Finish fails unless it is empty.
+	NoRoom string
 }
 
 // mirror is one attempt: connections to both sides, and what is under way.
@@ -78,8 +79,8 @@ type mirror struct {
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 
-	// ours says that the source is a Pebbledash, whose revisions may have gaps.
-	ours bool
+	// noRoom is as in Progress.
+	noRoom string
 	// head is what the source was at when it was looked at, compacted where it is
 	// compacted as far as is known, and told up to where the destination was told of it.
 	head, compacted, told int64
@@ -116,9 +117,14 @@ func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror)
 	}
 }
 
-// isPassing says that an error is one of a connection, or of a moment.
+// passingError is a failure that the next attempt mends.
+type passingError string
+
+func (e passingError) Error() string { return string(e) }
+
+// isPassing reports whether an error is one of a connection, or of a moment.
 func isPassing(err error) bool {
-	if errors.Is(err, io.EOF) {
+	if errors.Is(err, io.EOF) || errors.As(err, new(passingError)) {
 		return true
 	}
 	s, ok := status.FromError(err)
@@ -144,7 +150,17 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
-	return do(ctx, m)
+	m.noRoom = noRoom(ctx, cfg.To)
+	err = do(ctx, m)
+	if status.Code(err) == codes.FailedPrecondition {
+		// The destination refuses the changes that follow the end of the migration.
+		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
+		if failed != nil {
+			return fmt.Errorf("destination: %w", failed)
+		}
+		return cmp.Or(m.isFinished(st), err)
+	}
+	return err
 }
 
 // open connects to both sides.
@@ -158,13 +174,14 @@ func open(ctx context.Context, cfg Config, n int) (*mirror, context.Context, err
 		if m.dst, err = connect(ctx, cfg.To, n); err != nil {
 			return fmt.Errorf("destination: %w", err)
 		}
+		m.dst.ours = true
 		head, err := m.src.head(ctx)
 		if err != nil {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.head = head.Revision
 		m.source = &migrationpb.Source{ClusterId: head.ClusterId, Name: cfg.From.URLs[0]}
-		if m.ours, err = m.src.isPebbledash(ctx); err != nil {
+		if m.src.ours, err = m.src.isPebbledash(ctx); err != nil {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.spool, err = newSpool(cfg.WorkDir)
@@ -200,11 +217,10 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err := m.isFinished(st); err != nil {
 		return err
 	}
-	at := st.GetHeader().GetRevision()
-	if st.On && st.Source.GetClusterId() == m.source.ClusterId && at > mvcc.FirstRevision && at >= st.Base {
-		err = m.goOn(ctx, at, st.Base)
+	if st.On && st.Source.GetClusterId() == m.source.ClusterId {
+		err = m.resume(ctx, st.GetHeader().GetRevision(), st.Base)
 	} else {
-		err = m.beginWithSnapshot(ctx, st)
+		err = m.copyNewSnapshot(ctx)
 	}
 	if err != nil {
 		return err
@@ -213,18 +229,39 @@ func (m *mirror) begin(ctx context.Context) error {
 	return removeSnapshot(m.snapshotPath())
 }
 
-// goOn watches what is missing at a destination that is at a revision. It is all in the source's history, as
-// far as the source still has that.
-func (m *mirror) goOn(ctx context.Context, at, base int64) error {
+// resume continues a migration whose destination is at a revision. It takes the missing changes from
+// the snapshot that was kept, or else from the source's history, or else from a new snapshot.
+func (m *mirror) resume(ctx context.Context, at, base int64) error {
+	head, err := m.src.head(ctx)
+	if err == nil {
+		m.compacted, err = m.src.compacted(ctx, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	if m.head = head.Revision; m.head < at {
+		return fmt.Errorf("the source is at revision %d, behind the destination at %d: it was restored or replaced; empty the destination and start over", m.head, at)
+	}
+	if file := m.keptSnapshot(ctx, at); file != nil {
+		return m.copySnapshot(ctx, file)
+	}
+	if at == mvcc.FirstRevision || at < m.compacted {
+		return m.copyNewSnapshot(ctx)
+	}
+	if err := m.watchFrom(ctx, at+1); err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	return m.beginBatches(ctx, base)
+}
+
+// beginBatches has the destination take changes, from its revision on.
+func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	st, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
 	m.told = st.CompactRevision
-	if err := m.watchFrom(ctx, at+1); err != nil {
-		return fmt.Errorf("source: %w", err)
-	}
-	m.batch, err = m.newBatch(ctx, at)
+	m.batch, err = m.newBatch(ctx, st.GetHeader().GetRevision())
 	return err
 }
 
@@ -237,71 +274,6 @@ func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 		return nil
 	}
 	return fmt.Errorf("%w, at revision %d: there is nothing to mirror any more", ErrFinished, st.FinishedRevision)
-}
-
-// beginWithSnapshot replays a snapshot of the source.
-func (m *mirror) beginWithSnapshot(ctx context.Context, st *migrationpb.StatusResponse) error {
-	file, err := m.snapshot(ctx, m.snapshotPath(), st.On)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = file.Close() }()
-	base, _, err := file.Compacted()
-	if err != nil {
-		return err
-	}
-	st, err = m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
-	if err != nil {
-		return fmt.Errorf("destination: %w", err)
-	}
-	at := st.GetHeader().GetRevision()
-	if at > mvcc.FirstRevision && base != st.Base {
-		// Keys that are there may have been deleted since, and nothing says so any more.
-		return errLeftBehind
-	}
-	m.told = st.CompactRevision
-	if m.batch, err = m.newBatch(ctx, at); err != nil {
-		return err
-	}
-	return m.replay(ctx, file, base)
-}
-
-// replay has the destination take over the history that a snapshot has.
-func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int64) error {
-	err := file.Leases(ctx, func(l snapshot.Lease) error {
-		m.batch.ttls[l.ID] = l.TTL
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	var failed error
-	last, err := file.Versions(ctx, func(v *mvcc.Version) error {
-		kv := &mvccpb.KeyValue{
-			Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value),
-			CreateRevision: v.Head.Create, Version: v.Head.Version, Lease: v.Head.Lease,
-		}
-		if failed = m.batch.add(ctx, v.Rev.Main, v.Rev.Sub, kv, v.Tombstone, time.Time{}); failed == nil {
-			m.report(Replaying)
-		}
-		return failed
-	})
-	if failed != nil {
-		return failed
-	}
-	if err != nil {
-		return err
-	}
-	last = max(last, compacted)
-	if last > m.batch.after {
-		if err := m.batch.jump(ctx, last); err != nil {
-			return err
-		}
-	}
-	m.head = max(m.head, last)
-	m.compacted = compacted
-	m.tellCompacted()
-	return m.batch.drain(ctx)
 }
 
 // tellCompacted has the destination follow a compaction, once it is there.
@@ -336,7 +308,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 			return fmt.Errorf("source: %w", err)
 		}
 		m.head = head.Revision
-		if m.ours && m.head > m.batch.answered {
+		if m.src.ours && m.head > m.batch.answered {
 			// Revisions without changes are told by nothing else.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
@@ -380,7 +352,7 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 		}
 		// NB: an etcd's progress may be told before the last events were (etcd 15220); but
 		// its revisions have no gaps.
-		if at := r.Header.GetRevision(); m.ours && len(r.Events) == 0 && at > max(m.batch.after, m.batch.answered) {
+		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.after, m.batch.answered) {
 			if err := m.batch.jump(ctx, at); err != nil {
 				return err
 			}
@@ -397,6 +369,9 @@ func (m *mirror) followOthers(ctx context.Context) error {
 	}
 	if err := m.isFinished(st); err != nil {
 		return err
+	}
+	if st.NoRoom != "" || m.noRoom != "" {
+		m.noRoom = noRoom(ctx, m.cfg.To)
 	}
 	compacted, err := m.src.compacted(ctx, m.compacted)
 	if err != nil {
@@ -442,5 +417,5 @@ func (m *mirror) followLeases(ctx context.Context, all bool) error {
 }
 
 func (m *mirror) report(phase Phase) {
-	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.answered, Source: m.head, Lag: m.lag})
+	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.answered, Source: m.head, Lag: m.lag, NoRoom: m.noRoom})
 }

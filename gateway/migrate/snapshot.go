@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -8,53 +9,60 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// snapshotPath is where the snapshot of the source is kept until it is replayed. One
-// that is there when a migration goes on is the one that it has begun with.
+// snapshotPath is where the snapshot of the source is kept until it is replayed.
 func (m *mirror) snapshotPath() string {
 	return filepath.Join(m.cfg.WorkDir, "pebbledash-migrate-"+member.FormatID(m.source.ClusterId)+".db")
 }
 
-// snapshot opens the snapshot that the migration is to begin with or, where it has
-// begun and kept it, go on with; and watches what comes after it.
-func (m *mirror) snapshot(ctx context.Context, path string, kept bool) (*snapshot.File, error) {
-	if _, err := os.Stat(path); kept && err == nil {
-		return m.keptSnapshot(ctx, path)
+// newSnapshot fetches a snapshot, and watches the changes after it.
+func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
+	head, err := m.src.head(ctx)
+	if err == nil {
+		// The watch begins before: the source may compact meanwhile.
+		m.head = head.Revision
+		err = m.watchFrom(ctx, m.head+1)
 	}
-	// The watch begins before: the source may compact meanwhile.
-	if err := m.watchFrom(ctx, m.head+1); err != nil {
+	if err != nil {
 		return nil, fmt.Errorf("source: %w", err)
 	}
-	if err := m.fetch(ctx, path); err != nil {
+	// The disk may not have room for two.
+	if err := removeSnapshot(m.snapshotPath()); err != nil {
 		return nil, err
 	}
-	return snapshot.Open(ctx, path, false)
+	if err := m.fetch(ctx, m.snapshotPath()); err != nil {
+		return nil, err
+	}
+	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-func (m *mirror) keptSnapshot(ctx context.Context, path string) (*snapshot.File, error) {
-	file, err := snapshot.Open(ctx, path, false)
+// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns
+// nil if there is no intact snapshot that reaches beyond revision at and into the source's history.
+func (m *mirror) keptSnapshot(ctx context.Context, at int64) *snapshot.File {
+	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
-		return nil, fmt.Errorf("%w (%s is left from another source: remove it to continue)", err, path)
+		return nil
 	}
 	compacted, _, err := file.Compacted()
 	var last int64
 	if err == nil {
 		last, err = file.Versions(ctx, func(*mvcc.Version) error { return nil })
 	}
-	if err == nil {
-		err = m.watchFrom(ctx, max(last, compacted, mvcc.FirstRevision)+1)
+	last = max(last, compacted)
+	if err != nil || last <= at || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
+		_ = file.Close()
+		return nil
 	}
-	if err != nil {
-		return nil, errors.Join(err, file.Close())
-	}
-	return file, nil
+	return file
 }
 
 // fetch writes a snapshot of the source, which is whole once it has its name.
@@ -101,4 +109,76 @@ func removeSnapshot(path string) error {
 		return err
 	}
 	return nil
+}
+
+func (m *mirror) copyNewSnapshot(ctx context.Context) error {
+	file, err := m.newSnapshot(ctx)
+	if err != nil {
+		return err
+	}
+	return m.copySnapshot(ctx, file)
+}
+
+// copySnapshot replays the part of a snapshot that the destination lacks, and closes the file.
+func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
+	defer func() { _ = file.Close() }()
+	compacted, _, err := file.Compacted()
+	if err != nil {
+		return err
+	}
+	if err := m.beginBatches(ctx, compacted); err != nil {
+		return err
+	}
+	return m.replay(ctx, file, compacted)
+}
+
+// replay has the destination take over the history that a snapshot has.
+func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int64) error {
+	err := file.Leases(ctx, func(l snapshot.Lease) error {
+		m.batch.ttls[l.ID] = l.TTL
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	gap, err := m.findGap(ctx, file, compacted)
+	if err != nil {
+		return err
+	}
+	var failed error
+	last, err := file.Versions(ctx, func(v *mvcc.Version) error {
+		if v.Rev.Main <= m.batch.answered {
+			return nil
+		}
+		if failed = gap.deleteBefore(ctx, v.Rev.Main); failed != nil {
+			return failed
+		}
+		kv := &mvccpb.KeyValue{
+			Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value),
+			CreateRevision: v.Head.Create, Version: v.Head.Version, Lease: v.Head.Lease,
+		}
+		if failed = m.batch.add(ctx, v.Rev.Main, v.Rev.Sub, kv, v.Tombstone, time.Time{}); failed == nil {
+			m.report(Replaying)
+		}
+		return failed
+	})
+	if failed != nil {
+		return failed
+	}
+	if err != nil {
+		return err
+	}
+	last = max(last, compacted)
+	if err := gap.deleteBefore(ctx, last+1); err != nil {
+		return err
+	}
+	if last > m.batch.after {
+		if err := m.batch.jump(ctx, last); err != nil {
+			return err
+		}
+	}
+	m.head = max(m.head, last)
+	m.compacted = compacted
+	m.tellCompacted()
+	return m.batch.drain(ctx)
 }

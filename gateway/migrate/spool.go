@@ -3,7 +3,6 @@ package migrate
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -113,28 +112,14 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)
 }
 
-// errLeftBehind says that the source does not have any more what comes next.
-var errLeftBehind = errors.New("the source has compacted changes that were not mirrored yet: empty the destination and start over")
+// errLeftBehind means that the source no longer has the next changes. The next attempt finds a gap.
+const errLeftBehind = passingError("the source has compacted changes that were not mirrored yet")
 
 // watch fills the spool with the source's changes from a revision on, until ctx ends.
 // It returns once the source watches.
 func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
-	w, err := m.src.watch.Watch(ctx)
+	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: true})
 	if err != nil {
-		return err
-	}
-	all := []byte{0}
-	err = w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
-		Key: all, RangeEnd: all, StartRevision: revision, ProgressNotify: true, Fragment: true,
-	}}})
-	if err != nil {
-		return err
-	}
-	created, err := w.Recv()
-	if err != nil {
-		return err
-	}
-	if err := watchEnded(created); err != nil {
 		return err
 	}
 	m.watch = w
@@ -158,9 +143,9 @@ func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 
 func watchEnded(r *pb.WatchResponse) error {
 	switch {
-	case r.CompactRevision > 0:
+	case r.GetCompactRevision() > 0:
 		return errLeftBehind
-	case r.Canceled:
+	case r.GetCanceled():
 		return fmt.Errorf("the source has ended the watch: %s", r.CancelReason)
 	}
 	return nil

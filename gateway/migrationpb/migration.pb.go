@@ -178,8 +178,11 @@ type StatusResponse struct {
 	// finished_revision is that at which the last migration from source has ended; 0 for
 	// none.
 	FinishedRevision int64 `protobuf:"varint,6,opt,name=finished_revision,json=finishedRevision,proto3" json:"finished_revision,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// no_room says why this member would soon refuse writes if the migration were finished
+	// now. It is empty if there is room.
+	NoRoom        string `protobuf:"bytes,7,opt,name=no_room,json=noRoom,proto3" json:"no_room,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -252,6 +255,13 @@ func (x *StatusResponse) GetFinishedRevision() int64 {
 		return x.FinishedRevision
 	}
 	return 0
+}
+
+func (x *StatusResponse) GetNoRoom() string {
+	if x != nil {
+		return x.NoRoom
+	}
+	return ""
 }
 
 // MirrorRequest is evaluate.Mirror on the wire.
@@ -848,14 +858,15 @@ const file_gateway_migrationpb_migration_proto_rawDesc = "" +
 	"\fBeginRequest\x124\n" +
 	"\x06source\x18\x01 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\x03R\x04base\"\x0f\n" +
-	"\rStatusRequest\"\xf8\x01\n" +
+	"\rStatusRequest\"\x91\x02\n" +
 	"\x0eStatusResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x0e\n" +
 	"\x02on\x18\x02 \x01(\bR\x02on\x124\n" +
 	"\x06source\x18\x03 \x01(\v2\x1c.pebbledash.migration.SourceR\x06source\x12\x12\n" +
 	"\x04base\x18\x04 \x01(\x03R\x04base\x12)\n" +
 	"\x10compact_revision\x18\x05 \x01(\x03R\x0fcompactRevision\x12+\n" +
-	"\x11finished_revision\x18\x06 \x01(\x03R\x10finishedRevision\"\x90\x02\n" +
+	"\x11finished_revision\x18\x06 \x01(\x03R\x10finishedRevision\x12\x17\n" +
+	"\ano_room\x18\a \x01(\tR\x06noRoom\"\x90\x02\n" +
 	"\rMirrorRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +

@@ -128,11 +128,12 @@ func newMigrateFinish() *cobra.Command {
 	cmd := newOffline("finish", "Compare the two clusters, and end the migration")
 	cmd.Long = `Waits until the new cluster has every change of the old one, compares all versions of
 keys and all leases, copies the users, and ends the migration. Then the new cluster
-accepts writes. It fails if the old cluster still receives writes.`
+accepts writes. It fails if the old cluster still receives writes, or if the data takes
+over 90% of a quota of the new one. Leases that expire are no writes.`
 	cmd.Args = noArguments
 	var f migrateFlags
 	f.add(cmd.Flags())
-	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster still receives writes. Those after the compared revision are lost.")
+	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster still receives writes. Those that are not mirrored by then are lost.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, show, err := f.config(cmd)
 		if err != nil {
@@ -193,7 +194,11 @@ func newMigrateStatus() *cobra.Command {
 		from := fmt.Sprintf("%s (cluster %s)", st.GetSource().GetName(), member.FormatID(st.GetSource().GetClusterId()))
 		switch {
 		case st.On:
-			return fmt.Sprintf("a migration from %s is on; at revision %d, compacted at %d", from, st.Header.Revision, st.CompactRevision), nil
+			text := fmt.Sprintf("a migration from %s is on; at revision %d, compacted at %d", from, st.Header.Revision, st.CompactRevision)
+			if st.NoRoom != "" {
+				text += "\ncannot finish: " + st.NoRoom
+			}
+			return text, nil
 		case st.FinishedRevision > 0:
 			return fmt.Sprintf("the migration from %s was finished at revision %d", from, st.FinishedRevision), nil
 		}
@@ -240,7 +245,9 @@ func (p *migrateProgress) report(now migrate.Progress) {
 	case migrate.InStep:
 		of = 0
 		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())
-		if p.hint != "" {
+		if now.NoRoom != "" {
+			text = fmt.Sprintf("cannot finish at revision %d: %s", now.Revision, now.NoRoom)
+		} else if p.hint != "" {
 			text += "; " + p.hint
 		}
 	case migrate.Replaying, migrate.CatchUp:

@@ -340,14 +340,6 @@ func TestMigrationIsRefused(t *testing.T) {
 	reached(t, dst, 2)
 	refused("a migration from "+one[0].client, "--from="+other[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
 	kill()
-	// The source forgets what was not mirrored.
-	_, err = source.Put(t.Context(), "a", "2")
-	require.NoError(t, err)
-	put, err := source.Put(t.Context(), "a", "3")
-	require.NoError(t, err)
-	_, err = source.Compact(t.Context(), put.Header.Revision)
-	require.NoError(t, err)
-	refused("empty the destination and start over", m.flags...)
 
 	out, err := m.try("abort", "--to="+to[0].client)
 	require.NoError(t, err, out)

@@ -1,0 +1,101 @@
+package snapshot
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+// TestFinishWhileLeasesEnd ends a lease of the source at each step of finish. That is no write, but a client's
+// deletion of a leased key is. The test revokes the leases, as a leader does when they expire.
+func TestFinishWhileLeasesEnd(t *testing.T) {
+	t.Parallel()
+	eachSource(t, testLeasesEnd)
+}
+
+func testLeasesEnd(t *testing.T, b binaries, from, to string) {
+	t.Helper()
+	source := client(t, from, "")
+	var leases []clientv3.LeaseID
+	for i := range 4 {
+		lease, err := source.Grant(t.Context(), 3600)
+		require.NoError(t, err)
+		leases = append(leases, lease.ID)
+		do(t, source, clientv3.OpPut(fmt.Sprint("/registry/events/", i), "1", clientv3.WithLease(lease.ID)))
+	}
+	mirror := newMigration(t, b, from, to)
+	_, done := mirror.start()
+	waitForText(t, mirror.output, "in step")
+
+	// finish calls each function before the first call of its method at the destination.
+	finish := func(before map[string]func() error) (string, error) {
+		var mu sync.Mutex
+		out, err := newMigration(t, b, from, relay(t, to, func(method string, _ int) bool {
+			mu.Lock()
+			defer mu.Unlock()
+			if change, ok := before[method]; ok && change() == nil {
+				delete(before, method)
+			}
+			return true
+		})).finish()
+		mu.Lock()
+		defer mu.Unlock()
+		require.Empty(t, before, out)
+		return out, err
+	}
+	out, err := finish(map[string]func() error{
+		"HashKV": func() error { _, err := source.Delete(t.Context(), "/registry/events/3"); return err },
+	})
+	require.Error(t, err, out)
+	require.Contains(t, out, "still written to")
+
+	end := func(i int) func() error {
+		return func() error { _, err := source.Revoke(t.Context(), leases[i]); return err }
+	}
+	out, err = finish(map[string]func() error{"LeaseTimeToLive": end(0), "HashKV": end(1), "Finish": end(2)})
+	require.NoError(t, err, out)
+	left, err := client(t, to, "").Get(t.Context(), "/registry/events/0", clientv3.WithRange("/registry/events/2"))
+	require.NoError(t, err)
+	require.Empty(t, left.Kvs)
+	do(t, source, clientv3.OpPut("late", "1"))
+	require.NoError(t, <-done, "a change after the end is no failure of the mirror")
+}
+
+// TestFinishNeedsRoom migrates into quotas that are too small. The command says so while the clients still use
+// the source, finish refuses, and the migration continues after a restart with enough room.
+func TestFinishNeedsRoom(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to := places(t, 1), places(t, 1)
+	startNew(t, b.etcd, from)
+	do(t, client(t, from[0].client, ""), clientv3.OpPut("/registry/pods/p", strings.Repeat("v", 950_000)))
+	dir := filepath.Join(t.TempDir(), "m")
+	for flag, value := range map[string]string{"--quota-backend-bytes": "1000000", "--group-quota-backend-bytes": "pods=500000"} {
+		s := startAll(t, b.pebbledash, dir, to, flag+"="+value)[0]
+		t.Cleanup(func() { _ = s.Kill() })
+		m := newMigration(t, b, from[0].client, to[0].client)
+		kill, _ := m.start()
+		waitForText(t, m.output, " at revision 2")
+		// The released command relies on the member's refusal.
+		for _, m.binary = range []string{b.pebbledash, released(t)} {
+			out, err := m.finish()
+			require.Error(t, err, out)
+			require.Contains(t, out, flag)
+		}
+		waitForText(t, m.output, flag)
+		kill()
+		require.Contains(t, run(t, b.pebbledash, "migrate", "status", "--to="+to[0].client), flag)
+		stop(t, s)
+	}
+	defer server.End(t, startAll(t, b.pebbledash, dir, to)[0])
+	out, err := newMigration(t, b, from[0].client, to[0].client).finish()
+	require.NoError(t, err, out)
+	do(t, client(t, to[0].client, ""), clientv3.OpPut("/registry/pods/q", "1"))
+}

@@ -1,0 +1,131 @@
+package snapshot
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// do sends requests one after another.
+func do(t *testing.T, c *clientv3.Client, ops ...clientv3.Op) {
+	t.Helper()
+	for _, op := range ops {
+		_, err := c.Do(t.Context(), op)
+		require.NoError(t, err)
+	}
+}
+
+// waitForText waits until a file contains a text.
+func waitForText(t *testing.T, path, text string) {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		all, _ := os.ReadFile(path)
+		return strings.Contains(string(all), text)
+	}, patience, 20*time.Millisecond, "%q in %s", text, path)
+}
+
+func (m *migration) finish() (string, error) {
+	return m.try(append([]string{"finish"}, m.flags...)...)
+}
+
+// eachSource runs a test of a migration from an etcd, and from a Pebbledash.
+func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to string)) {
+	t.Helper()
+	b := resolve(t)
+	for name, binary := range map[string]string{"etcd": b.etcd, "pebbledash": b.pebbledash} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			from, to := places(t, 1), places(t, 1)
+			startNew(t, binary, from)
+			startNew(t, b.pebbledash, to)
+			test(t, b, from[0].client, to[0].client)
+		})
+	}
+}
+
+// TestMigrationResumesAfterCompactions kills the command twice within its first copy, and once in step. Each
+// time the source changes keys that were copied, and compacts these changes away. Nothing is copied twice.
+func TestMigrationResumesAfterCompactions(t *testing.T) {
+	t.Parallel()
+	eachSource(t, testResumes)
+}
+
+func testResumes(t *testing.T, b binaries, from, to string) {
+	t.Helper()
+	const large, values, rounds = 256 << 10, 56, 3
+	source, dst := client(t, from, ""), client(t, to, "")
+	key := func(round int, name string) string { return fmt.Sprint(families[round], "/", name) }
+	var leases []clientv3.LeaseID
+	for round := range rounds {
+		lease, err := source.Grant(t.Context(), 3600)
+		require.NoError(t, err)
+		leases = append(leases, lease.ID)
+		do(t, source, clientv3.OpPut(key(round, "leased"), "1", clientv3.WithLease(lease.ID)))
+		for _, name := range []string{"changed", "back", "back later", "deleted last"} {
+			do(t, source, clientv3.OpPut(key(round, name), "1"))
+		}
+		for i := range 12 { // more deletions than one revision of a gap takes
+			var puts []clientv3.Op
+			for j := range 100 {
+				puts = append(puts, clientv3.OpPut(key(round, fmt.Sprint("many/", i, "/", j)), "1"))
+			}
+			do(t, source, clientv3.OpTxn(nil, puts, nil))
+		}
+	}
+	for i := range values {
+		do(t, source, clientv3.OpPut(fmt.Sprint("large/", i), strings.Repeat("v", large)))
+	}
+	filled := revisionOf(t, source)
+
+	var budget atomic.Int64
+	m := newMigration(t, b, from, relay(t, to, func(method string, size int) bool {
+		return method != "Mirror" || budget.Add(-int64(size)) >= 0
+	}))
+	for round := range rounds {
+		budget.Store(large * values / 2)
+		before := revisionOf(t, dst)
+		kill, _ := m.start()
+		if round < rounds-1 {
+			require.Eventually(t, func() bool { return revisionOf(t, dst) > before }, patience, 20*time.Millisecond)
+			require.Less(t, revisionOf(t, dst), filled)
+		} else {
+			waitForText(t, m.output, "in step")
+		}
+		kill()
+		_, err := source.Revoke(t.Context(), leases[round])
+		require.NoError(t, err)
+		do(t, source,
+			clientv3.OpPut(key(round, "changed"), "2"), clientv3.OpPut(key(round, "changed"), "3"),
+			clientv3.OpDelete(key(round, "many/"), clientv3.WithPrefix()),
+			clientv3.OpDelete(key(round, "back"), clientv3.WithPrefix()), clientv3.OpPut(key(round, "back"), "2"),
+			clientv3.OpDelete(key(round, "deleted last")))
+		_, err = source.Compact(t.Context(), revisionOf(t, source), clientv3.WithCompactPhysical())
+		require.NoError(t, err)
+		if round < rounds-1 { // In the end the source is compacted at its last revision.
+			do(t, source, clientv3.OpPut(key(round, "back later"), "2"))
+		}
+	}
+	budget.Store(large)
+	out, err := m.finish()
+	require.NoError(t, err, out)
+
+	var keys [2]string
+	for i, c := range []*clientv3.Client{source, dst} {
+		r, err := c.Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithKeysOnly())
+		require.NoError(t, err)
+		l, err := c.Leases(t.Context())
+		require.NoError(t, err)
+		keys[i] = fmt.Sprint(r.Header.Revision, r.Kvs, l.Leases)
+	}
+	require.Equal(t, keys[0], keys[1])
+	repository := filepath.Join(t.TempDir(), "repository")
+	backup(t, b.pebbledash, to, repository)
+	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)
+}

@@ -1,0 +1,62 @@
+package snapshot
+
+import (
+	"errors"
+	"io"
+	"math"
+	"net"
+	"path"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+)
+
+// relay passes gRPC calls on to a member, and returns its own URL. It calls pass before each message of a
+// client, with the method's short name and the message's size. If pass returns false, the rest of the call's
+// messages are dropped.
+func relay(t *testing.T, url string, pass func(method string, size int) bool) string {
+	t.Helper()
+	conn, err := grpc.NewClient(strings.TrimPrefix(url, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	require.NoError(t, err)
+	s := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, in grpc.ServerStream) error {
+		method, _ := grpc.MethodFromServerStream(in)
+		out, err := conn.NewStream(in.Context(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
+		if err != nil {
+			return err
+		}
+		go func() {
+			var m emptypb.Empty // keeps all fields, as unknown ones
+			for in.RecvMsg(&m) == nil {
+				if !pass(path.Base(method), proto.Size(&m)) || out.SendMsg(&m) != nil {
+					return
+				}
+			}
+			_ = out.CloseSend()
+		}()
+		for err == nil {
+			var m emptypb.Empty
+			if err = out.RecvMsg(&m); err == nil {
+				err = in.SendMsg(&m)
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		return err
+	}))
+	own := places(t, 1)[0].client
+	l, err := net.Listen("tcp", strings.TrimPrefix(own, "http://"))
+	require.NoError(t, err)
+	go func() { _ = s.Serve(l) }()
+	t.Cleanup(func() {
+		s.Stop()
+		_ = conn.Close()
+	})
+	return own
+}

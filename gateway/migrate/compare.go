@@ -1,0 +1,90 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
+)
+
+// errCompactedMeanwhile means that the two hashes are of different histories.
+const errCompactedMeanwhile = passingError("the source was compacted during the comparison")
+
+// compareKeys compares all versions of keys up to a revision. Both clusters read all their data for
+// that, at the same time. Their hashes are equal only if they are compacted at the same revision.
+func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
+	if err := m.followOthers(ctx); err != nil {
+		return 0, 0, err
+	}
+	var want, got *pb.HashKVResponse
+	both, hashing := errgroup.WithContext(ctx)
+	both.Go(func() (err error) {
+		if want, err = m.src.hash(hashing, revision, m.compacted); err != nil {
+			return fmt.Errorf("source: %w", err)
+		}
+		return nil
+	})
+	both.Go(func() (err error) {
+		if got, err = m.dst.hash(hashing, revision, m.compacted); err != nil {
+			return fmt.Errorf("destination: %w", err)
+		}
+		return nil
+	})
+	if err := both.Wait(); err != nil {
+		return 0, 0, err
+	}
+	switch {
+	case max(got.CompactRevision, 1) != max(want.CompactRevision, 1): // -1 and 1 both leave everything
+		return 0, 0, errCompactedMeanwhile
+	case got.Hash != want.Hash:
+		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d, compacted at %d, its hash is %x, and the source's %x; do not go over, but empty it and start over",
+			revision, m.compacted, got.Hash, want.Hash)
+	}
+	return got.Hash, max(got.CompactRevision, 0), nil
+}
+
+// hash returns the hash of the versions that a cluster keeps, up to a revision.
+//
+// NB: at the compacted revision HashKV answers with the history from before that compaction, which
+// the destination may never have had. So there the hash of the present is taken.
+func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
+	switch {
+	case revision > compacted:
+		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+	case c.ours:
+		var all *pb.HashResponse
+		all, err = c.maintenance.Hash(ctx, &pb.HashRequest{})
+		r = &pb.HashKVResponse{Header: all.GetHeader(), Hash: all.GetHash(), CompactRevision: compacted}
+	default:
+		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{})
+	}
+	if isCompacted(err) || err == nil && revision <= compacted && r.Header.GetRevision() != revision {
+		return nil, errCompactedMeanwhile
+	}
+	return r, err
+}
+
+// compareLeases checks that the destination has every lease of the source, and returns their number.
+// It may have more: those have just ended at the source, and will end there too.
+func (m *mirror) compareLeases(ctx context.Context) (int, error) {
+	ids, err := m.src.leases(ctx)
+	if err != nil {
+		return 0, fmt.Errorf("source: %w", err)
+	}
+	for id := range ids {
+		// The destination is asked first, because a lease ends there later.
+		has, err := m.dst.ttl(ctx, id)
+		if err != nil {
+			return 0, fmt.Errorf("destination: %w", err)
+		}
+		wanted, err := m.src.ttl(ctx, id)
+		if err != nil {
+			return 0, fmt.Errorf("source: %w", err)
+		}
+		if wanted > 0 && wanted != has {
+			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s, and at the destination of %d s)", ErrStillWritten, id, wanted, has)
+		}
+	}
+	return len(ids), nil
+}

@@ -1,0 +1,107 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
+)
+
+const (
+	// keysPerPage is how many keys of the destination are listed at once.
+	keysPerPage = 10_000
+	// minDeletions is how many deletions a gap puts into one revision before it uses the next.
+	minDeletions = 1000
+)
+
+// A gap is the revisions that the source has compacted before the destination got them.
+//
+// A newer snapshot has every put of the gap that still matters, but not the deletions. So the gap
+// deletes the destination's keys that the snapshot lacks, in its first revisions, behind their own
+// changes. The destination is then compacted where the source is, which drops these deletions, and
+// both have the same history.
+//
+// Invariant: all deletions are added before any revision after end. A migration that stops earlier
+// still has a gap, and finds the remaining keys again.
+type gap struct {
+	batch *batch
+	// keys are still to be deleted, perRevision at a time.
+	keys        []string
+	perRevision int
+	// next is the revision of the next deletions, end the source's compacted revision.
+	next, end int64
+}
+
+// findGap compares the destination with a snapshot that is compacted at a revision.
+func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
+	at := m.batch.answered
+	g := &gap{batch: m.batch, next: at + 1, end: compacted}
+	if at == mvcc.FirstRevision || at >= compacted {
+		return g, nil
+	}
+	gone, err := m.dst.keys(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("destination: %w", err)
+	}
+	_, err = file.Versions(ctx, func(v *mvcc.Version) error {
+		if v.Rev.Main <= compacted {
+			delete(gone, string(v.Key))
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	now, err := m.dst.head(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("destination: %w", err)
+	}
+	if now.Revision != at {
+		// The destination would skip deletions at revisions that it has.
+		return nil, passingError("another migration is writing to the destination")
+	}
+	g.keys = slices.Sorted(maps.Keys(gone))
+	// A compaction keeps the deletions of its own revision, so that one is avoided.
+	g.perRevision = max(minDeletions, int(int64(len(g.keys))/max(g.end-g.next, 1))+1)
+	return g, nil
+}
+
+// deleteBefore adds the deletions that are due before a revision.
+func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
+	for ; len(g.keys) > 0 && g.next < revision; g.next++ {
+		n := min(g.perRevision, len(g.keys))
+		for _, key := range g.keys[:n] {
+			kv := &mvccpb.KeyValue{Key: []byte(key)}
+			if err := g.batch.add(ctx, g.next, g.batch.nextSub(g.next), kv, true, time.Time{}); err != nil {
+				return err
+			}
+		}
+		g.keys = g.keys[n:]
+	}
+	return nil
+}
+
+// keys returns the names of all keys.
+func (c *cluster) keys(ctx context.Context) (map[string]struct{}, error) {
+	keys := map[string]struct{}{}
+	for from := []byte{0}; ; {
+		r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: keysPerPage})
+		if err != nil {
+			return nil, err
+		}
+		for _, kv := range r.Kvs {
+			keys[string(kv.Key)] = struct{}{}
+		}
+		if !r.More || len(r.Kvs) == 0 {
+			return keys, nil
+		}
+		from = slices.Concat(r.Kvs[len(r.Kvs)-1].Key, []byte{0})
+	}
+}

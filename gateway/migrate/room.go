@@ -1,0 +1,26 @@
+package migrate
+
+import (
+	"context"
+	"time"
+)
+
+// memberTimeout bounds the question to one member of the destination.
+const memberTimeout = 5 * time.Second
+
+// noRoom returns why a member of the destination would soon refuse writes, or "" if all have room.
+// Each member has a quota of its own, and the alarm of one stops them all. A member that does not
+// answer is skipped.
+func noRoom(ctx context.Context, to Endpoint) string {
+	for _, url := range to.URLs {
+		one := to
+		one.URLs = []string{url}
+		bounded, cancel := context.WithTimeout(ctx, memberTimeout)
+		st, err := Status(bounded, one)
+		cancel()
+		if err == nil && st.NoRoom != "" {
+			return url + ": " + st.NoRoom
+		}
+	}
+	return ""
+}

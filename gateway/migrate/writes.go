@@ -1,0 +1,91 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// Leases expire at the source for an hour after the last kube-apiserver has stopped. That makes
+// revisions, but no client's write is in them: the destination has the same leases, and ends them
+// by itself if it misses these revisions.
+
+// writes describes the source's revisions after a given one.
+type writes struct {
+	// head is the last revision that was examined.
+	head int64
+	// count is the number of revisions that are not the end of a lease, key a key of one of them.
+	count int64
+	key   []byte
+}
+
+// writesAfter examines the source's changes from after a revision until now.
+func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error) {
+	head, err := m.src.head(ctx)
+	found := writes{head: head.GetRevision()}
+	if err != nil || found.head <= revision {
+		return found, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision + 1, PrevKv: true})
+	if err != nil {
+		return found, err
+	}
+	if m.src.ours {
+		m.workers.Go(func() { m.askProgress(ctx, w) })
+	}
+	ended := map[int64]bool{0: false}
+	for counted := revision; revision < found.head; {
+		r, err := w.Recv()
+		if err = errors.Join(err, watchEnded(r)); err != nil {
+			return found, err
+		}
+		if m.src.ours && len(r.Events) == 0 {
+			revision = r.Header.GetRevision()
+		}
+		for _, e := range r.Events {
+			revision = e.Kv.ModRevision
+			expiry, err := m.src.isExpiry(ctx, e, ended)
+			if err != nil {
+				return found, err
+			}
+			if !expiry && revision > counted {
+				counted, found.count, found.key = revision, found.count+1, e.Kv.Key
+			}
+		}
+	}
+	return found, nil
+}
+
+// askProgress makes a watch report revisions without changes, until ctx ends.
+func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
+	ticker := m.cfg.Clock.NewTicker(lookInterval)
+	defer ticker.Stop()
+	for w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}}) == nil {
+		select {
+		case <-ticker.C():
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// isExpiry reports whether an event deletes a key whose lease has ended. ended caches the answers
+// by lease.
+func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, ended map[int64]bool) (bool, error) {
+	if e.Type != mvccpb.Event_DELETE {
+		return false, nil
+	}
+	id := e.PrevKv.GetLease()
+	if _, ok := ended[id]; !ok {
+		r, err := c.timeToLive(ctx, id)
+		if err != nil {
+			return false, err
+		}
+		ended[id] = r.GetTTL() <= 0
+	}
+	return ended[id], nil
+}
