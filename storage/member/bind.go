@@ -55,17 +55,20 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		Name: self.Name, ClusterID: initial.ID, MemberID: self.ID,
 		Routes: cfg.Routes.String(), Voters: initial.Members,
 	}
-	formats := group.FirstFormats
+	formats, began := group.FirstFormats, emptyOrigin()
 	if cfg.Join {
 		var answer joinAnswer
 		if id, answer, err = join(ctx, cfg, initial, self); err != nil {
 			return Identity{}, err
 		}
-		formats = answer.Formats
+		formats, began = answer.Formats, answer.Origin
 		if err := dir.rememberPeers(answer.othersThan(id.MemberID)); err != nil {
 			return Identity{}, fmt.Errorf("member: can't make data directory %s: %w", cfg.Dir, err)
 		}
 	} else if err := checkNew(ctx, cfg, initial, self); err != nil {
+		return Identity{}, err
+	}
+	if err := dir.writeOrigin(began); err != nil {
 		return Identity{}, err
 	}
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {

@@ -27,6 +27,7 @@ import (
 //	<dir>/LOCK       locked while a process has the directory open; empty
 //	<dir>/LOCK.pid   who that is; only for the error that others get
 //	<dir>/PEERS      where the members of the cluster were that this one has joined (peersfile.go)
+//	<dir>/ORIGIN     the state that the cluster began with (origin.go)
 //	<dir>/raft/      the raft logs (storage/raftlog); raft.tmp/ is not whole yet
 //	<dir>/log/       the Pebble of the raft logs, in formats before group.LogFileFormats
 //	<dir>/state/     the Pebble of the state
@@ -382,7 +383,7 @@ func (d *DataDir) inspectNew(names []string) error {
 	d.others = nil
 	for _, name := range names {
 		switch name {
-		case tempName, lockName, holderName, peersName, lostAndFound, FixturesName:
+		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.holds(name); err != nil || len(data) > 0 {
 				return fmt.Errorf("data directory %s has no %s, but there is something in %s/ (%s): it can't be opened; if it is not needed any more, empty the directory", d.dir, versionName, name, enumerate(data))
@@ -501,15 +502,15 @@ func (d *DataDir) create(v *versionFile) error {
 	if err := engine.SyncDir(d.fs, d.dir); err != nil {
 		return err
 	}
-	return d.replaceVersion(content)
+	return d.replaceFile(versionName, content)
 }
 
-// replaceVersion writes VERSION, durably and at once.
-func (d *DataDir) replaceVersion(content []byte) error {
+// replaceFile writes a file, durably and at once.
+func (d *DataDir) replaceFile(name string, content []byte) error {
 	if err := d.writeFile(tempName, content, true); err != nil {
 		return err
 	}
-	if err := d.fs.Rename(d.path(tempName), d.path(versionName)); err != nil {
+	if err := d.fs.Rename(d.path(tempName), d.path(name)); err != nil {
 		return err
 	}
 	return engine.SyncDir(d.fs, d.dir)
@@ -535,7 +536,7 @@ func (d *DataDir) Raise(level group.Formats) error {
 	}
 	v := *d.version
 	v.format = level
-	if err := d.replaceVersion(v.encode()); err != nil {
+	if err := d.replaceFile(versionName, v.encode()); err != nil {
 		return fmt.Errorf("can't write %s: %w", d.path(versionName), err)
 	}
 	d.version = &v

@@ -242,6 +242,8 @@ type Member struct {
 	promised atomic.Pointer[revline.Promise]
 	// firstPromise is the closed revision of the first promise that has come.
 	firstPromise atomic.Int64
+	// origin does not change once the member is open.
+	origin origin
 	// wasSequencer says that this member was the sequencer; published that the cluster
 	// knows its name and client URLs.
 	wasSequencer, published atomic.Bool
@@ -384,6 +386,8 @@ func (m *Member) openReplicas() error {
 		}
 		if g.ID != mvcc.CoreGroup {
 			rows = nil
+		} else if err := m.loadOrigin(r); err != nil {
+			return err
 		}
 		switch {
 		case r.log.Bootstrapped():

@@ -59,7 +59,7 @@ type BackupFiles struct {
 }
 
 // Restore makes a data directory of a backup: that of a member of a new cluster, of
-// which each member is to be restored from the same file. Of its keys everything comes
+// which each member is to be restored from the same file (see origin). Of its keys everything comes
 // over, their revisions too; who was in the cluster does not. If it fails, it leaves
 // nothing behind.
 //
@@ -91,6 +91,10 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
 		return Restored{}, err
 	}
+	source, err := cfg.source(ctx)
+	if err != nil {
+		return Restored{}, err
+	}
 	remove, err := leftovers(cfg.FS, cfg.Dir)
 	if err != nil {
 		return Restored{}, err
@@ -116,11 +120,23 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err != nil {
 		return Restored{}, err
 	}
+	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: source}); err != nil {
+		return Restored{}, err
+	}
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Restored{}, fmt.Errorf("member: %w", err)
 	}
 	res.ClusterID, res.MemberID = id.ClusterID, id.MemberID
 	return res, nil
+}
+
+// source names the backup or the snapshot, for the member's origin.
+func (cfg *RestoreConfig) source(ctx context.Context) (string, error) {
+	if f := cfg.Files; f != nil {
+		return fmt.Sprintf("backup %s of member %s", f.Manifest.ID, f.Manifest.MemberID), nil
+	}
+	sum, err := cfg.File.Fingerprint(ctx)
+	return fmt.Sprintf("snapshot %08x", sum), err
 }
 
 // leftovers refuses a directory that is not empty, and returns what removes all that
@@ -139,7 +155,7 @@ func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
 		}
 		return func() error {
 			var errs []error
-			for _, name := range []string{versionName, tempName, logName, logFilesName, stateName, historyName, lockName, holderName} {
+			for _, name := range []string{versionName, tempName, originName, logName, logFilesName, stateName, historyName, lockName, holderName} {
 				errs = append(errs, fsys.RemoveAll(fsys.PathJoin(dir, name)))
 			}
 			return errors.Join(errs...)

@@ -26,6 +26,7 @@ func (m *Member) openPeers() error {
 	m.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, Together: m.serveTogether, Answered: m.returned,
 		Listeners: m.cfg.PeerListeners, Origin: m.cfg.origin(),
+		FirstState: string(m.origin.encode()), AdmitFirstState: m.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// A follower waits for its leader for up to two election timeouts.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
@@ -205,6 +206,7 @@ type joinAnswer struct {
 	Members   []Info `json:"members"`
 	// Formats is the level that is written in the cluster; 0 is for the first.
 	Formats group.Formats `json:"formats,omitempty"`
+	Origin  origin        `json:"origin,omitzero"`
 }
 
 // joinQuestion says which members a joinAnswer is to have. The level of formats that the
@@ -221,7 +223,7 @@ const (
 )
 
 func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
-	answer := joinAnswer{ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members()}
+	answer := joinAnswer{ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.origin}
 	theirs := group.FirstFormats
 	if len(payload) > 1 {
 		level, _ := binary.Uvarint(payload[1:])

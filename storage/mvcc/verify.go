@@ -32,6 +32,8 @@ type verifier struct {
 	report func(damage string)
 	rows   Rows
 	steps  int
+	// compacted is the revision of core's last compaction.
+	compacted int64
 	// paired are the versions of which the 'r' row was found, joined the newest
 	// versions of which the 'a' row was.
 	paired, joined int64
@@ -62,6 +64,9 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 		return Rows{}, errUnfinished
 	}
 	v := &verifier{Store: s, ctx: ctx, owns: owns, report: report}
+	if core, err := Open(s.db, CoreGroup); err == nil { // Its own Verify reports a damaged core.
+		v.compacted = core.Decided()
+	}
 	revs, attached := int64(0), int64(0)
 	for _, step := range []func() error{
 		v.known,
@@ -205,6 +210,8 @@ func (v *verifier) chain(older version) {
 		v.damage("key %q at revision %d %s, after the version at %d", v.key, newer.rev.Main, what, older.rev.Main)
 	}
 	switch {
+	case newer.rev.Main <= v.compacted:
+		// The older one only waits for Scrub. A migration may have skipped the versions in between.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:

@@ -168,6 +168,11 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 		return hello{}, false, err
 	}
 	refused := h.check(t.cfg.ClusterID, t.cfg.MemberID)
+	if refused == nil && h.firstState != "" && t.cfg.AdmitFirstState != nil {
+		if err := t.cfg.AdmitFirstState(h.firstState); err != nil {
+			refused = &failure{class: classCluster, message: err.Error()}
+		}
+	}
 	if refused == nil {
 		if err := t.cfg.Handler.Admit(h.from); err != nil {
 			f := failureOf(err)

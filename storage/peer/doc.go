@@ -54,7 +54,7 @@
 // one message of each side:
 //
 //	hello    newest and oldest version: a byte each; cluster, sender, receiver:
-//	         8 bytes each
+//	         8 bytes each; optionally Config.FirstState, behind 2 bytes of length
 //	welcome  0, version byte, cluster, member: 8 bytes each
 //	refusal  why byte (not 0), code byte, message
 //

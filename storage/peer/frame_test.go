@@ -159,16 +159,17 @@ func FuzzFrame(f *testing.F) {
 }
 
 func FuzzGreeting(f *testing.F) {
-	f.Add(hello{1, 1, 2, 3, 4}.encode())
-	f.Add(hello{1, 1, 2, 3, 4}.welcome())
+	f.Add(hello{1, 1, 2, 3, 4, ""}.encode())
+	f.Add(hello{1, 1, 2, 3, 4, "origin"}.encode())
+	f.Add(hello{1, 1, 2, 3, 4, ""}.welcome())
 	f.Add(failure{classRemote, 3, "no"}.append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if h, err := decodeHello(b); err == nil {
-			require.Equal(t, b[:helloBytes], h.encode())
+			require.Equal(t, b[:len(h.encode())], h.encode())
 			_ = h.check(2, 4)
 		}
-		if (hello{1, 1, 2, 3, 4}).checkAnswer(b) == nil {
-			require.Equal(t, hello{1, 1, 2, 3, 4}.welcome(), b[:welcomeBytes])
+		if (hello{1, 1, 2, 3, 4, ""}).checkAnswer(b) == nil {
+			require.Equal(t, hello{1, 1, 2, 3, 4, ""}.welcome(), b[:welcomeBytes])
 		}
 	})
 }

@@ -18,6 +18,8 @@ const (
 type hello struct {
 	newest, oldest    byte
 	cluster, from, to uint64
+	// firstState is Config.FirstState. Unless it is empty it follows the rest, behind two bytes of length.
+	firstState string
 }
 
 const (
@@ -30,7 +32,11 @@ func (h hello) encode() []byte {
 	b = append(b, h.newest, h.oldest)
 	b = binary.BigEndian.AppendUint64(b, h.cluster)
 	b = binary.BigEndian.AppendUint64(b, h.from)
-	return binary.BigEndian.AppendUint64(b, h.to)
+	b = binary.BigEndian.AppendUint64(b, h.to)
+	if h.firstState == "" {
+		return b
+	}
+	return append(binary.BigEndian.AppendUint16(b, uint16(len(h.firstState))), h.firstState...)
 }
 
 func decodeHello(b []byte) (hello, error) {
@@ -38,12 +44,17 @@ func decodeHello(b []byte) (hello, error) {
 	if len(b) < helloBytes {
 		return hello{}, fmt.Errorf("%w: a greeting of %d bytes", ErrProtocol, len(b))
 	}
+	var firstState string
+	if rest := b[helloBytes:]; len(rest) >= 2 && int(binary.BigEndian.Uint16(rest)) <= len(rest)-2 {
+		firstState = string(rest[2:][:binary.BigEndian.Uint16(rest)])
+	}
 	return hello{
-		newest:  b[0],
-		oldest:  b[1],
-		cluster: binary.BigEndian.Uint64(b[2:]),
-		from:    binary.BigEndian.Uint64(b[10:]),
-		to:      binary.BigEndian.Uint64(b[18:]),
+		firstState: firstState,
+		newest:     b[0],
+		oldest:     b[1],
+		cluster:    binary.BigEndian.Uint64(b[2:]),
+		from:       binary.BigEndian.Uint64(b[10:]),
+		to:         binary.BigEndian.Uint64(b[18:]),
 	}, nil
 }
 

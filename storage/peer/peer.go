@@ -192,7 +192,7 @@ func (p *peer) sleep(d time.Duration) bool {
 }
 
 func (p *peer) hello() hello {
-	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id}
+	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
 // connect tries each URL, and then a callback. Without a connection it reports whether nobody

@@ -67,7 +67,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	})
 	return &rogue{
 		dialer: dialer{timeout: 10 * time.Second, clock: clock.Real{}, buffers: new(bufferPool)},
-		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2}, sink: s, other: tr,
+		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: s, other: tr,
 	}
 }
 
@@ -117,13 +117,13 @@ func TestGreetingsThatAreRefused(t *testing.T) {
 
 // TestAnswersToGreetings is the dialing side's part.
 func TestAnswersToGreetings(t *testing.T) {
-	h := hello{version, oldestVersion, 1, 7, 2}
+	h := hello{version, oldestVersion, 1, 7, 2, ""}
 	require.NoError(t, h.checkAnswer(h.welcome()))
 	require.ErrorIs(t, h.checkAnswer(nil), ErrProtocol)
 	require.ErrorIs(t, h.checkAnswer([]byte{classNone, 1, 2}), ErrProtocol)
-	require.ErrorIs(t, h.checkAnswer(hello{0, 0, 1, 7, 2}.welcome()), ErrVersionMismatch)
-	require.ErrorIs(t, h.checkAnswer(hello{1, 1, 3, 7, 2}.welcome()), ErrClusterMismatch)
-	require.ErrorIs(t, h.checkAnswer(hello{1, 1, 1, 7, 9}.welcome()), ErrMemberMismatch)
+	require.ErrorIs(t, h.checkAnswer(hello{0, 0, 1, 7, 2, ""}.welcome()), ErrVersionMismatch)
+	require.ErrorIs(t, h.checkAnswer(hello{1, 1, 3, 7, 2, ""}.welcome()), ErrClusterMismatch)
+	require.ErrorIs(t, h.checkAnswer(hello{1, 1, 1, 7, 9, ""}.welcome()), ErrMemberMismatch)
 	require.ErrorIs(t, h.checkAnswer([]byte{99, 0}), ErrProtocol)
 }
 

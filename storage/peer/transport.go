@@ -57,6 +57,10 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
+	// FirstState is a short text that each greeting carries. AdmitFirstState, if not nil, is given that
+	// of a member that connects and has one. An error refuses the member with ErrClusterMismatch.
+	FirstState      string
+	AdmitFirstState func(theirs string) error
 	// Together, if not nil, takes the calls that have come in one frame, in place of Handler.Call.
 	// Each has to be answered once, by Answers, or given to Handler.Call by Serve. It is called as
 	// Handler.Raft is. Answered is told of answers to CallLater. Neither may block.

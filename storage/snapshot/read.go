@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
 	"runtime/debug"
@@ -202,6 +203,23 @@ func (f *File) Tables() (Tables, error) {
 		}
 	}
 	return tables, nil
+}
+
+// Fingerprint returns a checksum of the keys, leases, users and alarms. Unlike the hash of the file, it does
+// not depend on the layout of the pages, or on the member that wrote them. Members compare it across
+// versions, so it should not be changed.
+func (f *File) Fingerprint(ctx context.Context) (sum uint32, err error) {
+	table := crc32.MakeTable(crc32.Castagnoli)
+	for _, bucket := range []string{bucketKey, bucketLease, bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
+		err := f.each(ctx, bucket, func(key, value []byte) error {
+			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
+			return nil
+		})
+		if err != nil {
+			return 0, err
+		}
+	}
+	return sum, nil
 }
 
 func rowOf(tx *bbolt.Tx, bucket, row string) []byte {

@@ -257,7 +257,9 @@ func newBackupRestore() *cobra.Command {
 	cmd.Long = `Makes the data directory of a member of a new cluster from a backup. It contains the keys
 with their revisions and history, leases, users and roles. For a cluster of several members
 restore each one from the same backup, by its ID, with the same --initial-cluster and
---initial-cluster-token. The raft groups are those of the backup.`
+--initial-cluster-token: "latest" may be another backup a moment later, and members that
+were restored from different backups refuse each other. The raft groups are those of
+the backup.`
 	cmd.Args = backupID
 	dir := repositoryFlag(cmd)
 	var f restoreFlags

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -22,13 +23,15 @@ func do(t *testing.T, c *clientv3.Client, ops ...clientv3.Op) {
 	}
 }
 
-// waitForText waits until a file contains a text.
-func waitForText(t *testing.T, path, text string) {
+// waitForText waits until a file contains one of the texts, and returns its content.
+func waitForText(t *testing.T, path string, texts ...string) (content string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		all, _ := os.ReadFile(path)
-		return strings.Contains(string(all), text)
-	}, patience, 20*time.Millisecond, "%q in %s", text, path)
+		content = string(all)
+		return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(content, text) })
+	}, patience, 20*time.Millisecond, "%q in %s", texts, path)
+	return content
 }
 
 func (m *migration) finish() (string, error) {

@@ -1,0 +1,191 @@
+package snapshot
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+// restoreCommands are command lines, without the flags that name the member.
+type restoreCommands struct {
+	// The later backup has one write more. The later snapshot has one lease more, at the same revision.
+	backup, laterBackup, snapshot, laterSnapshot []string
+}
+
+func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
+	t.Helper()
+	one, dir := places(t, 1), t.TempDir()
+	s := start(t, b.pebbledash, filepath.Join(dir, "data"), one, 0)
+	defer server.End(t, s)
+	c, repository := client(t, one[0].client, ""), filepath.Join(dir, "repository")
+	for i, command := range []*[]string{&r.backup, &r.laterBackup} {
+		do(t, c, clientv3.OpPut("key", fmt.Sprint(i)))
+		*command = []string{b.pebbledash, "backup", "restore", backup(t, b.pebbledash, one[0].client, repository).ID, "--repository=" + repository}
+	}
+	for i, command := range []*[]string{&r.snapshot, &r.laterSnapshot} {
+		_, err := c.Grant(t.Context(), 3600)
+		require.NoError(t, err)
+		file := filepath.Join(dir, fmt.Sprint(i, ".db"))
+		run(t, b.etcdctl, "--endpoints="+one[0].client, "snapshot", "save", file)
+		*command = []string{b.pebbledash, "snapshot", "restore", file}
+	}
+	return r
+}
+
+func bumped(command []string, by int) []string {
+	return slices.Concat(command, []string{"--mark-compacted", fmt.Sprint("--bump-revision=", by)})
+}
+
+// byRelease has c6eac26 run a command.
+func byRelease(t *testing.T, command []string) []string {
+	t.Helper()
+	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
+	require.NoError(t, err)
+	return append([]string{old.Path}, command[1:]...)
+}
+
+// restoreEach makes each member's directory, as startAll names it, with its command. nil leaves it empty.
+func restoreEach(t *testing.T, ps []place, commands ...[]string) (dir string) {
+	t.Helper()
+	dir = filepath.Join(t.TempDir(), "m")
+	for i, command := range commands {
+		if command != nil {
+			run(t, command[0], slices.Concat(command[1:], []string{
+				fmt.Sprint("--data-dir=", dir, i), fmt.Sprint("--name=m", i),
+				"--initial-cluster=" + initialCluster(ps), "--initial-advertise-peer-urls=" + ps[i].peer,
+			})...)
+		}
+	}
+	return dir
+}
+
+// begin starts a member, and does not wait for it.
+func begin(t *testing.T, binary, dir string, ps []place, i int, args ...string) *server.Server {
+	t.Helper()
+	s, err := server.New(server.Config{
+		Binary: binary, Name: fmt.Sprint("m", i), DataDir: fmt.Sprint(dir, i),
+		ClientURL: ps[i].client, PeerURL: ps[i].peer, InitialCluster: initialCluster(ps), Args: args,
+	})
+	require.NoError(t, err)
+	require.NoError(t, s.Begin())
+	t.Cleanup(func() { server.End(t, s) })
+	return s
+}
+
+const (
+	readyText   = "ready to serve client requests"
+	refusalText = "restore all members from the same backup"
+)
+
+// requireRefusal waits until a member has logged that its origin is refused. It must not serve.
+func requireRefusal(t *testing.T, s *server.Server) {
+	t.Helper()
+	log := waitForText(t, s.LogPath(), refusalText, readyText)
+	require.False(t, strings.Contains(log, readyText), "the member serves")
+}
+
+// TestDifferentRestoresMakeNoCluster starts pairs of members whose first states differ.
+func TestDifferentRestoresMakeNoCluster(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	r := takeCopies(t, b)
+	for name, pair := range map[string][][]string{
+		"backups":                    {r.backup, r.laterBackup},
+		"snapshots of one revision":  {r.snapshot, r.laterSnapshot},
+		"bumps":                      {bumped(r.snapshot, 100), bumped(r.snapshot, 1000)},
+		"one is not restored":        {r.snapshot, nil},
+		"restored by an old version": {byRelease(t, r.backup), byRelease(t, r.laterBackup)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ps := places(t, 2)
+			dir := restoreEach(t, ps, pair...)
+			one, other := begin(t, b.pebbledash, dir, ps, 0), begin(t, b.pebbledash, dir, ps, 1)
+			requireRefusal(t, one)
+			requireRefusal(t, other)
+		})
+	}
+}
+
+// TestEqualRestoresMakeACluster restores two members from one backup, by different versions, and the third from
+// another. The two serve, and take in a new member. That refuses the third too, until it is restored as they were.
+func TestEqualRestoresMakeACluster(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	r, ps := takeCopies(t, b), places(t, 4)
+	right := bumped(r.laterBackup, 1000)
+	dir := restoreEach(t, ps[:3], right, byRelease(t, right), bumped(r.backup, 1000))
+	first := []*server.Server{
+		begin(t, b.pebbledash, dir, ps[:3], 0, "--strict-reconfig-check=false"),
+		begin(t, b.pebbledash, dir, ps[:3], 1, "--strict-reconfig-check=false"),
+	}
+	odd := begin(t, b.pebbledash, dir, ps[:3], 2)
+	requireRefusal(t, odd)
+	for _, s := range first {
+		waitForText(t, s.LogPath(), readyText)
+	}
+	_, err := client(t, ps[0].client, "").MemberAddAsLearner(t.Context(), []string{ps[3].peer})
+	require.NoError(t, err)
+	joined := begin(t, b.pebbledash, dir, ps, 3, "--initial-cluster-state=existing")
+	waitForText(t, joined.LogPath(), readyText)
+	waitForText(t, joined.LogPath(), refusalText)
+
+	requireRefusal(t, odd)
+	require.NoError(t, odd.Kill())
+	// An older version runs on today's restore, and sends no origin.
+	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
+	waitForText(t, mended.LogPath(), readyText)
+}
+
+// TestCorruptCheckSeesDifferentRestores upgrades a cluster that c6eac26 has made of different backups. Its
+// members are compacted at different revisions.
+func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	r := takeCopies(t, b)
+	older, newer := byRelease(t, bumped(r.backup, 1000)), byRelease(t, bumped(r.laterBackup, 1000))
+	for name, commands := range map[string][][]string{
+		"one is behind": {newer, newer, older},
+		"one is ahead":  {older, older, newer},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ps := places(t, 3)
+			dir := restoreEach(t, ps, commands...)
+			// The odd member comes last, so that it does not lead.
+			startInOrder := func(binary string, args ...string) []*server.Server {
+				members := []*server.Server{begin(t, binary, dir, ps, 0, args...), begin(t, binary, dir, ps, 1, args...)}
+				waitForText(t, members[0].LogPath(), readyText)
+				members = append(members, begin(t, binary, dir, ps, 2, args...))
+				for _, s := range members {
+					waitForText(t, s.LogPath(), readyText)
+				}
+				return members
+			}
+			for _, s := range startInOrder(older[0]) {
+				require.NoError(t, s.Kill())
+				require.NoError(t, os.Remove(s.LogPath()))
+			}
+			startInOrder(b.pebbledash, "--corrupt-check-time=200ms")
+			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)
+			require.NoError(t, err)
+			c := client(t, ps[0].client, "")
+			require.Eventually(t, func() bool {
+				list, err := c.AlarmList(t.Context())
+				return err == nil && slices.ContainsFunc(list.Alarms, func(a *pb.AlarmMember) bool {
+					return a.Alarm == pb.AlarmType_CORRUPT && a.MemberID == odd.Header.MemberId
+				})
+			}, patience, 50*time.Millisecond)
+		})
+	}
+}

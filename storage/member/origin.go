@@ -1,0 +1,91 @@
+package member
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// Raft assumes that the first members of a cluster begin with the same state, and never looks at it.
+// So each member keeps a description of that state in ORIGIN, sends it when it connects, and refuses
+// members that have another one. A member that joins takes the cluster's.
+//
+// It is not in VERSION, where older versions refuse unknown fields, and not in the cluster's ID, which
+// is the one that etcd and older versions compute. Name and JSON are part of the file format and of the
+// protocol between members, and should not be changed.
+const originName = "ORIGIN"
+
+// origin describes the state that a cluster began with. The zero value is unknown, and agrees with
+// every origin: the member has first run under an older version.
+type origin struct {
+	Revision  int64 `json:"revision,omitempty"`
+	Compacted int64 `json:"compacted,omitempty"`
+	// Source names the backup or snapshot. It is empty if an older version has restored the member.
+	Source string `json:"source,omitempty"`
+}
+
+// emptyOrigin is that of a cluster that was not restored.
+func emptyOrigin() origin {
+	return origin{Revision: mvcc.FirstRevision, Source: "an empty data directory"}
+}
+
+func (o origin) String() string {
+	state := fmt.Sprintf("revision %d, compacted at %d", o.Revision, o.Compacted)
+	if o.Source == "" {
+		return state
+	}
+	return fmt.Sprintf("%s (%s)", o.Source, state)
+}
+
+func (o origin) encode() []byte {
+	b, err := json.Marshal(o)
+	if err != nil {
+		panic(err) // numbers and a string
+	}
+	return b
+}
+
+// admit returns an error if another member's encoded origin contradicts o.
+func (o origin) admit(encoded string) error {
+	var other origin
+	if err := json.Unmarshal([]byte(encoded), &other); err != nil {
+		return fmt.Errorf("bad origin: %w", err)
+	}
+	sameSource := o.Source == other.Source || o.Source == "" || other.Source == ""
+	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
+		return nil
+	}
+	return fmt.Errorf("the refused member began with %s, the refusing one with %s: restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
+}
+
+// writeOrigin writes ORIGIN durably.
+func (d *DataDir) writeOrigin(o origin) error {
+	if err := d.replaceFile(originName, o.encode()); err != nil {
+		return fmt.Errorf("member: can't write %s: %w", d.path(originName), err)
+	}
+	return nil
+}
+
+// loadOrigin reads ORIGIN. If an older version has restored the member, and it has never run, the origin
+// is taken from core's state.
+// REQUIRES: this start has not bootstrapped core.
+func (m *Member) loadOrigin(core *replica) error {
+	content, err := m.dir.readFile(originName)
+	if errors.Is(err, fs.ErrNotExist) {
+		if core.log.Bootstrapped() || m.id.Joined {
+			return nil
+		}
+		m.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
+		return m.dir.writeOrigin(m.origin)
+	}
+	if err == nil {
+		err = json.Unmarshal(content, &m.origin)
+	}
+	if err != nil {
+		return fmt.Errorf("member: can't read %s; every member of the cluster has a copy: %w", m.dir.path(originName), err)
+	}
+	return nil
+}
