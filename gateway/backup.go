@@ -69,6 +69,7 @@ func (s *backupServer) backup(b *backupSender) (err error) {
 	if err != nil {
 		return err
 	}
+	b.inTime = s.copyLimit(backuppb.Backup_Create_FullMethodName, b.bytes())
 	return b.sendAll()
 }
 
@@ -78,6 +79,8 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
+	// inTime is from copyLimit.
+	inTime func() error
 }
 
 func (b *backupSender) bytes() (n int64) {
@@ -138,6 +141,9 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	for left := f.Size; left > 0; {
+		if err := b.inTime(); err != nil {
+			return err
+		}
 		n, err := io.ReadFull(file, b.buf[:min(left, backupChunk)])
 		if err != nil {
 			return fmt.Errorf("%s ends %d bytes too early: %w", f.Name, left, err)

@@ -22,7 +22,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunk)}
 	err := s.store.Snapshot(stream.Context(), s.cfg.StorageVersion, s.cfg.ClusterVersion, func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
-		out.left = size
+		out.left, out.inTime = size, s.copyLimit(pb.Maintenance_Snapshot_FullMethodName, size)
 		return out
 	})
 	if err == nil {
@@ -46,6 +46,8 @@ type snapshotSender struct {
 	buf     []byte
 	// left is what is still to be sent.
 	left int64
+	// inTime is from copyLimit.
+	inTime func() error
 }
 
 // snapshotSum is the length of the checksum at the end.
@@ -89,6 +91,9 @@ func (s *snapshotSender) flush() error {
 
 // send sends a message. The codec copies it.
 func (s *snapshotSender) send(blob []byte) error {
+	if err := s.inTime(); err != nil {
+		return err
+	}
 	s.left -= int64(len(blob))
 	// What etcd says is left does not count the checksum.
 	return s.stream.Send(&pb.SnapshotResponse{

@@ -1,0 +1,63 @@
+package gateway
+
+import (
+	"crypto/rand"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// TestSlowCopiesEnd has clients take a backup and a snapshot just fast enough not to count as stalled. The
+// calls end all the same, and the member releases the files.
+func TestSlowCopiesEnd(t *testing.T) {
+	t.Parallel()
+	const pause = stallCredit * 9 / 10
+	fs := engine.NewMem()
+	m := openMember(t, fs, nil)
+	for i := range 72 {
+		value := make([]byte, 1<<20)
+		_, _ = rand.Read(value)
+		_, err := m.Do(within(t), &evaluate.Put{Key: fmt.Append(nil, i), Value: value}, member.TableVersion{})
+		require.NoError(t, err)
+	}
+	manual := clock.NewManual(time.Unix(1, 0))
+	_, addr := serve(t, Config{Clock: manual}, m)
+	// With a fixed window the client does not read ahead.
+	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+
+	t.Run("snapshot", func(t *testing.T) {
+		stream, err := pb.NewMaintenanceClient(conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
+		for ; err == nil; manual.Advance(pause / 2) { // Its messages have half the size.
+			_, err = stream.Recv()
+		}
+		require.ErrorContains(t, err, errStalled.Error())
+	})
+	t.Run("backup", func(t *testing.T) {
+		stream, err := backuppb.NewBackupClient(conn).Create(t.Context())
+		for ; err == nil; manual.Advance(pause) {
+			var r *backuppb.CreateResponse
+			if r, err = stream.Recv(); r.GetFiles() != nil {
+				all := &backuppb.CreateRequest{}
+				for i := range r.GetFiles().Files {
+					all.Wanted = append(all.Wanted, uint32(i))
+				}
+				_ = stream.Send(all) // Recv reports a failure.
+			}
+		}
+		require.ErrorContains(t, err, errStalled.Error())
+		left, err := fs.List("data/checkpoints")
+		require.NoError(t, err)
+		require.Empty(t, left)
+	})
+}
