@@ -30,6 +30,8 @@ BENCH_MODES := quick full cluster lists leases large bulk compaction failover mi
 # Further arguments for the servers that `make run` and `make cluster` start.
 ARGS ?=
 KILLS ?= 50
+# The size of the etcd that make kube-move moves, in MB.
+MOVE_MB ?= 8000
 # How many clusters make outages ends, and with which programs (today, released, upgraded).
 ROUNDS ?= 100
 PROGRAMS ?= today,upgraded
@@ -81,6 +83,7 @@ help:
 	@echo 'make manifests    read every file in manifests/ with the parser of who reads it'
 	@echo 'make operations   run the commands of the pages in docs/operations, with real members (a minute)'
 	@echo 'make kube         a Kubernetes control plane on top of it (builds Kubernetes the first time)'
+	@echo 'make kube-move    an etcd of MOVE_MB (8000) below kube-apiserver, moved over with two interruptions, and back'
 	@echo 'make kube-storm   200,000 events that end together, and 5,000 pods created and deleted at once, below kube-apiserver (a quarter of an hour)'
 	@echo 'make kubemark     $(NODES) hollow nodes, $(PODS) pods and clients that load them, beside etcd'
 	@echo '                  (NODES=... PODS=... MEMBERS=1|3 STORE=pebbledash|etcd|both NAME=... ARGS=...; as root)'
@@ -240,6 +243,11 @@ kube: build
 kube-storm: build
 	benchmarks/peers/build.sh etcd-all kube-all
 	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_STORM=1 go test ./gateway/conformance/kube -count=1 -v -timeout 90m -run TestStorm
+
+.PHONY: kube-move
+kube-move: build
+	benchmarks/peers/build.sh etcd-all kube-all
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_MOVE_MB=$(MOVE_MB) go test ./gateway/conformance/kube -count=1 -v -timeout 120m -run TestMove
 
 .PHONY: kubemark
 kubemark:
