@@ -32,8 +32,12 @@ func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	if err != nil {
 		return Comparison{}, err
 	}
-	members := m.Members()
-	return m.compareAt(ctx, rev, members, len(members))
+	members, began := m.Members(), m.cfg.Clock.Now()
+	c, err := m.compareAt(ctx, rev, members, len(members))
+	if err != nil {
+		return c, err
+	}
+	return m.compareLive(ctx, c, 2*m.cfg.Clock.Since(began)+m.requestTime())
 }
 
 // CompareSelf is Compare for a member that starts, and needs to know only whether its own keys are
@@ -149,10 +153,15 @@ func (m *Member) hashOf(ctx context.Context, id uint64, rev int64) (HashResult, 
 	return res, json.Unmarshal(reply, &res)
 }
 
-// serveHash answers hashOf; any member does.
+// serveHash answers hashOf and askLive; any member does.
 func (m *Member) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
-	if err := json.Unmarshal(payload, &rev); err != nil || rev <= 0 {
+	var live liveQuestion
+	hash := m.hashNow
+	if json.Unmarshal(payload, &rev) != nil && json.Unmarshal(payload, &live) == nil {
+		rev, hash = live.Revision, m.hashLive
+	}
+	if rev <= 0 {
 		return nil, errors.New("member: bad revision to hash at")
 	}
 	// It may have been told of the revision before this member has heard of it.
@@ -162,7 +171,7 @@ func (m *Member) serveHash(ctx context.Context, payload []byte) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	res, err := m.hashNow(ctx, rev)
+	res, err := hash(ctx, rev)
 	if err != nil {
 		return nil, err
 	}

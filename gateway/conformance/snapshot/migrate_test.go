@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
@@ -189,7 +190,9 @@ func (w *writers) runOut(key string) error {
 		return err
 	}
 	events := w.c.Watch(ctx, key) // from now on: what comes may be compacted at any time
-	if _, err := w.c.Put(ctx, key, "1", clientv3.WithLease(l.ID)); err != nil {
+	if _, err := w.c.Put(ctx, key, "1", clientv3.WithLease(l.ID)); errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		return nil // On a busy machine it runs out before the put.
+	} else if err != nil {
 		return err
 	}
 	for r := range events {

@@ -166,19 +166,18 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			startInOrder := func(binary string, args ...string) []*server.Server {
 				members := []*server.Server{begin(t, binary, dir, ps, 0, args...), begin(t, binary, dir, ps, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)
-				members = append(members, begin(t, binary, dir, ps, 2, args...))
-				for _, s := range members {
-					waitForText(t, s.LogPath(), readyText)
-				}
-				return members
+				waitForText(t, members[1].LogPath(), readyText)
+				return append(members, begin(t, binary, dir, ps, 2, args...))
 			}
-			for _, s := range startInOrder(older[0]) {
+			members := startInOrder(older[0])
+			waitForText(t, members[2].LogPath(), readyText)
+			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)
+			require.NoError(t, err)
+			for _, s := range members {
 				require.NoError(t, s.Kill())
 				require.NoError(t, os.Remove(s.LogPath()))
 			}
 			startInOrder(b.pebbledash, "--corrupt-check-time=200ms")
-			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)
-			require.NoError(t, err)
 			c := client(t, ps[0].client, "")
 			require.Eventually(t, func() bool {
 				list, err := c.AlarmList(t.Context())
