@@ -38,9 +38,7 @@ func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
 // askForCallback returns a greeted stream of a method, within the dial timeout. The stream ends with ctx.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
-	p.t.mu.Lock()
-	in := p.t.accepted[p.id]
-	p.t.mu.Unlock()
+	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
 		return nil, errNoCallback
 	}

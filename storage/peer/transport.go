@@ -296,6 +296,13 @@ func (t *Transport) session(id uint64) *outbound {
 	return nil
 }
 
+// inbound returns the connection from a member, or nil.
+func (t *Transport) inbound(id uint64) *inbound {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.accepted[id]
+}
+
 // Send sends a raft message, which must not be changed any more, or drops it. It does
 // not block. A lazy message may wait a little for others.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
