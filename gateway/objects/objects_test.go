@@ -294,6 +294,18 @@ spec:
 	}
 }
 
+// TestCopiesOfSecrets hides the annotations in which tools keep a whole Secret.
+func TestCopiesOfSecrets(t *testing.T) {
+	secret := func(password string) *unstructured.Unstructured {
+		return parse(t, `{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"team":"sales","kapp.k14s.io/original":"`+password+`"}}}`)
+	}
+	before, after := secret("hunter1"), secret("hunter2")
+	diff, err := objects.Diff(before, after, "a", "b")
+	require.NoError(t, err)
+	require.Contains(t, diff, "team: sales")
+	require.NotContains(t, diff+objects.Changes(before, after)[0].String(), "hunter")
+}
+
 func TestIsDone(t *testing.T) {
 	for object, want := range map[string]bool{
 		`{"apiVersion":"batch/v1","kind":"Job","metadata":{"name":"j"}}`:                                                                     false,

@@ -6,7 +6,6 @@ import (
 	"reflect"
 	"strings"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
@@ -19,7 +18,13 @@ func IsSecret(obj *unstructured.Unstructured) bool { return obj != nil && obj.Ge
 // holdsSecret says whether a field of a Secret holds what is to be hidden.
 func holdsSecret(path string) bool {
 	top, _, _ := strings.Cut(path, ".")
-	return top == "data" || top == "stringData"
+	annotation, isAnnotation := strings.CutPrefix(path, annotationsPath+".")
+	return top == "data" || top == "stringData" || isAnnotation && holdsCopy(annotation)
+}
+
+// holdsCopy reports whether an annotation has a copy of its object, as those of kubectl, kapp and Rancher do.
+func holdsCopy(annotation string) bool {
+	return strings.Contains(annotation, "applied") || strings.Contains(annotation, "original")
 }
 
 func hide(value any) any {
@@ -42,11 +47,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 			obj.Object[name] = hidden // nothing that kube-apiserver would write
 		}
 	}
-	// kubectl apply keeps all of it here.
 	annotations, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "annotations")
-	if fields, ok := annotations.(map[string]any); ok && fields[corev1.LastAppliedConfigAnnotation] != nil {
-		all[2] = fields
-	}
+	all[2], _ = annotations.(map[string]any)
 	return all
 }
 
@@ -54,7 +56,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 func each(fields [3]map[string]any, fn func(in int, name string)) {
 	for i, in := range fields {
 		for name := range in {
-			if i < 2 || name == corev1.LastAppliedConfigAnnotation {
+			if i < 2 || holdsCopy(name) {
 				fn(i, name)
 			}
 		}

@@ -44,6 +44,11 @@ func (u *undoing) plan() (*undo.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	for _, s := range plan.Steps {
+		if s.Urgent {
+			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), printable([]byte(s.Reason)))
+		}
+	}
 	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
 		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+printable([]byte(remaining)), ": "))
 	})

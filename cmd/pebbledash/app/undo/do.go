@@ -111,11 +111,21 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// returnFields gives the restored fields back to their former managers. Otherwise the next
-// server-side apply by Helm, Flux or kubectl would conflict with the undo, and could not remove a field.
+// returnFields gives the written fields back to their former managers. Otherwise the next server-side apply
+// by Helm, Flux or kubectl would conflict, and the next undo would take controllers' fields for people's.
 func (p *Plan) returnFields(ctx context.Context, s *Step) error {
 	former := s.was.GetManagedFields()
-	if !slices.ContainsFunc(former, func(e metav1.ManagedFieldsEntry) bool { return e.Operation == metav1.ManagedFieldsOperationApply }) {
+	var kept []metav1.ManagedFieldsEntry // of the controllers whose last values a new object has
+	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
+		by := p.owners(s.is)
+		for i, e := range s.is.GetManagedFields() {
+			if !by[i].person && e.Subresource != "status" {
+				kept = append(kept, e)
+			}
+		}
+	}
+	isApplier := func(e metav1.ManagedFieldsEntry) bool { return e.Operation == metav1.ManagedFieldsOperationApply }
+	if len(kept) == 0 && !slices.ContainsFunc(former, isApplier) {
 		return nil
 	}
 	client := p.clientFor(s)
@@ -124,7 +134,7 @@ func (p *Plan) returnFields(ctx context.Context, s *Step) error {
 		if err != nil {
 			return err
 		}
-		entries, err := transferFields(is.GetManagedFields(), former)
+		entries, err := transferFields(is.GetManagedFields(), kept, former)
 		if err != nil {
 			return err
 		}

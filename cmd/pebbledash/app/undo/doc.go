@@ -7,8 +7,8 @@
 //	Resolve  asks kube-apiserver about the remaining objects, and pairs claims with their volumes
 //	Do       writes the objects
 //
-// rules.go decides about whole objects, owners.go and merge.go about single fields, and volumes.go
-// about claims and volumes.
+// rules.go decides about whole objects, owners.go and merge.go about single fields, and claims.go and
+// volumes.go about the bond between the two.
 //
 // Invariants:
 //

@@ -127,17 +127,20 @@ func (all owners) declare(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields gives the fields that the undo owns in entries to their former managers. Defaults had
-// no manager, and get none.
-func transferFields(entries, former []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
+// transferFields gives the fields that the undo owns in entries to the managers that had them in first, or
+// else in second. Defaults had no manager, and get none.
+func transferFields(entries, first, second []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {
 		return entries, nil
 	}
 	written := fieldsOf(entries[ours])
 	entries = slices.Delete(entries, ours, ours+1)
-	for _, f := range former {
+	for n, f := range slices.Concat(first, second) {
 		fields := fieldsOf(f).Intersection(written)
+		if n < len(first) {
+			written = written.Difference(fields)
+		}
 		i := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool {
 			return e.Manager == f.Manager && e.Operation == f.Operation && e.Subresource == f.Subresource
 		})

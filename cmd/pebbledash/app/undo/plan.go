@@ -187,7 +187,7 @@ func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
 	switch {
 	case by.declare(s.was), is != nil && p.owners(is).hasPerson(), is != nil && by.hasPerson():
 	case kind == kindClaim && by.field("spec", "accessModes").names(false) == "kube-controller-manager": // of a StatefulSet
-	case kind == kindNamespace || kind == kindDefinition:
+	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
 		s.onDemand = true
 	default:
 		s.skip(Leave, undeclared(by))
@@ -211,10 +211,18 @@ func (p *Plan) desire(s *Step) (kept []string) {
 		fields, _ := merged.value.(map[string]any)
 		s.After, kept = &unstructured.Unstructured{Object: fields}, m.kept
 	}
-	// An autoscaler does not act on a workload without replicas, so an undo has to.
-	if n := replicasOf(is); n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.is) {
+	switch n := replicasOf(is); {
+	case n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.is):
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (an autoscaler)")
+	case n == 0 && len(p.owners(s.is).field("spec", "replicas")) == 0:
+		// Scaling to 0 leaves the field without a manager, and turns an autoscaler off.
+		copyField(s.After, was, "spec", "replicas")
+		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
+	}
+	if s.Resource == volumes && isRetained(is) && !isRetained(s.After) {
+		copyField(s.After, is, "spec", "persistentVolumeReclaimPolicy")
+		kept = append(kept, "the reclaim policy (the old one would erase the disk)")
 	}
 	switch {
 	case s.naming == ByName:
@@ -236,19 +244,17 @@ func (p *Plan) prepareUpdate(s *Step) {
 	kept := p.desire(s)
 	s.Before = manifest(s.is)
 	if kindOf(s.was) == kindClaim {
-		was, is := text(s.was, "spec", "volumeName"), text(s.is, "spec", "volumeName")
-		if was != "" && was != is {
-			s.skip(Refuse, fmt.Sprintf("a new claim has its name, and is not bound to volume %s; delete the new claim first", was))
+		if err := s.keepBond(); err != nil {
+			s.refuse(err)
 			return
 		}
-		copyField(s.After, s.is, "spec", "volumeName")
 	}
 	switch differs := !equal(s.Before, s.After); {
 	case differs && len(kept) > 0:
 		s.Reason += "; keeps " + some(kept)
 	case differs:
 	case len(kept) > 0:
-		s.skip(Leave, "only fields of controllers differ: "+some(kept))
+		s.skip(Leave, "it differs only in fields that stay: "+some(kept))
 	default:
 		s.Action = same
 	}
@@ -263,6 +269,9 @@ func (p *Plan) prepareCreation(s *Step) {
 	forCreation(s.After, s.was, by)
 	if s.naming != ByName && by.declare(s.was) {
 		dropNotes(s.After, slices.Concat(by, p.owners(s.is)))
+	}
+	if s.Resource == volumes {
+		s.reserve(cmp.Or(claimOf(s.is), claimOf(s.was)))
 	}
 	if len(s.was.GetOwnerReferences()) > 0 {
 		s.Reason += "; it loses its owner references"

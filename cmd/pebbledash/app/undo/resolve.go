@@ -33,7 +33,7 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 	done, total := 0, len(parents)+len(others)
 	report := func(s *Step, err error) {
 		if err != nil {
-			s.skip(Refuse, err.Error())
+			s.refuse(err)
 		}
 		if errors.Is(err, errLeaving) && (s.Resource == namespaces || s.Resource == definitions) {
 			p.deleting = append(p.deleting, s.Ref)
@@ -46,7 +46,7 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 		return err
 	}
 	inParallel(ctx, others, p.resolve, report)
-	p.bindVolumes(ctx)
+	p.resolveClaims(ctx)
 	p.finish()
 	return ctx.Err()
 }
@@ -76,8 +76,15 @@ func (p *Plan) finish() {
 	})
 }
 
-// leaveHelmRecords keeps a release from having two deployed revisions.
+// leaveHelmRecords keeps a release from having two deployed revisions, or one that blocks Helm.
 func (p *Plan) leaveHelmRecords() {
+	for _, s := range p.writing() {
+		release := helmRelease(s.was)
+		if release != "" && s.naming != ByName && matchesAny([]string{"pending-*", "uninstalling"}, s.was.GetLabels()["status"]) {
+			p.releases[release] = p.releases[release] || s.Action == Update
+			s.skip(Leave, "Helm was working on this revision at that moment")
+		}
+	}
 	for _, s := range p.writing() {
 		if release := helmRelease(s.was); p.releases[release] && s.naming != ByName {
 			s.skip(Leave, "Helm has recorded a later revision")

@@ -99,8 +99,8 @@ func ruleFor(was, is *unstructured.Unstructured) *rule {
 	case kind == "Secret" && slices.Contains([]corev1.SecretType{corev1.SecretTypeServiceAccountToken, corev1.SecretTypeBootstrapToken},
 		corev1.SecretType(text(was, "type"))):
 		return &credential
-	case kind == kindClaim && controller != nil && controller.Kind == "StatefulSet":
-		return nil // The StatefulSet would make an empty one.
+	case kind == kindClaim && controller != nil && controller.Kind != kindPod && was.GetDeletionTimestamp() == nil:
+		return nil // Its controller would make an empty one.
 	case isDefaultAccount(was) && (is != nil || !isBare(was)):
 		return nil
 	case objects.IsMade(was):
@@ -191,10 +191,6 @@ func riskOf(before, after *unstructured.Unstructured) string {
 	case kindDefinition:
 		if before != nil && !reflect.DeepEqual(nested(before, "spec", "versions"), nested(after, "spec", "versions")) {
 			return "its objects lose the fields that the old schema lacks"
-		}
-	case kindVolume:
-		if isRetained(before) && !isRetained(after) {
-			return "its disk is erased as soon as the volume has no claim"
 		}
 	}
 	return ""

@@ -39,6 +39,7 @@ import (
 // The commands are
 //
 //	plan [named=(NAME,...)] [resources] [managers=(...)]   in a new cluster, after the input
+//	again                                                  plans once more in the same cluster
 //	do [refuse=NAME]                                       carries out the plan after the input, and shows the writes
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -53,7 +54,7 @@ func TestScripts(t *testing.T) {
 				c.play(strings.TrimSpace(line))
 			}
 			c.log = nil
-			if d.Cmd == "plan" {
+			if d.Cmd != "do" {
 				plan = c.plan(d)
 				return strings.Join(c.log, "")
 			}
@@ -242,8 +243,10 @@ func (c *model) write(ref Ref, obj *unstructured.Unstructured, dryRun bool) (run
 	}
 	live.SetNamespace(ref.Namespace)
 	live.SetName(ref.Name)
-	c.log = append(c.log, fmt.Sprintf("wrote %s\n", ref))
-	for _, change := range objects.Changes(live, obj) {
+	for i, change := range objects.Changes(live, obj) {
+		if i == 0 {
+			c.log = append(c.log, fmt.Sprintf("wrote %s\n", ref))
+		}
 		c.log = append(c.log, fmt.Sprintf("  %s = %s\n", change.Path, c.encode(change.After)))
 	}
 	c.store(ref, obj, fieldManager)

@@ -52,19 +52,25 @@ type Step struct {
 	Reason string
 	// Risk is the effect of the step that no later undo takes back, or "".
 	Risk string
+	// Urgent marks a refusal whose reason the user must act on at once.
+	Urgent bool
 	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
 	Before, After *unstructured.Unstructured
 
 	naming Naming
 	// was is the object at the moment. is is its newest known version, even if it was deleted since.
 	was, is *unstructured.Unstructured
-	// onDemand marks a namespace or definition that is created only if other steps need it.
+	// onDemand marks a namespace, definition or claim that is created only if other steps need it.
 	onDemand bool
 	// needs are steps that must succeed first.
 	needs []*Step
 	// reserves marks a step that sets the claim of a volume.
 	reserves bool
-	failed   bool
+	// bound marks a claim that exists and has its old volume.
+	bound bool
+	// refusal is the argument of refuse.
+	refusal error
+	failed  bool
 }
 
 // Writes reports whether the step creates or changes its object.
@@ -73,6 +79,11 @@ func (s *Step) Writes() bool { return s.Action == Create || s.Action == Update }
 // skip makes a step one that writes nothing.
 func (s *Step) skip(action Action, reason string) {
 	s.Action, s.Reason, s.Risk, s.Before, s.After = action, reason, "", nil, nil
+}
+
+func (s *Step) refuse(err error) {
+	s.refusal = err
+	s.skip(Refuse, err.Error())
 }
 
 // view returns the fields of the live object that must stay as they are between plan and write.

@@ -8,16 +8,17 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"sync"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// errDiskGone means that a claim's data is lost, as far as Kubernetes knows.
-var errDiskGone = errors.New("its disk may be gone")
+// The states of the disk of a deleted volume.
+var (
+	errDiskErased  = errors.New("its disk has probably been erased")
+	errDiskUnknown = errors.New("its disk may be gone")
+)
 
 // pastVolume is the history of a PersistentVolume since the moment.
 type pastVolume struct {
@@ -55,64 +56,6 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 		all.byName[c.Name] = v
 	})
 	return all, err
-}
-
-// bindVolumes pairs each claim that the plan creates with its volume, or refuses the claim. Without
-// the bond a claim would take any free volume, with another claim's data on it.
-func (p *Plan) bindVolumes(ctx context.Context) {
-	past := sync.OnceValues(p.readVolumes)
-	sets := p.statefulSets()
-	for _, s := range p.writing() {
-		if s.Action == Create && s.Resource == volumes { // It was named.
-			s.reserve(cmp.Or(claimOf(s.is), claimOf(s.was)))
-		}
-	}
-	for _, s := range slices.Clone(p.Steps) {
-		if s.Resource != claims {
-			continue
-		}
-		var err error
-		if s.Action == Create {
-			err = p.bind(ctx, s, past)
-		}
-		switch {
-		case errors.Is(err, errDiskGone) && s.naming == ByName:
-			unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
-			s.Reason, s.Risk = err.Error(), "it gets another volume, without its data"
-		case errors.Is(err, errDiskGone):
-			s.skip(Refuse, err.Error()+"; name the claim for a new volume, or claim and volume if the disk exists")
-		case err != nil:
-			s.skip(Refuse, err.Error())
-		}
-		// A StatefulSet makes empty claims in place of missing ones.
-		switch set := sets[Ref{claims, s.Namespace, strings.TrimRight(s.Name, "0123456789")}]; {
-		case set == nil || !set.Writes():
-		case s.Action == Create:
-			set.needs = append(set.needs, s)
-		case s.Action != Refuse:
-		case errors.Is(err, errDiskGone) || set.naming == ByName:
-			set.Risk = "it makes new claims, without the old data"
-		default:
-			set.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; name it to include it", s.Name))
-		}
-	}
-}
-
-// statefulSets returns the steps that start pods of StatefulSets, by their claims without the ordinals.
-func (p *Plan) statefulSets() map[Ref]*Step {
-	sets := map[Ref]*Step{}
-	for _, s := range p.writing() {
-		if kindOf(s.After) != kindStatefulSet || replicasOf(s.After) <= replicasOf(s.Before) {
-			continue
-		}
-		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
-			sets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = s
-			if s.naming != ByScope || !p.Selector.Empty() { // The plan may not have seen the claims.
-				s.Risk = "it makes new claims, without the old data, for those that are missing"
-			}
-		}
-	}
-	return sets
 }
 
 // bind adds the step that reserves a deleted claim's volume for it.
@@ -165,7 +108,7 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 	case v.err != nil:
 		return nil, fmt.Errorf("cannot be read: %w", v.err)
 	case len(versions) == 0:
-		return nil, fmt.Errorf("does not exist, and %w", errDiskGone)
+		return nil, fmt.Errorf("does not exist, and %w", errDiskUnknown)
 	}
 	last := versions[len(versions)-1]
 	for _, version := range versions {
@@ -188,8 +131,11 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 		return nil, errors.New("is being deleted; try again when it is gone")
 	case live != nil && !isRetained(live) && !isReserved:
 		return nil, fmt.Errorf("is being reclaimed (%s); if its data still exists, set its reclaim policy to Retain", policy)
-	case live == nil && !named && (!isRetained(last) || last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != ""):
-		return nil, fmt.Errorf("was deleted (reclaim policy %s), and %w", policy, errDiskGone)
+	case live != nil || named:
+	case !isRetained(last):
+		return nil, fmt.Errorf("was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
+	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
+		return nil, fmt.Errorf("was deleted, and %w", errDiskUnknown)
 	}
 	return last, nil
 }
