@@ -85,6 +85,7 @@ help:
 	@echo 'make kube         a Kubernetes control plane on top of it (builds Kubernetes the first time)'
 	@echo 'make kube-move    an etcd of MOVE_MB (8000) below kube-apiserver, moved over with two interruptions, and back'
 	@echo 'make kube-storm   200,000 events that end together, and 5,000 pods created and deleted at once, below kube-apiserver (a quarter of an hour)'
+	@echo 'make kube-undo    ten accidents undone in a cluster with applications, and ten changes among 100,000 objects (needs helm or micromamba)'
 	@echo 'make kubemark     $(NODES) hollow nodes, $(PODS) pods and clients that load them, beside etcd'
 	@echo '                  (NODES=... PODS=... MEMBERS=1|3 STORE=pebbledash|etcd|both NAME=... ARGS=...; as root)'
 	@echo 'make kill         kill -9 under load, also amid compactions, snapshots, backups and stops, $(KILLS) times (KILLS=...);'
@@ -248,6 +249,11 @@ kube-storm: build
 kube-move: build
 	benchmarks/peers/build.sh etcd-all kube-all
 	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_MOVE_MB=$(MOVE_MB) go test ./gateway/conformance/kube -count=1 -v -timeout 120m -run TestMove
+
+.PHONY: kube-undo
+kube-undo: build
+	helm=$$(gateway/conformance/kube/install.sh); PATH=$$PATH:$$helm PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_UNDO=1 \
+		go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoAmongMany'
 
 .PHONY: kubemark
 kubemark:

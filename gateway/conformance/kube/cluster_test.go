@@ -101,6 +101,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 		"--service-account-private-key-file="+c.creds.path("service-account.key"),
 		"--root-ca-file="+c.creds.path("ca.crt"),
 		"--kube-api-qps=200", "--kube-api-burst=400",
+		"--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
 		// It shall outlive the store's absence.
 		"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s",
 	), startProcess(t, dir, "kube-scheduler", b.scheduler,

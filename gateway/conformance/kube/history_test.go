@@ -68,6 +68,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.history(t, "apply", "namespaces/"+nsShop, good, "--yes")
 	c.kubectl(t, "delete", "namespace", nsShop)
 	gone := c.revisionNow(t)
+	t.Run("no harm", c.testUndoDoesNoHarm) // while the compactions are awaited
 	store := c.storeClient(t)
 	poll(t, 2*slow, "two compactions", func(ctx context.Context) bool {
 		_, err := store.Get(ctx, "k", clientv3.WithRev(gone))
@@ -85,8 +86,8 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	if got := c.history(t, "diff", "configmaps/settings", "-n", nsShop, from); !strings.Contains(got, "-  colour: red\n") {
 		t.Errorf("the difference is wrong:\n%s", got)
 	}
-	if got := c.history(t, "apply", "-n", nsShop, good, "--yes"); strings.Count(got, " created\n") != 6 {
-		t.Errorf("want 6 objects created:\n%s", got)
+	if got := c.history(t, "apply", "-n", nsShop, good, "--yes"); strings.Count(got, " created\n") != 5 {
+		t.Errorf("want 5 objects created, without the Job:\n%s", got)
 	}
 	c.wantShop(t)
 	if got := in("get", "secret", "password", "-o", "jsonpath={.data.p}"); got != "aGlkZGVu" {

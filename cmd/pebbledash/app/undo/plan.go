@@ -186,7 +186,7 @@ func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
 	by, kind := p.owners(s.was), kindOf(s.was)
 	switch {
 	case by.declare(s.was), is != nil && p.owners(is).hasPerson(), is != nil && by.hasPerson():
-	case kind == kindClaim && by.field("spec", "accessModes").names(false) == "kube-controller-manager": // of a StatefulSet
+	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // of a StatefulSet
 	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
 		s.onDemand = true
 	default:
