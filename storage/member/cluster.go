@@ -335,7 +335,7 @@ func (m *Member) makeChange(ctx context.Context, change memberChange) error {
 		// Who removes stays: it has applied the removal in every group before the
 		// member that goes stops, which may have been needed to commit it. Of two
 		// members the other might never learn that it was.
-		if to := m.successorNow(); to != 0 {
+		if to := m.successor(ctx); to != 0 {
 			if m.moveLead(ctx, to) == nil && !m.cfg.SpreadLeaders {
 				m.giveGroups(ctx)
 			}

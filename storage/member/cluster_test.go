@@ -631,7 +631,7 @@ func TestMemberJoins(t *testing.T) {
 // TestMemberRemovesItself: who is asked to remove itself says that it has, though the
 // others refuse it from then on, and it stops for that.
 func TestMemberRemovesItself(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	for size := 2; size > 0; size-- {
 		leader := c.leader()
 		left, err := leader.MemberRemove(t.Context(), leader.id())
