@@ -36,7 +36,7 @@ func TestUnreadReads(t *testing.T) {
 		require.NoError(t, s.SendMsg(&pb.RangeRequest{Key: []byte("k")}))
 		streams[i] = s
 	}
-	require.Eventually(t, func() bool { return r.server.codec.sent.Load() > calls*size }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return r.server.codec.sent.Load() > calls*size }, 2*time.Minute, time.Millisecond)
 	put()
 	var readers errgroup.Group
 	for _, s := range streams {

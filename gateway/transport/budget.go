@@ -52,11 +52,13 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeLocked counts an answer of size bytes against b, in place of the call's reservation. The whole
-// answer counts until its last byte is sent, because one byte may keep all of its memory.
-func (s *Call) chargeLocked(b *budget, size int) {
-	charge := min(size+callBytes, maxCharge)
-	b.bytes += charge - s.charge
+// chargeOf returns for how much an answer of size bytes counts. It does so until its last byte is sent,
+// because one byte may keep all of its memory.
+func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
+
+// chargeLocked counts an answer against b, in place of the call's reservation.
+func (s *Call) chargeLocked(b *budget, charge int32) {
+	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge
 }
 
@@ -65,8 +67,9 @@ func (c *conn) dischargeLocked(s *Call) {
 	b := s.budget
 	if s.postponed != nil {
 		b.waiting.Remove(s.postponed)
+	} else {
+		b.bytes -= int(s.charge)
 	}
-	b.bytes -= s.charge
 	s.budget, s.charge, s.postponed = nil, 0, nil
 	c.resumeLocked(b)
 }
@@ -76,8 +79,8 @@ func (c *conn) dischargeLocked(s *Call) {
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.keep()
-	s.held = len(s.body) + callBytes
-	if c.unfinished += s.held; c.unfinished > maxUnfinished {
+	s.held = int32(len(s.body) + callBytes)
+	if c.unfinished += int(s.held); c.unfinished > maxUnfinished {
 		c.removeLocked(s)
 		c.sendResetLocked(s.id, codeCalm)
 		return false
@@ -91,9 +94,11 @@ func (c *conn) resumeLocked(b *budget) {
 	var ready []*Call
 	for b.waiting.Len() > 0 && !b.full() && c.err == nil {
 		s := b.waiting.Remove(b.waiting.Front()).(*Call)
-		s.budget, s.postponed = nil, nil
-		if s.dropped > 0 {
-			s.chargeLocked(b, s.dropped)
+		s.postponed = nil
+		if s.repeated {
+			b.bytes += int(s.charge)
+		} else {
+			s.budget = nil
 		}
 		c.runLocked(s)
 		ready = append(ready, s)

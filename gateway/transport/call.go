@@ -22,19 +22,20 @@ import (
 // length.
 const messagePrefix = 5
 
-// Call is a call of a client, and the stream of HTTP/2 that it came by.
+// Call is a call of a client, and the stream of HTTP/2 that it came by. Small fields stand together: each
+// request allocates one.
 type Call struct {
 	callContext
 	conn    *conn
-	id      uint32
 	request *request
+	id      uint32
 
 	// The fields up to mu's are for who reads the connection, until the call runs.
 
 	// body is what has come of a call with one message. It is the reader's memory, unless
 	// kept: then it is the call's own.
-	body []byte
 	kept bool
+	body []byte
 	// received counts the bytes of DATA, without padding; window is how many more may come.
 	received, window int
 	// refusal answers the call instead of a method, once it can be answered.
@@ -50,12 +51,8 @@ type Call struct {
 	// complete says that the client has sent everything, over that nothing will be sent to it
 	// any more, running that a handler has the call, and expired that its deadline has passed.
 	complete, over, running, expired bool
-	// budget is the one that the call has charge bytes of, or in which it waits at postponed.
-	budget    *budget
-	charge    int
-	postponed *list.Element
-	// dropped is the length of a first answer that found no room.
-	dropped int
+	// lined says that the call stands in conn.line, large that it has a turn of conn.large.
+	lined, large bool
 	// headerSent says that the answer has begun. status and trailer end it once everything in
 	// queue has been sent, if ending is set.
 	headerSent, ending bool
@@ -67,20 +64,25 @@ type Call struct {
 	// first is the queue's first memory, prefix that of what stands before the only message.
 	first  [2]piece
 	prefix [messagePrefix]byte
+	// repeated says that a first answer found no room, and was dropped.
+	repeated bool
+	// budget is the one that the call has charge bytes of, or in which it waits for them at postponed.
+	budget    *budget
+	postponed *list.Element
+	charge    int32
+	// lineAt is the call's place in conn.line.
+	lineAt int32
 	// sendWindow is how much the client takes.
 	sendWindow int64
-	// lined says that the call stands in conn.line, at lineAt. moved is the tick at which the request
-	// or the queue last made progress. sent is as conn.sent.
-	lined  bool
-	lineAt int32
-	moved  uint32
-	sent   int64
+	// sent is as conn.sent. moved is the tick at which the request or the queue last made progress.
+	sent  int64
+	moved uint32
 	// held is the memory of a message that is not complete, and need how much more than its
-	// window the client has to send and was not told that it may. large says that it was told,
-	// place where the call waits for that in conn.large.
-	held, need int
-	large      bool
-	place      *list.Element
+	// window the client has to send and was not told that it may. place is where the call waits
+	// for that in conn.large.
+	held  int32
+	need  int
+	place *list.Element
 	// drained is told when the queue has become shorter, or the call is over; it is for
 	// streams, and for long.
 	drained *sync.Cond
@@ -192,7 +194,8 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	case wait && s.expired:
 		s.endLocked(statusOf(context.DeadlineExceeded))
 	case wait:
-		s.dropped, s.header, s.trailer, s.ended, s.late = size, nil, nil, nil, time.Time{}
+		s.repeated, s.charge = true, chargeOf(size)
+		s.header, s.trailer, s.ended, s.late = nil, nil, nil, time.Time{}
 		again = c.postponeLocked(s, b)
 	case large && b.bytes >= maxOverdrawn:
 		s.endLocked(statusOf(errUnread))
@@ -201,7 +204,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		s.sendLocked(s.prefix[:], data)
 		data = nil
 		if s.endLocked(nil); !s.over {
-			s.chargeLocked(b, size)
+			s.chargeLocked(b, chargeOf(size))
 			c.resumeLocked(b) // The answer may be shorter than its reservation.
 		}
 	}

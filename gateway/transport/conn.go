@@ -212,7 +212,7 @@ func (c *conn) removeLocked(s *Call) {
 
 // releaseLocked notes that nothing of the call's message is left to come.
 func (c *conn) releaseLocked(s *Call) {
-	c.unfinished -= s.held
+	c.unfinished -= int(s.held)
 	s.held = 0
 	c.large.leaveLocked(s)
 	c.large.endTurnLocked(c, s)

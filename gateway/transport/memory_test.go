@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // TestEmptyFrameBeforeMessage: a message belongs to its call, also where an empty frame of DATA
@@ -167,7 +169,7 @@ func TestResetWhileWritten(t *testing.T) {
 
 // TestPostponedBound: calls that wait until the client takes its answers are bounded by what they hold.
 func TestPostponedBound(t *testing.T) {
-	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
+	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })

@@ -95,9 +95,9 @@ func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 	var queued, held, coming, lined int
 	charged, waiting := map[*budget]int{}, map[*budget]int{}
 	for id, s := range c.calls {
-		queued, held = queued+s.queued, held+s.held
+		queued, held = queued+s.queued, held+int(s.held)
 		if s.queued > 0 || s.running {
-			charged[s.budget] += s.charge
+			charged[s.budget] += int(s.charge)
 		}
 		if s.large {
 			coming++
@@ -105,7 +105,7 @@ func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 		switch {
 		case s.postponed != nil:
 			waiting[s.budget]++
-			waited[map[bool]string{false: "to start", true: "to repeat"}[s.dropped > 0]] = true
+			waited[map[bool]string{false: "to start", true: "to repeat"}[s.repeated]] = true
 		case s.place != nil:
 			waited["to upload"] = true
 		case s.lined:

@@ -318,7 +318,7 @@ func (c *conn) start(ready []*Call) {
 			go s.serveHTTP()
 		case s.incoming != nil:
 			go s.serveStream()
-		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil && s.dropped == 0:
+		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil && !s.repeated:
 			direct = append(direct, s)
 		default:
 			c.server.assign(s)

@@ -151,7 +151,7 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	}
 	// Who was not told to go on has no memory for what it may not send yet.
 	room := max(n, min(whole, ahead*n, n+s.window-s.need))
-	grown := room - s.held
+	grown := room - int(s.held)
 	most := maxUnfinished
 	if whole <= minMaxFrame {
 		most += shortReserve
@@ -162,7 +162,7 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 		return false
 	}
 	c.unfinished += grown
-	s.held, s.moved = room, c.server.ticks.Load()
+	s.held, s.moved = int32(room), c.server.ticks.Load()
 	c.mu.Unlock()
 	s.body = append(make([]byte, 0, room), s.body...)
 	return true
