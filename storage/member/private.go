@@ -20,7 +20,7 @@ func MakePrivate(dir string) error {
 	}
 	for _, name := range []string{
 		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
-		versionName, tempName, lockName, holderName, peersName, FixturesName,
+		versionName, tempName, lockName, holderName, peersName, originName,
 	} {
 		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // It may be on another disk.
 		if err == nil {
