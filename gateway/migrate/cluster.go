@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"net/url"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -72,6 +73,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
+		grpc.WithUnaryInterceptor(repeatTimeouts),
 		// Who loses power says nothing.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	}
@@ -91,6 +93,20 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 		return nil, fmt.Errorf("%s: %w", u.Host, err)
 	}
 	return newCluster(conn), nil
+}
+
+// maxTimeouts is how often a call may time out before the attempt fails.
+const maxTimeouts = 6
+
+// repeatTimeouts repeats a call that has timed out at a busy member. A failed attempt loses its spool, which
+// may cost a new snapshot. All calls of a migration are safe to repeat.
+func repeatTimeouts(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	for n := 1; ; n++ {
+		err := call(ctx, method, req, reply, conn, opts...)
+		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {
+			return err
+		}
+	}
 }
 
 func newCluster(conn *grpc.ClientConn) *cluster {

@@ -18,6 +18,6 @@
 //
 // gateway/migration.go decides what the destination accepts.
 //
-// All functions may be called concurrently. Two that start with a snapshot of one source need
-// different WorkDirs. Report and Retrying are called on the goroutine of Run or Finish.
+// All functions may be called concurrently. Those with one WorkDir copy one after
+// another. Report and Retrying are called on the goroutine of Run or Finish.
 package migrate

@@ -16,7 +16,7 @@ import (
 
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
-	keysPerPage = 10_000
+	keysPerPage = 1000
 	// minDeletions is how many deletions a gap puts into one revision before it uses the next.
 	minDeletions = 1000
 )

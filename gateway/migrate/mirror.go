@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -147,11 +149,9 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 		return err
 	}
 	defer m.close()
-	if err := m.begin(ctx); err != nil {
-		return err
+	if err = m.prepare(ctx); err == nil {
+		err = do(ctx, m)
 	}
-	m.noRoom = noRoom(ctx, cfg.To)
-	err = do(ctx, m)
 	if status.Code(err) == codes.FailedPrecondition {
 		// The destination refuses the changes that follow the end of the migration.
 		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
@@ -161,6 +161,31 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 		return cmp.Or(m.isFinished(st), err)
 	}
 	return err
+}
+
+// prepare brings the destination to the source's present revision. It locks the work directory for that
+// long, so that a second command neither writes to the same snapshot nor fetches one that is not needed.
+func (m *mirror) prepare(ctx context.Context) error {
+	dir, err := os.Open(m.cfg.WorkDir)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = dir.Close() }()
+	// Some network file systems can't lock a directory. There the snapshot's hash reveals a collision.
+	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+		return passingError("another migration in the work directory is still copying")
+	}
+	if err := m.begin(ctx); err != nil {
+		return err
+	}
+	m.noRoom = noRoom(ctx, m.cfg.To)
+	// The source has moved on during a long copy.
+	head, err := m.src.head(ctx)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	m.head = head.Revision
+	return m.follow(ctx, m.head)
 }
 
 // open connects to both sides.

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -131,4 +132,32 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 	repository := filepath.Join(t.TempDir(), "repository")
 	backup(t, b.pebbledash, to, repository)
 	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)
+}
+
+// TestSecondMigrationWaitsForTheCopy holds the first copy while the source moves on. A second command with the
+// same work directory waits, and neither is in step at the revision of the snapshot.
+func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to := places(t, 1), places(t, 1)
+	startNew(t, b.etcd, from)
+	startNew(t, b.pebbledash, to)
+	source := client(t, from[0].client, "")
+	do(t, source, clientv3.OpPut("a", "1"))
+	held := make(chan struct{})
+	release := sync.OnceFunc(func() { close(held) })
+	defer release()
+	m := newMigration(t, b, from[0].client, relay(t, to[0].client, func(method string, _ int) bool {
+		if method == "Mirror" {
+			<-held
+		}
+		return true
+	}))
+	m.start()
+	waitForText(t, m.output, "replaying")
+	do(t, source, clientv3.OpPut("a", "2"))
+	m.start()
+	waitForText(t, m.output, "is still copying")
+	release()
+	require.NotContains(t, waitForText(t, m.output, "in step"), "in step at revision 2")
 }
