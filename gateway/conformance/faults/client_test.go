@@ -2,6 +2,7 @@ package faults
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"strings"
@@ -26,9 +27,11 @@ const (
 // dial makes a client of one member, or of several, as kube-apiserver does. It
 // finds a member that comes back at once, not after the seconds that gRPC would
 // wait by itself.
-func dial(endpoints ...string) (*clientv3.Client, error) {
+func dial(endpoints ...string) (*clientv3.Client, error) { return dialTLS(nil, endpoints...) }
+
+func dialTLS(config *tls.Config, endpoints ...string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{
-		Endpoints: endpoints, Logger: zap.NewNop(),
+		Endpoints: endpoints, TLS: config, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1.5, Jitter: 0.2, MaxDelay: 200 * time.Millisecond},
 			MinConnectTimeout: time.Second,

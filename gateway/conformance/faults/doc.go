@@ -30,6 +30,13 @@
 //	planted_test.go     faults planted in made-up histories, which must be found
 //	report_test.go      the table
 //
+// The benchmark of weekly work (make bench-weekly) uses the same networks and disks:
+//
+//	weekly_test.go       the load, and the figures
+//	chores_test.go       rolling update, drained node, replaced member, ...
+//	statefulset_test.go  a cluster as manifests/statefulset describes it
+//	kubelet_test.go      starts, probes and stops a pod
+//
 // What is claimed, and how it is shown. The store is one object: a revision and
 // all keys at it. Each change makes the next revision, and every answer carries
 // the revision that it was given at. So the order of all requests is known, as

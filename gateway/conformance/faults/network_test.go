@@ -213,6 +213,14 @@ func (n *network) tell(from, to int, hardware string) error {
 	return n.in(from, "neigh", "replace", n.address(to), "lladdr", hardware, "dev", n.device(from), "nud", "permanent")
 }
 
+// limit sets the rate of a member's cable, in both directions and in the units of tc.
+func (n *network) limit(node int, rate string) error {
+	end := func(namespace, device string) error {
+		return run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "16k", "limit", "1m")
+	}
+	return errors.Join(end(n.namespace(node), n.device(node)), end(n.name("s"), fmt.Sprintf("p%d", node)))
+}
+
 // split cuts both directions between some members and all others. Clients reach
 // all of them.
 func (n *network) split(some ...int) error { return n.around(some, false, n.cut) }

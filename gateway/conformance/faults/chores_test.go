@@ -1,0 +1,150 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+const (
+	// troubleTime is how long a member is paused or slow, awayTime how long it is away.
+	troubleTime, awayTime = 5 * time.Second, 10 * time.Second
+	// slowRate is what a slow link carries in each direction.
+	slowRate = "2mbit"
+)
+
+// chores are the weekly work. A chore for one member takes the leader, which clients feel most.
+var chores = []struct {
+	name string
+	do   func(*statefulSet)
+}{
+	{"rolling update", (*statefulSet).update},
+	{"node drained", (*statefulSet).drain},
+	{"member replaced", (*statefulSet).replaceLeader},
+	{"certificates renewed", (*statefulSet).renew},
+	{"VM paused", (*statefulSet).pauseLeader},
+	{"slow disk", (*statefulSet).slowDisks},
+	{"slow link", (*statefulSet).slowLinks},
+	{"power cut", (*statefulSet).cutPower},
+}
+
+// update replaces the pods as the StatefulSet controller does: from the last to the first.
+func (s *statefulSet) update() {
+	for _, p := range slices.Backward(s.pods) {
+		p.delete()
+		p.start()
+		s.awaitReady(seconds(s.manifest.Spec.MinReadySeconds)/s.haste, p)
+	}
+}
+
+// drain evicts a pod. Its address is silent until its volume is attached to another node.
+func (s *statefulSet) drain() {
+	p, _ := s.roles()
+	p.delete()
+	require.NoError(s.t, s.isolate(p.node))
+	<-s.clk.After(awayTime / s.haste)
+	require.NoError(s.t, s.around([]int{p.node}, true, s.mend))
+	p.start()
+}
+
+// replaceLeader loses a pod with its volume, and follows docs/operations/replace-member.md.
+func (s *statefulSet) replaceLeader() {
+	p, via := s.roles()
+	status, err := s.status(s.t.Context(), p.member)
+	require.NoError(s.t, err)
+	p.release()
+	require.NoError(s.t, s.kill(p.member))
+	require.NoError(s.t, os.RemoveAll(p.srv.DataDir()))
+	// A step that has timed out may have happened. Then its repetition fails with done.
+	step := func(done error, do func(context.Context) (any, error)) {
+		s.await(func(ctx context.Context) error {
+			if _, err := do(ctx); !errors.Is(err, done) {
+				return err
+			}
+			return nil
+		})
+	}
+	step(rpctypes.ErrMemberNotFound, func(ctx context.Context) (any, error) {
+		return via.lib.MemberRemove(ctx, status.Header.MemberId)
+	})
+	step(rpctypes.ErrPeerURLExist, func(ctx context.Context) (any, error) {
+		return via.lib.MemberAddAsLearner(ctx, []string{p.peerURL()})
+	})
+	p.start("--initial-cluster-state=existing")
+	step(rpctypes.ErrMemberNotLearner, func(ctx context.Context) (any, error) {
+		status, err := s.status(ctx, p.member)
+		if err != nil {
+			return nil, err
+		}
+		return via.lib.MemberPromote(ctx, status.Header.MemberId)
+	})
+}
+
+// renew replaces all certificates, and waits until every member shows clients its new one.
+func (s *statefulSet) renew() {
+	s.issue()
+	for _, p := range s.pods {
+		want, err := tls.LoadX509KeyPair(p.flag("cert-file"), p.flag("key-file"))
+		require.NoError(s.t, err)
+		s.await(func(ctx context.Context) error {
+			conn, err := (&tls.Dialer{Config: s.clientTLS}).DialContext(ctx, "tcp", p.port("client"))
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+			if !conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Equal(want.Leaf) {
+				return fmt.Errorf("%s shows its old certificate", p.name)
+			}
+			return nil
+		})
+	}
+}
+
+func (s *statefulSet) pauseLeader() {
+	p, _ := s.roles()
+	require.NoError(s.t, s.pause(p.member))
+	<-s.clk.After(troubleTime)
+	require.NoError(s.t, s.resume(p.member))
+}
+
+// slowDisks slows the disk of a follower, and then that of the leader.
+func (s *statefulSet) slowDisks() {
+	leader, follower := s.roles()
+	for _, p := range []*pod{follower, leader} {
+		require.NoError(s.t, p.disk.throttle(slowWrites))
+		<-s.clk.After(troubleTime)
+		require.NoError(s.t, p.disk.throttle(0))
+	}
+}
+
+// slowLinks slows the cable of a follower, and then that of the leader.
+func (s *statefulSet) slowLinks() {
+	leader, follower := s.roles()
+	for _, p := range []*pod{follower, leader} {
+		require.NoError(s.t, s.limit(p.node, slowRate))
+		<-s.clk.After(troubleTime)
+		require.NoError(s.t, s.limit(p.node, "10gbit"))
+	}
+}
+
+// cutPower kills all members. One comes back at once, the others later.
+func (s *statefulSet) cutPower() {
+	for _, p := range s.pods {
+		p.release()
+	}
+	require.NoError(s.t, s.kill(s.members...))
+	s.pods[0].start()
+	<-s.clk.After(awayTime / s.haste)
+	for _, p := range s.pods[1:] {
+		p.start()
+	}
+}

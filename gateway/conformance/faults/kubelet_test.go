@@ -1,0 +1,139 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+// pod is a member of a statefulSet, with the work of its kubelet.
+type pod struct {
+	*member
+	set *statefulSet
+	// readySince is nil while the pod is not ready.
+	readySince atomic.Pointer[time.Time]
+	// release ends probes and restarts, and leaves the process as it is.
+	release func()
+}
+
+func seconds[N int32 | int64](n N) time.Duration { return time.Duration(n) * time.Second }
+
+// start starts the container, and starts it again whenever it ends or is not alive.
+func (p *pod) start(more ...string) {
+	s := p.set
+	var initial []string
+	for _, other := range s.pods {
+		initial = append(initial, other.name+"="+other.peerURL())
+	}
+	var err error
+	p.srv, err = server.New(server.Config{
+		Binary: s.wrapper(p.member), DataDir: p.flag("data-dir"), LogPath: filepath.Join(s.logs, p.name+".log"),
+		Args: slices.Concat(p.flags(), []string{"--initial-cluster=" + strings.Join(initial, ",")}, more),
+	})
+	require.NoError(s.t, err)
+	require.NoError(s.t, p.srv.Begin())
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var kubelet sync.WaitGroup
+	kubelet.Go(func() {
+		for p.watch(ctx); ctx.Err() == nil; p.watch(ctx) {
+			s.restarts.Add(1)
+			p.terminate()
+			<-s.clk.After(time.Second)
+			assert.NoError(s.t, p.srv.Begin())
+		}
+	})
+	p.release = func() {
+		cancel()
+		kubelet.Wait()
+	}
+	s.t.Cleanup(p.release)
+}
+
+// watch runs the probes until the container has ended or is not alive.
+func (p *pod) watch(ctx context.Context) {
+	defer p.readySince.Store(nil)
+	var readiness sync.WaitGroup
+	defer readiness.Wait()
+	ctx, cancel := p.set.whileUp(ctx, p.member)
+	defer cancel()
+	c := p.set.container()
+	for probe, failures := c.StartupProbe, int32(0); failures < probe.FailureThreshold && p.awaitPeriod(ctx, probe); {
+		switch {
+		case p.passes(ctx, probe):
+			if probe == c.StartupProbe {
+				readiness.Go(func() { p.watchReadiness(ctx, c.ReadinessProbe) })
+			}
+			probe, failures = c.LivenessProbe, 0
+		case ctx.Err() == nil:
+			failures++
+			p.set.unalive.Add(1)
+		}
+	}
+}
+
+func (p *pod) watchReadiness(ctx context.Context, probe *corev1.Probe) {
+	for failures := int32(0); ctx.Err() == nil; p.awaitPeriod(ctx, probe) {
+		if p.passes(ctx, probe) {
+			failures = 0
+			p.readySince.CompareAndSwap(nil, new(p.set.clk.Now()))
+		} else if failures++; failures >= probe.FailureThreshold {
+			p.readySince.Store(nil)
+		}
+	}
+}
+
+// awaitPeriod reports whether the probe's period has passed before ctx ended.
+func (p *pod) awaitPeriod(ctx context.Context, probe *corev1.Probe) bool {
+	select {
+	case <-p.set.clk.After(seconds(probe.PeriodSeconds) / p.set.haste):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (p *pod) passes(ctx context.Context, probe *corev1.Probe) bool {
+	ctx, cancel := context.WithTimeout(ctx, seconds(probe.TimeoutSeconds))
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.port(probe.HTTPGet.Port.StrVal)+probe.HTTPGet.Path, http.NoBody)
+	if err != nil {
+		return false
+	}
+	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return false
+	}
+	defer res.Body.Close()
+	return res.StatusCode < http.StatusBadRequest
+}
+
+// terminate sends SIGTERM, and SIGKILL after the grace period.
+func (p *pod) terminate() {
+	s := p.set
+	assert.NoError(s.t, p.srv.Signal(syscall.SIGTERM))
+	select {
+	case <-p.srv.Exited():
+	case <-s.clk.After(seconds(*s.manifest.Spec.Template.Spec.TerminationGracePeriodSeconds)):
+		assert.NoError(s.t, p.srv.Kill())
+	}
+}
+
+// delete does what kubectl delete pod does.
+func (p *pod) delete() {
+	p.release()
+	p.terminate()
+}

@@ -1,0 +1,210 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"crypto/rand"
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"text/tabwriter"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
+)
+
+var (
+	weeklyFlag = flag.String("weekly", "", "clusters for TestWeekly, as MEMBERSxMEGABYTES,...")
+	choresFlag = flag.String("chores", "", "a regular expression for the chores of TestWeekly")
+)
+
+const (
+	// A client sends a request every callInterval, also while earlier ones wait, and gives it callTimeout.
+	callInterval, callTimeout = 20 * time.Millisecond, 10 * time.Second
+	// callBytes is the size of the values that clients write, fillBytes of those that fill the store.
+	callBytes, fillBytes = 1000, 32_000
+)
+
+// resources are in different groups.
+var resources = []string{"pods", "leases", "events", "configmaps"}
+
+// TestWeekly is the benchmark of make bench-weekly. It fails only if a chore cannot be done.
+func TestWeekly(t *testing.T) {
+	if *weeklyFlag == "" {
+		t.Skip("only with -weekly")
+	}
+	needs(t)
+	if !canThrottle() {
+		t.Skip("needs " + throttleFile)
+	}
+	wanted, err := regexp.Compile(*choresFlag)
+	require.NoError(t, err)
+	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	defer table.Flush()
+	fmt.Fprintln(table, "cluster\tchore\tprogram\ttook, s\twrites: failed\tpause, ms\tslowest, ms\treads: failed\tpause, ms\tslowest, ms\tnot alive\trestarts")
+	for shape := range strings.SplitSeq(*weeklyFlag, ",") {
+		var size, megabytes int
+		_, err := fmt.Sscanf(shape, "%dx%d", &size, &megabytes)
+		require.NoError(t, err, shape)
+		lines := make([]string, len(chores))
+		for _, program := range programs(t) {
+			t.Run(shape+"/"+string(program.Target), func(t *testing.T) {
+				s := newStatefulSet(t, program, size)
+				s.fill(megabytes)
+				for i, c := range chores {
+					if wanted.MatchString(c.name) {
+						t.Log(s.clk.Now().Format(time.TimeOnly), c.name)
+						lines[i] += fmt.Sprintf("%s\t%s\t%s\t%s\n", shape, c.name, program.Target, s.measure(c.do))
+					}
+				}
+			})
+		}
+		fmt.Fprint(table, strings.Join(lines, ""))
+	}
+}
+
+func resourceKey(name string, i int) string {
+	return fmt.Sprintf("/registry/%s/%s/%06d", resources[i%len(resources)], name, i)
+}
+
+func randomValue(size int) string {
+	value := make([]byte, size)
+	_, _ = rand.Read(value)
+	return string(value)
+}
+
+// fill writes values that cannot be compressed, and waits until every member has them.
+func (s *statefulSet) fill(megabytes int) {
+	leader, _ := s.roles()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 10*patience)
+	defer cancel()
+	var puts errgroup.Group
+	puts.SetLimit(32)
+	for i := range megabytes * 1e6 / fillBytes {
+		puts.Go(func() error {
+			return s.repeat(ctx, func(ctx context.Context) error {
+				_, err := leader.lib.Put(ctx, resourceKey("fill", i), randomValue(fillBytes))
+				return err
+			})
+		})
+	}
+	require.NoError(s.t, puts.Wait())
+	s.awaitServed()
+}
+
+// awaitServed returns when all pods are ready, and answer a linearizable read.
+func (s *statefulSet) awaitServed() {
+	s.awaitReady(0, s.pods...)
+	for _, p := range s.pods {
+		s.await(func(ctx context.Context) error {
+			_, err := p.lib.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+			return err
+		})
+	}
+}
+
+// measure does a chore while one client writes and another reads, and returns the figures of its row.
+func (s *statefulSet) measure(chore func(*statefulSet)) string {
+	s.unalive.Store(0)
+	s.restarts.Store(0)
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	ctx, stop := context.WithCancel(s.t.Context())
+	defer stop()
+	writes, reads := s.newCaller(), s.newCaller()
+	clients.Go(func() {
+		writes.run(ctx, func(ctx context.Context, key string) (any, error) {
+			return writes.lib.Put(ctx, key, randomValue(callBytes))
+		})
+	})
+	clients.Go(func() {
+		reads.run(ctx, func(ctx context.Context, key string) (any, error) { return reads.lib.Get(ctx, key) })
+	})
+	<-s.clk.After(time.Second)
+	began := s.clk.Now()
+	chore(s)
+	s.awaitServed()
+	took := s.clk.Since(began)
+	<-s.clk.After(time.Second)
+	stop()
+	clients.Wait()
+	return fmt.Sprintf("%.0f\t%s\t%s\t%d\t%d", took.Seconds(), writes.figures("writes"), reads.figures("reads"), s.unalive.Load(), s.restarts.Load())
+}
+
+// caller is a client that knows all endpoints, as kube-apiserver does.
+type caller struct {
+	set *statefulSet
+	lib *clientv3.Client
+
+	mu sync.Mutex // guards the fields below
+	// failures counts failed requests by their error.
+	failures map[string]int
+	// answered is when a request last succeeded, pause the longest time in which none did, and
+	// resumed its end.
+	answered, resumed time.Time
+	pause, slowest    time.Duration
+}
+
+func (s *statefulSet) newCaller() *caller {
+	var endpoints []string
+	for _, p := range s.pods {
+		endpoints = append(endpoints, p.endpoint())
+	}
+	lib, err := dialTLS(s.clientTLS, endpoints...)
+	require.NoError(s.t, err)
+	return &caller{set: s, lib: lib, failures: map[string]int{}, answered: s.clk.Now()}
+}
+
+// run sends requests until ctx ends, and waits for their outcomes.
+func (c *caller) run(ctx context.Context, call func(ctx context.Context, key string) (any, error)) {
+	defer c.lib.Close()
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	ticker := c.set.clk.NewTicker(callInterval)
+	defer ticker.Stop()
+	for i := 0; ctx.Err() == nil; i++ {
+		calls.Go(func() {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+			defer cancel()
+			began := c.set.clk.Now()
+			_, err := call(ctx, resourceKey("load", i%100))
+			c.note(began, err)
+		})
+		<-ticker.C()
+	}
+	c.note(c.set.clk.Now(), nil) // A pause that lasts until the end counts too.
+}
+
+func (c *caller) note(began time.Time, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.set.clk.Now()
+	c.slowest = max(c.slowest, now.Sub(began))
+	if err != nil {
+		c.failures[err.Error()]++
+		return
+	}
+	if pause := now.Sub(c.answered); pause > c.pause {
+		c.pause, c.resumed = pause, now
+	}
+	c.answered = now
+}
+
+// figures logs the details, and returns three columns.
+// REQUIRES: run has returned.
+func (c *caller) figures(kind string) string {
+	c.set.t.Logf("  %s paused for %d ms until %s", kind, c.pause.Milliseconds(), c.resumed.Format("15:04:05.000"))
+	failed := 0
+	for _, text := range sortedKeys(c.failures) {
+		failed += c.failures[text]
+		c.set.t.Logf("  %d %s: %s", c.failures[text], kind, text)
+	}
+	return fmt.Sprintf("%d\t%d\t%d", failed, c.pause.Milliseconds(), c.slowest.Milliseconds())
+}
