@@ -189,8 +189,8 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	return data, nil
 }
 
-// eventAt reads the row of exactly one version. seek is its key.
-func eventAt(data *engine.Iterator, seek, key []byte, rev Revision) (*mvccpb.Event, error) {
+// recordAt reads the row of exactly one version. seek is its key.
+func recordAt(data *engine.Iterator, seek, key []byte, rev Revision) ([]byte, error) {
 	if !data.SeekPrefixGE(seek) || string(data.Key()) != string(seek) {
 		if err := data.Error(); err != nil {
 			return nil, fmt.Errorf("mvcc: changes: %w", err)
@@ -201,7 +201,7 @@ func eventAt(data *engine.Iterator, seek, key []byte, rev Revision) (*mvccpb.Eve
 	if err != nil {
 		return nil, fmt.Errorf("mvcc: changes: %w", err)
 	}
-	return makeEvent(key, rec, rev)
+	return rec, nil
 }
 
 // makeEvent makes the event of a 'k' row; it copies both.

@@ -114,18 +114,21 @@ func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 
 // add hashes the change that w stands on.
 func (h *hasher) add(w *walk) error {
-	ev, err := w.event()
+	rec, err := w.record()
 	if err != nil {
+		return err
+	}
+	var v Version
+	if err := v.set(w.rev, w.key, rec); err != nil {
 		return err
 	}
 	h.buf = binary.BigEndian.AppendUint64(h.buf[:0], uint64(w.rev.Main))
 	h.buf = append(h.buf, '_')
 	h.buf = binary.BigEndian.AppendUint64(h.buf, uint64(w.rev.Sub))
-	if ev.Kv.CreateRevision == 0 {
+	if v.Tombstone {
 		h.buf = append(h.buf, 't')
-		ev.Kv.ModRevision = 0
 	}
-	if h.buf, err = (proto.MarshalOptions{Deterministic: true}).MarshalAppend(h.buf, ev.Kv); err != nil {
+	if h.buf, err = (proto.MarshalOptions{Deterministic: true}).MarshalAppend(h.buf, v.Head.keyValue(v.Key, v.Value)); err != nil {
 		return fmt.Errorf("mvcc: hash: %w", err)
 	}
 	h.sum = crc32.Update(h.sum, castagnoli, h.buf)

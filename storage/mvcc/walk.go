@@ -185,15 +185,25 @@ func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
 
 // event returns the change at the current revision; it shares nothing.
 func (w *walk) event() (*mvccpb.Event, error) {
+	rec, err := w.record()
+	if err != nil {
+		return nil, err
+	}
+	return makeEvent(w.key, rec, w.rev)
+}
+
+// record returns the 'k' row of the current revision, which is empty for a deletion. It is valid until
+// the next call of a method.
+func (w *walk) record() ([]byte, error) {
 	if w.at.keys != nil {
-		return deletion(bytes.Clone(w.key), w.rev.Main), nil
+		return nil, nil
 	}
 	data, err := w.data()
 	if err != nil {
 		return nil, err
 	}
 	w.seekBuf = w.at.store.group.dataKey(w.seekBuf[:0], w.key, w.rev)
-	return eventAt(data, w.seekBuf, w.key, w.rev)
+	return recordAt(data, w.seekBuf, w.key, w.rev)
 }
 
 // live says whether the current revision is the version of its key at main
