@@ -93,7 +93,7 @@ func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enoug
 		})
 	}
 	began := m.cfg.Clock.Now()
-	own, err := m.hashNow(ctx, rev)
+	own, err := m.hashShared(ctx, rev)
 	hashed()
 	if err != nil {
 		return Comparison{}, err
@@ -157,7 +157,7 @@ func (m *Member) hashOf(ctx context.Context, id uint64, rev int64) (HashResult, 
 func (m *Member) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
 	var live liveQuestion
-	hash := m.hashNow
+	hash := m.hashShared
 	if json.Unmarshal(payload, &rev) != nil && json.Unmarshal(payload, &live) == nil {
 		rev, hash = live.Revision, m.hashLive
 	}

@@ -129,6 +129,7 @@ func (m *Member) stillFor(s *still) time.Duration {
 
 // lookForStills is called at each tick.
 func (m *Member) lookForStills() {
+	m.lookForPause()
 	for i, r := range m.replicas {
 		applied := r.AppliedIndex()
 		m.stills[i].look(applied, r.Status().Commit)

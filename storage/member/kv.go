@@ -24,6 +24,11 @@ import (
 // call. A change that comes between the sequencer's look and the evaluation is not
 // noticed: to others it is as if the request had come first.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+	if m.mayBeDeposed() {
+		if _, err := m.confirmed(ctx, 0); err != nil {
+			return evaluate.Result{}, err
+		}
+	}
 	var res evaluate.Result
 	try := func(ctx context.Context) (err error) {
 		if m.isSequencer.Load() {

@@ -22,12 +22,12 @@ type Together struct {
 func (m *Member) Together() Together { return Together{member: m} }
 
 // Add adds a request, which was checked against a table. It returns false for one that has
-// to be done by Do: several groups are touched, it may delete many keys, or the table has changed,
-// or may have. It waits for nothing. An outcome may say so too, with group.ErrNotSequencer,
+// to be done by Do: several groups are touched, it may delete many keys, the member was paused, or the table
+// may have changed. It waits for nothing. An outcome may say so too, with group.ErrNotSequencer,
 // evaluate.ErrMultiGroup or evaluate.ErrRecordsChanged: then the request had no effect.
 func (t *Together) Add(l *group.Proposal, checked TableVersion) bool {
 	if t.member.isSequencer.Load() {
-		return t.addHere(l, checked)
+		return !t.member.mayBeDeposed() && t.addHere(l, checked)
 	}
 	return t.addAway(l, checked)
 }

@@ -260,6 +260,8 @@ type Member struct {
 	// uncommitted are of what the groups have proposed.
 	uncommitted []still
 	closedStill still
+	pauses      pauses
+	hashes      sharedHashes
 	// news is closed, and made anew, when a leader or the sequencer may have changed.
 	news news
 

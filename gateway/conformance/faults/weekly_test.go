@@ -99,12 +99,12 @@ func (s *statefulSet) fill(megabytes int) {
 	s.awaitServed()
 }
 
-// awaitServed returns when all pods are ready, and answer a linearizable read.
+// awaitServed returns when all pods are ready, and have applied a write.
 func (s *statefulSet) awaitServed() {
 	s.awaitReady(0, s.pods...)
 	for _, p := range s.pods {
 		s.await(func(ctx context.Context) error {
-			_, err := p.lib.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+			_, err := p.lib.Put(ctx, "served", p.name)
 			return err
 		})
 	}

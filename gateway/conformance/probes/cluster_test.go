@@ -3,6 +3,7 @@ package probes
 import (
 	"context"
 	"crypto/rand"
+	"math"
 	"net/http"
 	"path/filepath"
 	"sync"
@@ -20,7 +21,7 @@ import (
 
 const (
 	// patience bounds a test: one that takes so long hangs.
-	patience = 3 * time.Minute
+	patience = 5 * time.Minute
 	// pace is the time between two polls.
 	pace = 20 * time.Millisecond
 )
@@ -75,7 +76,11 @@ func (c *cluster) begin(args ...string) *member {
 	urls, err := server.FreeURLs(2)
 	require.NoError(t, err)
 	dir := t.TempDir()
-	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1])}
+	maxBack := int64(math.MaxInt64)
+	if c.program.Target == server.Pebbledash {
+		maxBack = 2 * chunkBytes // A member that calls back would get its entries past its own link.
+	}
+	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}
 	m.Server, err = server.New(server.Config{
 		Binary: c.program.Path, DataDir: filepath.Join(dir, "data"), Name: server.MemberName(i),
 		PeerURL: urls[1], InitialCluster: server.InitialCluster(c.peers),

@@ -18,14 +18,16 @@ const chunkBytes = 32 << 10
 type link struct {
 	narrow atomic.Bool
 	turns  chan struct{}
+	// maxBack is how many bytes a connection may carry in the other direction before it is cut.
+	maxBack int64
 }
 
-func newLink(t *testing.T, fromURL, toURL string) *link {
+func newLink(t *testing.T, fromURL, toURL string, maxBack int64) *link {
 	t.Helper()
 	listener, err := net.Listen("tcp", strings.TrimPrefix(fromURL, "http://"))
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
-	l := &link{turns: make(chan struct{})}
+	l := &link{turns: make(chan struct{}), maxBack: maxBack}
 	go func() {
 		for {
 			from, err := listener.Accept()
@@ -47,7 +49,7 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 	defer to.Close()
 	go func() {
 		defer from.Close()
-		_, _ = io.Copy(from, to)
+		_, _ = io.CopyN(from, to, l.maxBack)
 	}()
 	for {
 		if _, err := io.CopyN(to, from, chunkBytes); err != nil {

@@ -4,10 +4,13 @@ import (
 	"context"
 	"net/http"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
@@ -152,4 +155,31 @@ func TestProbesWithAlarms(t *testing.T) {
 	c.expect(m, ok, ok, fails)
 	raise(pb.AlarmType_CORRUPT)
 	c.expect(m, ok, fails, fails)
+}
+
+// Writes that reach a paused leader go to its successor when it wakes.
+func TestWritesAtPausedLeader(t *testing.T) {
+	c := newCluster(t, 3)
+	if c.program.Target == server.Etcd {
+		t.Skip("etcd loses the writes that it takes before it hears of its successor")
+	}
+	leader, other := c.roles()
+	c.shown(leader) // The client is connected.
+	require.NoError(t, leader.Signal(syscall.SIGSTOP))
+	c.put(other, 0)
+	term := c.status(other).RaftTerm
+	var calls []grpc.ClientStream
+	for range 50 {
+		call, err := leader.client.ActiveConnection().NewStream(c.ctx, &grpc.StreamDesc{}, pb.KV_Put_FullMethodName)
+		require.NoError(t, err)
+		require.NoError(t, call.SendMsg(&pb.PutRequest{Key: []byte("key")}))
+		calls = append(calls, call)
+	}
+	require.NoError(t, leader.Signal(syscall.SIGCONT))
+	for _, call := range calls {
+		// On a busy machine there may be one more election.
+		if err := call.RecvMsg(new(pb.PutResponse)); c.status(other).RaftTerm == term {
+			require.NotErrorIs(t, rpctypes.Error(err), rpctypes.ErrLeaderChanged)
+		}
+	}
 }
