@@ -27,6 +27,9 @@ ARCHS ?= amd64,arm64
 # Flags of benchmarks/run.sh, and what there is to measure.
 BENCH ?=
 BENCH_MODES := quick full cluster lists leases large bulk compaction failover mix growth fanout proxies overload snapshot backup console
+# The clusters of make bench-weekly, as members x megabytes, and a regular expression for its chores.
+WEEKLY ?= 3x100,3x1000,5x10,7x10
+CHORES ?=
 # Further arguments for the servers that `make run` and `make cluster` start.
 ARGS ?=
 KILLS ?= 50
@@ -99,6 +102,7 @@ help:
 	@echo 'make bench        every benchmark beside etcd, kept in benchmarks/results, and which figures are reached (some 75 minutes)'
 	@echo 'make bench-quick  a short benchmark beside etcd (some 4 minutes; BENCH=... for its flags, as for those below)'
 	@echo 'make bench-MODE   one of them, not kept: $(BENCH_MODES)'
+	@echo 'make bench-weekly rolling update, drain, power cut, ... of the StatefulSet, beside etcd (20 minutes; WEEKLY=$(WEEKLY) CHORES=...; as root)'
 	@echo 'make bench-goals  which figures are reached, by the results that were kept last'
 	@echo 'make bench-report draw all results that were kept: benchmarks/results/index.html'
 	@echo 'make profile      the CPU profile by which the compiler optimises bin/pebbledash (3 minutes, and all is compiled anew)'
@@ -287,6 +291,11 @@ mutants:
 .PHONY: bench
 bench: build
 	benchmarks/run.sh all $(BENCH)
+
+.PHONY: bench-weekly
+bench-weekly: build
+	benchmarks/peers/build.sh etcd
+	go test -C gateway/conformance/faults -count=1 -v -timeout 2h -run TestWeekly -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
 
 .PHONY: bench-goals
 bench-goals:
