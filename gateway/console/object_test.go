@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"compress/flate"
 	"encoding/binary"
+	"hash/crc32"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,7 +30,8 @@ func compressed(t *testing.T, value []byte) []byte {
 	_, err = w.Write(value)
 	require.NoError(t, err)
 	require.NoError(t, w.Close())
-	return b.Bytes()
+	sum := crc32.Checksum(b.Bytes(), crc32.MakeTable(crc32.Castagnoli))
+	return slices.Insert(b.Bytes(), 5, binary.LittleEndian.AppendUint32(nil, sum)...)
 }
 
 // TestShow has every kind of value, and what a page says of it.

@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -88,14 +89,22 @@ func providerOf(rest []byte) string {
 // unframe returns what kube-apiserver has compressed (KEP-6264), or value if that is not
 // compressed:
 //
-//	0x00 "k8s"  0x00                  the object
-//	0x00 "k8s"  0x01  length (LEB128)  the object as a raw DEFLATE stream
+//	0x00 "k8s"  0x00  checksum                   the object
+//	0x00 "k8s"  0x01  checksum  length (LEB128)  the object as a raw DEFLATE stream
+//
+// The checksum is the CRC-32C of all other bytes, in little-endian order.
 func unframe(value []byte) ([]byte, error) {
-	rest, ok := bytes.CutPrefix(value, frameMagic)
-	if !ok || len(rest) == 0 {
+	if !bytes.HasPrefix(value, frameMagic) {
 		return value, nil
 	}
-	how, rest := rest[0], rest[1:]
+	const checksumAt, bodyAt = 5, 9
+	if len(value) < bodyAt {
+		return nil, errors.New("it is compressed, and cut off")
+	}
+	how, rest, table := value[checksumAt-1], value[bodyAt:], crc32.MakeTable(crc32.Castagnoli)
+	if crc32.Update(crc32.Checksum(value[:checksumAt], table), table, rest) != binary.LittleEndian.Uint32(value[checksumAt:]) {
+		return nil, errors.New("it is compressed, and has a wrong checksum")
+	}
 	switch how {
 	case 0:
 		return rest, nil

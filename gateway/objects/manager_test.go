@@ -38,7 +38,7 @@ func TestLastManager(t *testing.T) {
 		{stored(t, managed(configMap)), ""},
 		{stored(t, managed(configMap, "one@10")), "one"},
 		{three, "two"},
-		{append([]byte("\x00k8s\x00"), three...), "two"},
+		{framed(0, three), "two"},
 		{deflated(t, three, len(three)), "two"},
 		{deflated(t, three, len(three)-1), ""},
 		{[]byte(managed(widget, "b@20", "a@10")), "b"},

@@ -5,6 +5,7 @@ import (
 	"compress/flate"
 	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"strconv"
 	"strings"
 	"testing"
@@ -39,13 +40,19 @@ func stored(tb testing.TB, text string) []byte {
 // deflated is value as KEP-6264 has it.
 func deflated(tb testing.TB, value []byte, length int) []byte {
 	tb.Helper()
-	b := bytes.NewBuffer(binary.AppendUvarint([]byte("\x00k8s\x01"), uint64(length)))
+	b := bytes.NewBuffer(binary.AppendUvarint(nil, uint64(length)))
 	w, err := flate.NewWriter(b, flate.BestSpeed)
 	require.NoError(tb, err)
 	_, err = w.Write(value)
 	require.NoError(tb, err)
 	require.NoError(tb, w.Close())
-	return b.Bytes()
+	return framed(1, b.Bytes())
+}
+
+func framed(algorithm byte, body []byte) []byte {
+	head := []byte{0, 'k', '8', 's', algorithm}
+	sum := crc32.Checksum(append(bytes.Clone(head), body...), crc32.MakeTable(crc32.Castagnoli))
+	return append(binary.LittleEndian.AppendUint32(head, sum), body...)
 }
 
 func TestDecode(t *testing.T) {
@@ -54,7 +61,7 @@ func TestDecode(t *testing.T) {
 	require.NoError(t, err)
 	for name, value := range map[string][]byte{
 		"Pod":            value,
-		"Pod stored":     append([]byte("\x00k8s\x00"), value...),
+		"Pod stored":     framed(0, value),
 		"Pod deflated":   deflated(t, value, len(value)),
 		"Widget":         []byte(`{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"}}`),
 		"Widget as CBOR": append([]byte("\xd9\xd9\xf7"), bytes.TrimPrefix(cbor, []byte("\xd9\xd9\xf7"))...),
@@ -85,7 +92,7 @@ func TestDecode(t *testing.T) {
 		require.ErrorIs(t, err, objects.ErrNoObject, "%q", bad)
 	}
 	for _, bad := range [][]byte{
-		[]byte("\x00k8s\x02x"), []byte("\x00k8s\x01"), deflated(t, value, len(value)-1), deflated(t, value, len(value)+1),
+		framed(2, value), framed(1, nil), append(framed(0, value), 0), []byte("\x00k8s\x01"), deflated(t, value, len(value)-1), deflated(t, value, len(value)+1),
 		deflated(t, value, 1<<40), deflated(t, value, len(value))[:40],
 	} {
 		_, err := objects.Decode(bad)
