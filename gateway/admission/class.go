@@ -130,8 +130,9 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 
 // pointClass is the class of a request about one key.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
-	for _, prefix := range l.leasePrefixes {
-		if len(key) >= len(prefix) && string(key[:len(prefix)]) == prefix {
+	for _, root := range l.leaseRoots {
+		// kube-apiserver reads the root key itself before it answers a GET from its cache.
+		if n := len(root); len(key) >= n && string(key[:n]) == root && (len(key) == n || key[n] == '/') {
 			return Leases
 		}
 	}

@@ -78,13 +78,13 @@ var reasonNames = [reasons]string{"queue-full", "bytes-full", "time-out", "cance
 // Limiter says who may come in, and when. All methods may be called
 // concurrently.
 type Limiter struct {
-	maxWait       time.Duration
-	clock         clock.Clock
-	quota         func() bool
-	seed          maphash.Seed
-	prefix        route.Prefix
-	healthKey     string
-	leasePrefixes []string
+	maxWait    time.Duration
+	clock      clock.Clock
+	quota      func() bool
+	seed       maphash.Seed
+	prefix     route.Prefix
+	healthKey  string
+	leaseRoots []string
 	// gates are those of the classes; nil for one without a limit.
 	gates    [classes]*gate
 	maxWidth int
@@ -115,7 +115,7 @@ func New(cfg Config) (*Limiter, error) {
 		l.clock = clock.Real{}
 	}
 	l.healthKey = l.prefix.Join("health")
-	l.leasePrefixes = []string{l.prefix.Join("leases") + "/", l.prefix.Join("masterleases") + "/"}
+	l.leaseRoots = []string{l.prefix.Join("leases"), l.prefix.Join("masterleases")}
 	if cfg.MaxInflight < 0 || cfg.MaxMutatingInflight < 0 {
 		return nil, errors.New("admission: a limit must not be negative")
 	}

@@ -156,6 +156,7 @@ func TestClasses(t *testing.T) {
 		{get(leaseKey), Leases, Leases},
 		{put(leaseKey), Leases, Leases},
 		{put("/registry/masterleases/a"), Leases, Leases},
+		{&pb.RangeRequest{Key: []byte("/registry/leases")}, Leases, Leases},
 		{all("/registry/leases/"), Lists, Lists},
 		{txn(leaseKey, putOp(leaseKey)), Leases, Leases},
 		{txn(leaseKey, rangeOp(get(leaseKey))), Leases, Leases},
