@@ -84,6 +84,8 @@ type Config struct {
 	// Hub fans out the events of the store. Who opens the store makes it, since
 	// the store needs it first.
 	Hub *watchcache.Hub
+	// Prefix is kube-apiserver's --etcd-prefix. Without it no read causes a progress notification.
+	Prefix route.Prefix
 
 	// Admission says when requests may come in; nil lets all in at once.
 	Admission *admission.Limiter

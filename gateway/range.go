@@ -40,6 +40,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err != nil {
 		return nil, err
 	}
+	s.maybeWantProgress(r, res.Revision)
 	a := new(rangeAnswer)
 	a.fill(&res)
 	s.headers.fill(&a.header, res.Revision)

@@ -84,6 +84,8 @@ type Server struct {
 	inner   *loopback
 	callers callers
 
+	resourceWatches resourceWatches
+
 	slowCalls     throttle.Throttle
 	stalledCalls  throttle.Throttle
 	refusals      throttle.Throttle

@@ -34,6 +34,9 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
+	// WantProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
+	WantProgress(key []byte, revision int64)
+
 	// Revision is the greatest revision that may be shown; Closed is the greatest
 	// up to which every change can be read here; Compacted is the compacted one, 0
 	// if there never was a compaction.

@@ -114,6 +114,9 @@ func (s *watchServer) add(ws *watchStream) {
 }
 
 func (s *watchServer) remove(ws *watchStream) {
+	for w := range ws.notified {
+		s.resourceWatches.remove(w)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.streams, ws)
@@ -158,7 +161,8 @@ type watch struct {
 	fragment bool
 	notify   bool
 	// quiet says that no events have been sent since the last tick.
-	quiet bool
+	quiet    bool
+	progress watchProgress
 }
 
 // watchStream is one Watch call. Except for the channels it is for the goroutine
@@ -175,6 +179,8 @@ type watchStream struct {
 
 	// called says that attend should have a look; see call.
 	called atomic.Bool
+	// progressWanted is set while a watch may be due a notification; see pushProgress.
+	progressWanted atomic.Bool
 	// turn counts how often attend was there.
 	turn    uint
 	events  *watchcache.Stream
@@ -287,7 +293,11 @@ func (ws *watchStream) serve(ctx context.Context) error {
 			return toGRPC(err)
 		case status == watchcache.Ready:
 			err = ws.deliver(ctx, d)
-		case status == watchcache.Idle:
+		}
+		if err == nil {
+			err = ws.pushProgress(status == watchcache.Idle)
+		}
+		if err == nil && status == watchcache.Idle {
 			err = ws.wait()
 		}
 		if err != nil {
@@ -425,6 +435,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	if w.notify {
 		ws.notified[w] = struct{}{}
 		ws.startTicker()
+		ws.maybeEnlist(w, r)
 	}
 	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id, Created: true})
 }
@@ -457,6 +468,7 @@ func (ws *watchStream) cancel(id int64) error {
 func (ws *watchStream) forget(w *watch) {
 	delete(ws.watches, w.id)
 	delete(ws.notified, w)
+	ws.server.resourceWatches.remove(w)
 }
 
 // deliver sends what the hub has given.
@@ -472,6 +484,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 		return ws.deliverLarge(ctx, w, d)
 	}
 	w.quiet = false
+	w.progress.reported.Store(d.Events[len(d.Events)-1].Revision())
 	return ws.sendEvents(w, d)
 }
 
@@ -566,8 +579,7 @@ func (ws *watchStream) tick() error {
 	for w := range ws.notified {
 		if w.quiet {
 			if revision, ok := ws.events.Synced(w.watcher); ok {
-				r := &pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id}
-				if err := ws.send(r); err != nil {
+				if err := ws.notify(w, revision); err != nil {
 					return err
 				}
 			}

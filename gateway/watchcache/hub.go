@@ -599,11 +599,13 @@ func notify(idle []*Watcher, from int64) {
 	}
 }
 
-// await has s woken once fanned has reached revision.
+// await has s woken once fanned has reached revision, or a lower one that s waits for already.
 func (h *Hub) await(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
-	h.waiting[s] = revision
+	if earlier, ok := h.waiting[s]; !ok || revision < earlier {
+		h.waiting[s] = revision
+	}
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 

@@ -53,6 +53,18 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
+// Reached is Synced for a revision of at least need. If it reports false, either Next has more to give to
+// w, or Wake receives once the hub has got that far.
+// REQUIRES: need is not below the start of w.
+func (s *Stream) Reached(w *Watcher, need int64) (revision int64, ok bool) {
+	if s.hub.fanned.Load() < need {
+		if s.hub.await(s, need); s.hub.fanned.Load() < need {
+			return 0, false
+		}
+	}
+	return s.Synced(w)
+}
+
 // maybeProgress answers a request for progress if that is possible now.
 func (s *Stream) maybeProgress(d *Delivery) bool {
 	if s.need == 0 {

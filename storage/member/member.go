@@ -110,6 +110,9 @@ type Config struct {
 	// RecordsChanged is told of every table of records that was changed, after the
 	// change is applied; it may not wait for the member. May be nil.
 	RecordsChanged func(table string)
+	// ProgressWanted receives the arguments of other members' WantProgress. It must not block or keep
+	// the key. May be nil.
+	ProgressWanted func(key []byte, revision int64)
 	// Fatal is told, once, of a failure after which the member can't go on; nil
 	// is to log it. The member answers every request with group.ErrStopped
 	// from then on, and should be closed.

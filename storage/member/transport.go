@@ -138,6 +138,10 @@ type handler struct{ m *Member }
 // Raft implements peer.Handler.
 func (h handler) Raft(from uint64, g uint16, payload []byte) {
 	h.m.heardFrom(from)
+	if g == progressGroup {
+		h.m.takeProgressWanted(payload)
+		return
+	}
 	i := int(g) - int(mvcc.CoreGroup)
 	if i < 0 || i >= len(h.m.replicas) {
 		return

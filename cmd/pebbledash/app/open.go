@@ -109,7 +109,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
 	j.hub.Start(j.member, j.member.Closed())
-	j.gateway = gateway.New(j.gatewayConfig(ver, limits, tokens), j.member)
+	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
 	// What was changed before nobody has told it.
 	j.gateway.ReadRecords()
@@ -189,13 +189,14 @@ func (j *joined) memberConfig(ver string) member.Config {
 		History:         c.History,
 		Through:         j.hub.Through,
 		RecordsChanged:  j.recordsChanged,
+		ProgressWanted:  j.progressWanted,
 		Fatal:           func(err error) { j.failed <- err },
 	}
 }
 
 // gatewayConfig says what the gateway serves with.
 // REQUIRES: as memberConfig.
-func (j *joined) gatewayConfig(ver string, limits *admission.Limiter, tokens auth.Mint) gateway.Config {
+func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.Mint) gateway.Config {
 	env, c := j.env, j.env.Config
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
@@ -216,6 +217,7 @@ func (j *joined) gatewayConfig(ver string, limits *admission.Limiter, tokens aut
 		WatchProgressInterval: c.WatchProgressNotifyInterval,
 		Serving:               j.ready,
 		Hub:                   j.hub,
+		Prefix:                prefix,
 		Admission:             limits,
 		Tokens:                tokens,
 		BcryptCost:            c.BcryptCost,
@@ -257,6 +259,12 @@ func (j *joined) compact() {
 			Clock: j.env.Clock, Logger: j.env.Logger,
 		})
 	})
+}
+
+func (j *joined) progressWanted(key []byte, revision int64) {
+	if g := j.serving.Load(); g != nil {
+		g.ProgressWanted(key, revision)
+	}
 }
 
 // newHub makes the watch cache.

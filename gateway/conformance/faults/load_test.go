@@ -204,6 +204,10 @@ func (w *worker) look() request {
 }
 
 func (w *worker) get() request {
+	if w.oneIn(4) { // A resource's root key makes its watches report their progress.
+		prefix := w.prefix()
+		return request{then: []step{{verb: get, key: prefix[:len(prefix)-1]}}}
+	}
 	return request{then: []step{{verb: get, key: w.key()}}, serializable: w.oneIn(4)}
 }
 

@@ -1,0 +1,114 @@
+package progress
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"regexp"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"k8s.io/apimachinery/pkg/util/wait"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+const (
+	root = "/registry/pods"
+	pod  = root + "/shop/web"
+)
+
+// cache follows a watch of pods as kube-apiserver does, but never asks for progress.
+type cache struct {
+	watch clientv3.WatchChan
+	// revision is the revision that the cache has reached, and version that of pod.
+	revision, version int64
+	notifications     int
+}
+
+func (c *cache) await(t *testing.T, revision int64) {
+	t.Helper()
+	for c.revision < revision {
+		r, ok := <-c.watch
+		require.True(t, ok, "the watch stands at %d, and a read at %d", c.revision, revision)
+		require.NoError(t, r.Err())
+		if r.IsProgressNotify() {
+			require.Greater(t, r.Header.Revision, c.revision, "a notification without news")
+			c.revision = r.Header.Revision
+			c.notifications++
+		}
+		for _, e := range r.Events {
+			require.Greater(t, e.Kv.ModRevision, c.revision, "progress was ahead of this event")
+			require.Equal(t, c.version+1, e.Kv.Version)
+			c.revision, c.version = e.Kv.ModRevision, e.Kv.Version
+		}
+	}
+}
+
+// TestProgress reads at each member and watches at each, while two raft groups are written.
+func TestProgress(t *testing.T) {
+	binary, err := server.Resolve(t.Context())
+	require.NoError(t, err)
+	defer binary.Close()
+	if binary.Target == server.Etcd {
+		t.Skip("etcd reports progress only on request")
+	}
+	for _, n := range []int{1, 3} {
+		t.Run(fmt.Sprint(n, " members"), func(t *testing.T) {
+			members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: []string{"--watch-progress-notify-interval=1h"}}, n)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			var writers sync.WaitGroup
+			defer writers.Wait()
+			defer cancel()
+			var clients []*clientv3.Client
+			var caches []*cache
+			for _, m := range members {
+				c, err := clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}, Logger: zap.NewNop()})
+				require.NoError(t, err)
+				t.Cleanup(func() { _ = c.Close() })
+				watch := c.Watch(ctx, root+"/", clientv3.WithPrefix(), clientv3.WithRev(2), clientv3.WithProgressNotify(), clientv3.WithCreatedNotify())
+				require.True(t, (<-watch).Created)
+				clients, caches = append(clients, c), append(caches, &cache{watch: watch})
+				awaitPeers(ctx, t, m, n-1)
+			}
+			for round := range 90 {
+				client := clients[round%n]
+				if round%2 == 0 { // This write races with the read.
+					writers.Go(func() { _, _ = clients[0].Put(ctx, pod, "") })
+				}
+				_, err := client.Put(ctx, "/registry/leases/a/b", "")
+				require.NoError(t, err)
+				read, err := client.Get(ctx, root, clientv3.WithLimit(1))
+				require.NoError(t, err)
+				for _, c := range caches {
+					c.await(t, read.Header.Revision)
+				}
+				writers.Wait()
+			}
+			for _, c := range caches {
+				require.GreaterOrEqual(t, c.notifications, 45)
+				require.EqualValues(t, 45, c.version)
+			}
+		})
+	}
+}
+
+// awaitPeers waits until a member is connected to all others. Two followers may serve before that.
+func awaitPeers(ctx context.Context, t *testing.T, m *server.Server, n int) {
+	t.Helper()
+	active := regexp.MustCompile(`(?m)^etcd_network_active_peers\{.*\} 1$`)
+	require.NoError(t, wait.PollUntilContextCancel(ctx, 10*time.Millisecond, true, func(context.Context) (bool, error) {
+		resp, err := http.Get(m.Endpoint() + "/metrics")
+		if err != nil {
+			return false, err
+		}
+		defer resp.Body.Close()
+		metrics, err := io.ReadAll(resp.Body)
+		return len(active.FindAll(metrics, -1)) == n, err
+	}))
+}

@@ -1,0 +1,143 @@
+package gateway
+
+import (
+	"bytes"
+	"sync"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// kube-apiserver answers a consistent GET or LIST from its cache. It reads the resource's root key, such
+// as /registry/pods, only for the revision in the header, and then waits until its watch of
+// /registry/pods/ has reached that revision. It asks for progress ten times a second, so with etcd such a
+// request waits for up to 100 ms. Here the read itself makes the watch report its progress:
+//
+//  1. Range passes the root key and the revision to ProgressWanted, on this member and on all others,
+//     because etcd's client spreads its calls over all endpoints.
+//  2. ProgressWanted notes the revision in the resource's watches, and wakes their streams.
+//  3. A stream notifies a watch once it has sent it all events up to the revision, unless the last
+//     of them has that revision or a later one.
+//
+// A lost note costs only time: kube-apiserver still asks.
+
+// resourceWatches are the watches of whole resources that accept progress notifications.
+type resourceWatches struct {
+	// mu guards byRoot. Nothing is taken after it.
+	mu     sync.RWMutex
+	byRoot map[string]map[*watch]*watchStream
+}
+
+// watchProgress is the state of one of the resourceWatches.
+type watchProgress struct {
+	// root is the root key of the resource; "" for other watches.
+	root string
+	// wanted is the greatest revision that a reader waits for, and reported the greatest that the
+	// client knows the watch to have reached.
+	wanted, reported atomic.Int64
+}
+
+// isRootKey reports whether key is the path of a resource without its last slash.
+func (s *Server) isRootKey(key []byte) bool {
+	if s.cfg.Prefix == "" {
+		return false
+	}
+	path, isObject := s.cfg.Prefix.ResourceOf(key)
+	return len(path) > 0 && !isObject && string(path) != "health" // which kube-apiserver's probes read
+}
+
+// maybeWantProgress is step 1, for a read that was answered at a revision.
+func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
+	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
+		s.store.WantProgress(r.Key, revision)
+		s.ProgressWanted(r.Key, revision)
+	}
+}
+
+// ProgressWanted has this member's watches of the resource with a root key report that they have reached
+// a revision, as soon as they have. It does not block.
+func (s *Server) ProgressWanted(root []byte, revision int64) {
+	all := &s.resourceWatches
+	all.mu.RLock()
+	defer all.mu.RUnlock()
+	for w, ws := range all.byRoot[string(root)] {
+		if w.progress.want(revision) {
+			ws.progressWanted.Store(true)
+			ws.events.Poke()
+		}
+	}
+}
+
+// want raises wanted. It reports whether that calls for a notification that was not due before.
+func (p *watchProgress) want(revision int64) bool {
+	for {
+		before := p.wanted.Load()
+		if revision <= max(before, p.reported.Load()) {
+			return false
+		}
+		if p.wanted.CompareAndSwap(before, revision) {
+			return true
+		}
+	}
+}
+
+// maybeEnlist adds a new watch to the resourceWatches, if it covers exactly one resource.
+func (ws *watchStream) maybeEnlist(w *watch, r *pb.WatchCreateRequest) {
+	root, isPath := bytes.CutSuffix(r.Key, []byte("/"))
+	if !isPath || !ws.server.isRootKey(root) || string(r.RangeEnd) != string(root)+"0" {
+		return
+	}
+	w.progress.root = string(root)
+	w.progress.reported.Store(max(r.StartRevision-1, 0))
+	all := &ws.server.resourceWatches
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.byRoot == nil {
+		all.byRoot = map[string]map[*watch]*watchStream{}
+	}
+	if all.byRoot[w.progress.root] == nil {
+		all.byRoot[w.progress.root] = map[*watch]*watchStream{}
+	}
+	all.byRoot[w.progress.root][w] = ws
+}
+
+func (all *resourceWatches) remove(w *watch) {
+	if w.progress.root == "" {
+		return
+	}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if delete(all.byRoot[w.progress.root], w); len(all.byRoot[w.progress.root]) == 0 {
+		delete(all.byRoot, w.progress.root)
+	}
+}
+
+// pushProgress is step 3. A busy stream looks at its watches once in as many turns as it has watches, so
+// that a turn takes constant time on average.
+func (ws *watchStream) pushProgress(idle bool) error {
+	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
+		return nil
+	}
+	ws.progressWanted.Store(false) // NB: before the look; a later reader sets it again.
+	for w := range ws.notified {
+		wanted := w.progress.wanted.Load()
+		if wanted <= w.progress.reported.Load() {
+			continue
+		}
+		revision, ok := ws.events.Reached(w.watcher, wanted)
+		if !ok {
+			ws.progressWanted.Store(true)
+			continue
+		}
+		if err := ws.notify(w, revision); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// notify sends a progress notification to one watch.
+func (ws *watchStream) notify(w *watch, revision int64) error {
+	w.progress.reported.Store(revision)
+	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id})
+}

@@ -1,0 +1,95 @@
+package gateway
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+)
+
+func (*fakeStore) WantProgress([]byte, int64) {}
+
+func TestReadPushesProgress(t *testing.T) {
+	w := serveWatch(t, Config{Prefix: "/r", WatchProgressInterval: time.Hour}, watchcache.Config{})
+	var answered atomic.Int64
+	w.store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
+		return evaluate.Result{Revision: answered.Load()}, nil
+	}
+	kv := pb.NewKVClient(dial(t, w.addr))
+	readAt := func(revision int64, r *pb.RangeRequest) {
+		answered.Store(revision)
+		_, err := kv.Range(within(t), r)
+		require.NoError(t, err)
+	}
+	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
+	// A notification that is due comes within a few turns of the stream.
+	expectNothing := func(progress string) {
+		t.Helper()
+		for range 4 {
+			w.requestProgress()
+			w.expect(progress)
+		}
+	}
+	for _, path := range []string{"/r/pods", "/r/nodes", "/r/pods/shop"} {
+		r := on(path+"/", path+"0")
+		r.ProgressNotify = true
+		w.create(r)
+	}
+	w.create(on("/r/pods/", "/r/pods0"))
+	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
+
+	// Only the watch of the resource that accepts notifications gets one, and only one.
+	w.store.write("/r/leases/a=1")
+	readAt(2, root)
+	w.expect("#0@2")
+	readAt(2, root)
+	expectNothing("#-1@2")
+	w.cancel(3)
+	w.expect("#3@2 canceled")
+
+	// Other reads cause none.
+	w.store.write("/r/leases/a=2")
+	for _, r := range []*pb.RangeRequest{
+		{Key: root.Key, Serializable: true},
+		{Key: root.Key, Revision: 2},
+		{Key: []byte("/r/pods/shop")},
+	} {
+		readAt(3, r)
+	}
+	expectNothing("#-1@3")
+
+	// An event says the same.
+	w.store.write("/r/pods/a=1")
+	readAt(4, root)
+	w.expect("#0@4 /r/pods/a=1")
+	expectNothing("#-1@4")
+
+	// The read may be ahead of this member's events. The notification waits for them.
+	readAt(6, root)
+	expectNothing("#-1@4")
+	w.store.write("/r/pods/a=2")
+	w.expect("#0@5 /r/pods/a=2")
+	expectNothing("#-1@5")
+	w.store.write("/r/leases/a=3")
+	w.expect("#0@6")
+
+	// Watches that have ended leave nothing behind.
+	enlisted := func() int {
+		w.server.resourceWatches.mu.RLock()
+		defer w.server.resourceWatches.mu.RUnlock()
+		return len(w.server.resourceWatches.byRoot)
+	}
+	w.cancel(0)
+	w.expect("#0@6 canceled")
+	require.Equal(t, 1, enlisted())
+	w.store.hub.Close()
+	_, err := w.stream.Recv()
+	require.Error(t, err)
+	require.Zero(t, enlisted())
+}

@@ -1,0 +1,33 @@
+package member
+
+import "encoding/binary"
+
+const (
+	// progressGroup stands in place of a raft group in the messages of WantProgress. No group has this
+	// number, so older members ignore them. The payload is the revision as a uvarint, and then the key.
+	// Both are part of the protocol between members.
+	progressGroup = 0
+	// maxProgressKey bounds the key. Those of Kubernetes' resources have at most some 320 bytes.
+	maxProgressKey = 1024
+)
+
+// WantProgress calls Config.ProgressWanted on the other members. It does not block, and the
+// message may be lost.
+func (m *Member) WantProgress(key []byte, revision int64) {
+	r := m.core.Replicas()
+	if m.peers == nil || r.Alone() || len(key) > maxProgressKey {
+		return
+	}
+	payload := append(binary.AppendUvarint(nil, uint64(revision)), key...)
+	for _, id := range r.Voters { // Learners serve no watches.
+		if id != m.id.MemberID {
+			m.peers.Send(id, progressGroup, payload, false)
+		}
+	}
+}
+
+func (m *Member) takeProgressWanted(payload []byte) {
+	if revision, n := binary.Uvarint(payload); n > 0 && m.cfg.ProgressWanted != nil {
+		m.cfg.ProgressWanted(payload[n:], int64(revision))
+	}
+}
