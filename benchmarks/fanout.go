@@ -11,11 +11,28 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// fanoutRate is how many puts a second the watchers follow, if the server can.
-const fanoutRate = 1000
+// fanoutShape is a number of watchers, of watchers on a stream, and of puts a second.
+type fanoutShape struct{ watchers, perStream, rate int }
 
-// fanoutWatchers are how many watchers there are, in turn.
-var fanoutWatchers = []int{1, 100, 1000, 10_000}
+func (s fanoutShape) String() string {
+	if s.perStream > 1 {
+		return fmt.Sprintf("%d on %d streams, %d/s", s.watchers, s.watchers/s.perStream, s.rate)
+	}
+	return fmt.Sprintf("%d, %d/s", s.watchers, s.rate)
+}
+
+var fanoutShapes = []fanoutShape{
+	{1, 1, 1000},
+	{100, 1, 100},
+	{100, 1, 300},
+	{100, 1, 1000},
+	{1000, 1, 100},
+	{1000, 1, 300},
+	{1000, 1, 1000},
+	{1000, 125, 100}, // as of eight of etcd's Go clients
+	{1000, 125, 300},
+	{10_000, 1, 1000},
+}
 
 // The columns of the fan-out.
 var (
@@ -29,22 +46,22 @@ var (
 )
 
 var fanoutSheet = sheet{
-	"fanout", fmt.Sprintf("watchers of one prefix, one stream each, and one writer of 256 B that aims at %d puts a second", fanoutRate),
-	"watchers", fanoutColumns,
+	"fanout", "watchers of one prefix, and one writer of 256 B that aims at a rate",
+	"watchers, puts", fanoutColumns,
 }
 
 // runFanouts starts a server for each number of watchers, so that each begins with the
 // same memory.
 func runFanouts(ctx context.Context, t *turn) error {
-	for _, n := range fanoutWatchers {
-		if err := runFanout(ctx, t, n); err != nil {
-			return fmt.Errorf("%d watchers: %w", n, err)
+	for _, shape := range fanoutShapes {
+		if err := runFanout(ctx, t, shape); err != nil {
+			return fmt.Errorf("watchers %s: %w", shape, err)
 		}
 	}
 	return nil
 }
 
-func runFanout(ctx context.Context, t *turn, watchers int) (err error) {
+func runFanout(ctx context.Context, t *turn, shape fanoutShape) (err error) {
 	p := t.plan
 	servers, stop, err := t.start(ctx)
 	if err != nil {
@@ -62,9 +79,9 @@ func runFanout(ctx context.Context, t *turn, watchers int) (err error) {
 	var before, after process.Usage
 	var watching, peak int64
 	profiled := make(chan error, 1)
-	profile := t.profileName(fmt.Sprintf("fanout-%d", watchers))
+	profile := t.profileName(fmt.Sprintf("fanout-%d-%d-%d", shape.watchers, shape.perStream, shape.rate))
 	report, err := fanout.Run(ctx, fanout.Config{
-		Address: server.Address, Watchers: watchers, Rate: fanoutRate, Warmup: p.warmup, Measure: p.measure,
+		Address: server.Address, Watchers: shape.watchers, PerStream: shape.perStream, Rate: shape.rate, Warmup: p.warmup, Measure: p.measure,
 		Watching: func() (err error) {
 			watching, err = server.PeakBytes()
 			return err
@@ -90,12 +107,12 @@ func runFanout(ctx context.Context, t *turn, watchers int) (err error) {
 	}
 	delivered := float64(max(report.Delivered, 1))
 	seconds := p.measure.Seconds()
-	t.add(fanoutSheet, fmt.Sprint(watchers), sample{
+	t.add(fanoutSheet, shape.String(), sample{
 		perEvent: per(after.CPU-before.CPU, int(report.Delivered)),
 		p50:      milliseconds(report.Latencies, 0.5), p99: milliseconds(report.Latencies, 0.99),
 		putRate: float64(report.Puts) / seconds, deliveryRate: delivered / seconds,
 		perResponse: delivered / float64(max(report.Responses, 1)),
-		perWatcher:  float64(watching-idle) / (1 << 10) / float64(watchers),
+		perWatcher:  float64(watching-idle) / (1 << 10) / float64(shape.watchers),
 		memory:      mib(peak),
 	})
 	return nil

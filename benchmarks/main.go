@@ -13,6 +13,7 @@
 //	profile.go     CPU profiles, if asked for
 //	report.go      goals met or not, and the page of plots
 //
+//	apiserver.go   a real kube-apiserver on top
 //	loads.go       puts, transactions and gets
 //	overload.go    too many of them
 //	fanout.go      one event to many watchers

@@ -186,7 +186,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	sheets := []sheet{
 		wholeSheet(one), wholeSheet(three), overloadSheet, aroundSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
 		grantSheet, aliveSheet, largeSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
-		consoleSheet, besidePagesSheet,
+		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet,
 	}
 	for _, of := range []string{"keys", "watchers", "groups", "bytes"} {
 		sheets = append(sheets, growthSheet(of, ""))

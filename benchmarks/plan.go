@@ -65,6 +65,9 @@ type plan struct {
 	podsPerNode     int
 	find, overrides bool
 
+	// kubeAPIServer is the path of that program.
+	kubeAPIServer string
+
 	dir      string // where data directories are made
 	profiles string // where CPU profiles go, "" for none
 	save     string // where the results go, "" for nowhere
@@ -96,7 +99,8 @@ var modes = map[string]mode{
 		turns: 3, warmup: 3 * time.Second, measure: 20 * time.Second, members: 1,
 		around: []string{overload.Storm, overload.Lists},
 	}},
-	"fanout":     {runFanouts, plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
+	"fanout":     {runFanouts, plan{turns: 3, warmup: time.Second, measure: 3 * time.Second, members: 1}},
+	"apiserver":  {runAPIServer, plan{turns: 3, warmup: 3 * time.Second, measure: 12 * time.Second, members: 1}},
 	"proxies":    {runProxies, plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
 	"snapshot":   {runSnapshot, plan{turns: 1, measure: time.Second, members: 1, fill: 5 << 30, value: 8 << 10}},
 	"backup":     {runBackups, plan{turns: 1, measure: time.Second, members: 1, fill: 1 << 30, value: 1 << 10}},
@@ -220,6 +224,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.IntVar(&p.turns, "turns", p.turns, "how often each server gets its turn")
 	flags.DurationVar(&p.warmup, "warmup", p.warmup, "how long a load runs before it is measured")
 	flags.DurationVar(&p.measure, "measure", p.measure, "how long it is measured")
+	flags.StringVar(&p.kubeAPIServer, "kube-apiserver", "kube-apiserver", "the `program` that the mode apiserver starts")
 	flags.StringVar(&p.dir, "dir", os.TempDir(), "where data directories are made; must be on a disk")
 	flags.StringVar(&p.profiles, "profiles", "", "where to put a CPU profile of each measurement; the figures suffer")
 	flags.StringVar(&p.save, "save", "", "where to keep the results, as a file of text and one for bench-report")

@@ -40,6 +40,7 @@ main() {
 		all "${args[@]}"
 		return
 		;;
+	apiserver) args=("-kube-apiserver=$("$here/peers/build.sh" kube-apiserver)" "${args[@]}") ;;
 	goals | page) exec "$root/bin/benchmarks" "$mode" "-results=$here/results" "${args[@]}" ;;
 	esac
 	if ((!own)); then
@@ -72,7 +73,7 @@ main() {
 # others from running.
 all() {
 	local run failed=()
-	for run in 'full -turns=3' 'cluster -turns=3' 'overload -turns=2' fanout 'lists -turns=2' leases \
+	for run in apiserver 'apiserver -members=3' 'full -turns=3' 'cluster -turns=3' 'overload -turns=2' fanout 'lists -turns=2' leases \
 		large 'large -keys=10000000' 'bulk -keys=100000' 'bulk -keys=100000 -members=3' compaction failover 'mix -turns=1 -overrides' \
 		'mix -turns=1 -nodes=1000 -find -warmup=3s -measure=10s' growth 'snapshot -fill=1073741824' backup console; do
 		# shellcheck disable=SC2086 # Words.

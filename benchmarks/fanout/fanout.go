@@ -40,6 +40,8 @@ const (
 type Config struct {
 	Address  string
 	Watchers int
+	// PerStream is the number of watchers on a stream. A stream with several has a connection of its own.
+	PerStream int
 	// Rate is how many puts a second there are to be.
 	Rate            int
 	Warmup, Measure time.Duration
@@ -87,8 +89,8 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		}
 	}
 	var conn *grpc.ClientConn
-	for i := range cfg.Watchers {
-		if i%streamsPerConn == 0 {
+	for i := range cfg.Watchers / cfg.PerStream {
+		if i%streamsPerConn == 0 || cfg.PerStream > 1 {
 			var err error
 			conn, err = dial(cfg.Address)
 			if err != nil {
@@ -96,7 +98,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 			}
 			defer conn.Close()
 		}
-		stream, err := watch(ctx, conn)
+		stream, err := watch(ctx, conn, cfg.PerStream)
 		if err != nil {
 			return nil, err
 		}
@@ -155,11 +157,18 @@ func dial(address string) (*grpc.ClientConn, error) {
 		grpc.WithInitialWindowSize(1<<20), grpc.WithInitialConnWindowSize(4<<20))
 }
 
-// watch begins a watch, and returns when it is there.
-func watch(ctx context.Context, conn *grpc.ClientConn) (grpc.ClientStream, error) {
+// watch begins n watches on one stream, and returns when they are there.
+func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream, error) {
 	end := []byte(prefix)
 	end[len(end)-1]++
-	return raw.Watch(ctx, conn, &pb.WatchCreateRequest{Key: []byte(prefix), RangeEnd: end})
+	create := &pb.WatchCreateRequest{Key: []byte(prefix), RangeEnd: end}
+	stream, err := raw.Watch(ctx, conn, create)
+	for ; n > 1 && err == nil; n-- {
+		if err = stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err == nil {
+			err = stream.RecvMsg(new(raw.Message))
+		}
+	}
+	return stream, err
 }
 
 // follow counts what a watcher is given, until there is an error.

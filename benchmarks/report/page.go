@@ -49,8 +49,10 @@ var sections = []section{
 		[]string{"lists"},
 		[]string{"list ms", "CPU µs/key", "above idle MiB", "first answer ms", "put p99 ms"},
 	},
+	{"Reads through kube-apiserver", "", []string{"apiserver-reads"}, []string{"p50 ms", "p99 ms"}},
+	{"The store below kube-apiserver", "", []string{"apiserver-calls"}, []string{"CPU µs/op", "RSS MiB"}},
 	{
-		"Watchers", "One event to so many watchers, at 1000 puts a second if the server can.",
+		"Watchers", "One event to so many watchers, at so many puts a second if the server can.",
 		[]string{"fanout"},
 		[]string{"CPU µs/event", "p50 ms", "p99 ms", "events/s", "puts/s", "RSS MiB"},
 	},

@@ -1,0 +1,132 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/benchmarks/apiserver"
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
+	"github.com/pebbledash/pebbledash/benchmarks/process"
+)
+
+const (
+	// renewalRate is the number of lease renewals a second beside the reads, and apiRate that of mixed calls.
+	renewalRate, apiRate = 50, 200
+	// readPause lies between two reads.
+	readPause = 5 * time.Millisecond
+)
+
+var (
+	cacheWait = &metric{"mean wait for the cache ms"}
+
+	apiReadSheet = sheet{
+		"apiserver-reads", fmt.Sprintf("consistent reads of one client through kube-apiserver, beside %d lease renewals a second", renewalRate),
+		"members, read",
+		[]*metric{p50, p99, cacheWait},
+	}
+	apiCallSheet = sheet{
+		"apiserver-calls", fmt.Sprintf("the store below kube-apiserver, at %d calls a second: leases, pods' status, events, GETs, config maps", apiRate),
+		"members",
+		[]*metric{serverCPU, memory},
+	}
+)
+
+// runAPIServer measures a store below a real kube-apiserver.
+func runAPIServer(ctx context.Context, t *turn) (err error) {
+	store, stop, err := t.start(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, stop()) }()
+	api, err := apiserver.Start(ctx, t.kubeAPIServer, t.dir, store)
+	if err != nil {
+		return err
+	}
+	defer api.Stop()
+	if err := api.Populate(ctx); err != nil {
+		return err
+	}
+	if err := measureCalls(ctx, t, api, store); err != nil {
+		return err
+	}
+	err = errors.Join(measureReads(ctx, t, api, "GET", api.Get), measureReads(ctx, t, api, "LIST", api.List))
+	if _, missing := exec.LookPath("kubectl"); err == nil && missing == nil {
+		err = measureReads(ctx, t, api, "kubectl get", api.Kubectl)
+	}
+	return err
+}
+
+// callAt sends calls at a rate, and returns their number.
+func callAt(ctx context.Context, rate float64, length time.Duration, call apiserver.Call) (int, error) {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var n atomic.Int64
+	begin := time.Now()
+	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
+		// kube-apiserver would not write a value that an earlier phase has left.
+		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
+			fail(err)
+		}
+		n.Add(1)
+	})
+	return int(n.Load()), context.Cause(ctx)
+}
+
+func measureCalls(ctx context.Context, t *turn, api *apiserver.Server, store process.Cluster) error {
+	if _, err := callAt(ctx, apiRate, t.warmup, api.Mixed); err != nil {
+		return err
+	}
+	if err := store.ResetPeak(); err != nil {
+		return err
+	}
+	var g errgroup.Group
+	g.Go(func() error { return takeProfile(ctx, store[0].Address, t.profileName("apiserver"), t.measure) })
+	var calls int
+	usage, _, err := used(store, func() (err error) {
+		calls, err = callAt(ctx, apiRate, t.measure, api.Mixed)
+		return err
+	})
+	if err = errors.Join(err, g.Wait()); err != nil {
+		return err
+	}
+	peak, err := store.PeakBytes()
+	t.add(apiCallSheet, fmt.Sprint(t.members), sample{serverCPU: per(usage.CPU, calls), memory: mib(peak)})
+	return err
+}
+
+func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name string, read apiserver.Call) error {
+	secondsBefore, countBefore, err := api.CacheWaits(ctx)
+	if err != nil {
+		return err
+	}
+	length := t.measure / 3
+	var g errgroup.Group
+	g.Go(func() error {
+		_, err := callAt(ctx, renewalRate, length, api.Renew)
+		return err
+	})
+	var latencies []time.Duration
+	for end := time.Now().Add(length); err == nil && time.Now().Before(end); time.Sleep(readPause) {
+		began := time.Now()
+		err = read(ctx, len(latencies))
+		latencies = append(latencies, time.Since(began))
+	}
+	if err = errors.Join(err, g.Wait()); err != nil {
+		return err
+	}
+	seconds, count, err := api.CacheWaits(ctx)
+	slices.Sort(latencies)
+	t.add(apiReadSheet, fmt.Sprintf("%d, %s", t.members, name), sample{
+		p50: milliseconds(latencies, 0.5), p99: milliseconds(latencies, 0.99), cacheWait: 1000 * (seconds - secondsBefore) / (count - countBefore),
+	})
+	return err
+}

@@ -1,0 +1,143 @@
+//go:build linux
+
+// Package apiserver runs a real kube-apiserver on a store, without controllers or nodes, and sends it the
+// calls of a small cluster.
+package apiserver
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
+	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/pkg/ports"
+)
+
+// startTimeout bounds the start of kube-apiserver on a busy machine.
+const startTimeout = 3 * time.Minute
+
+// Server is a running kube-apiserver.
+type Server struct {
+	url, token string
+	files      *certs.Authority
+	client     *http.Client
+	cmd        *exec.Cmd
+	exited     chan struct{}
+}
+
+// Start starts kube-apiserver with its files in dir, and returns when it is ready.
+func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Server, error) {
+	files, err := certs.New(dir, "benchmark")
+	if err != nil {
+		return nil, err
+	}
+	addresses, err := ports.Free(1)
+	if err != nil {
+		return nil, err
+	}
+	host, port, _ := net.SplitHostPort(addresses[0])
+	s := &Server{url: "https://" + addresses[0], token: rand.Text(), files: files}
+	s.client = &http.Client{Transport: &http.Transport{TLSClientConfig: files.Anonymous(), ForceAttemptHTTP2: true}}
+	err = errors.Join(files.Issue("server", "kube-apiserver", host), os.WriteFile(files.Path("tokens"), []byte(s.token+",admin,admin,system:masters\n"), 0o600))
+	if err != nil {
+		return nil, err
+	}
+	log, err := os.Create(files.Path("kube-apiserver.log"))
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	var endpoints []string
+	for _, member := range store {
+		endpoints = append(endpoints, "http://"+member.Address)
+	}
+	s.cmd = exec.Command(binary, "--etcd-servers="+strings.Join(endpoints, ","),
+		"--bind-address="+host, "--secure-port="+port, "--advertise-address="+host, "--endpoint-reconciler-type=none",
+		"--tls-cert-file="+files.Path("server.crt"), "--tls-private-key-file="+files.Path("server.key"),
+		"--token-auth-file="+files.Path("tokens"), "--authorization-mode=Node,RBAC", "--disable-admission-plugins=ServiceAccount",
+		"--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.96.0.0/16",
+		"--service-account-key-file="+files.Path("server.crt"), "--service-account-signing-key-file="+files.Path("server.key"))
+	s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if s.exited, err = process.Launch(s.cmd); err != nil {
+		return nil, err
+	}
+	if err := s.awaitReady(ctx); err != nil {
+		s.Stop()
+		return nil, fmt.Errorf("kube-apiserver: %w\n%s", err, process.LogTail(log.Name()))
+	}
+	return s, nil
+}
+
+func (s *Server) awaitReady(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	for s.call(ctx, http.MethodGet, "/readyz", "", io.Discard) != nil {
+		select {
+		case <-s.exited:
+			return errors.New("it has ended")
+		default:
+		}
+		if err := openloop.Sleep(ctx, 200*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Stop kills kube-apiserver. A graceful stop would wait for its own watches.
+func (s *Server) Stop() {
+	_ = s.cmd.Process.Kill() // It may have ended.
+	<-s.exited
+}
+
+// call sends one request, and copies the answer to out.
+func (s *Server) call(ctx context.Context, method, path, body string, out io.Writer) error {
+	req, err := http.NewRequestWithContext(ctx, method, s.url+path, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Authorization", "Bearer "+s.token)
+	if method == http.MethodPatch {
+		req.Header.Set("Content-Type", "application/merge-patch+json")
+	}
+	resp, err := s.client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode >= http.StatusMultipleChoices {
+		reason, _ := io.ReadAll(resp.Body)
+		return fmt.Errorf("%s %s: %s: %s", method, path, resp.Status, reason)
+	}
+	_, err = io.Copy(out, resp.Body)
+	return err
+}
+
+// CacheWaits returns the sum and the count of kube-apiserver's histogram of waits for a fresh cache.
+func (s *Server) CacheWaits(ctx context.Context) (seconds, count float64, err error) {
+	const name = "apiserver_watch_cache_read_wait_seconds"
+	var text strings.Builder
+	if err := s.call(ctx, http.MethodGet, "/metrics", "", &text); err != nil {
+		return 0, 0, err
+	}
+	samples, err := exposition.Parse(strings.NewReader(text.String()), func(n string) bool { return strings.HasPrefix(n, name) })
+	sums := map[string]float64{}
+	for _, sample := range samples {
+		if sample.Labels["resource"] == "configmaps" {
+			sums[sample.Name] += sample.Value
+		}
+	}
+	return sums[name+"_sum"], sums[name+"_count"], err
+}
