@@ -142,7 +142,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.call)()
-	ws.beginToReceive()
+	ws.connect()
 	err := ws.serve(rpc.Context())
 	if ws.ticker != nil {
 		ws.ticker.Stop()
@@ -176,6 +176,8 @@ type watchStream struct {
 	arrivals transport.Arrivals
 	requests chan *pb.WatchRequest
 	received chan error
+	// corker gathers the responses to one publication into one write; nil with grpc-go.
+	corker transport.Corker
 
 	// called says that attend should have a look; see call.
 	called atomic.Bool
@@ -206,10 +208,14 @@ func (ws *watchStream) call() {
 	ws.events.Poke()
 }
 
-// beginToReceive has call called when a request has come.
-func (ws *watchStream) beginToReceive() {
+// connect has call called when a request has come, and uses the transport's corks if it has them.
+func (ws *watchStream) connect() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {
+			if ws.corker, _ = below.ServerStream.(transport.Corker); ws.corker != nil {
+				ws.corker.UseCorks()
+				ws.events.OnFanOut(ws.corker.Cork)
+			}
 			if arrivals, ok := below.ServerStream.(transport.Arrivals); ok {
 				ws.below, ws.arrivals = below, arrivals
 				arrivals.OnArrival(ws.call)
@@ -292,7 +298,13 @@ func (ws *watchStream) serve(ctx context.Context) error {
 			ws.server.log.Warn("ended a watch stream: cannot read its events", slog.Any("err", err))
 			return toGRPC(err)
 		case status == watchcache.Ready:
+			if ws.corker != nil && ws.events.InCycle() {
+				ws.corker.Cork()
+			}
 			err = ws.deliver(ctx, d)
+		}
+		if ws.corker != nil && !ws.events.InCycle() {
+			ws.corker.Uncork()
 		}
 		if err == nil {
 			err = ws.pushProgress(status == watchcache.Idle)

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -86,6 +87,8 @@ type Call struct {
 	// drained is told when the queue has become shorter, or the call is over; it is for
 	// streams, and for long.
 	drained *sync.Cond
+	// corked is set between Cork and Uncork. It may be read without the lock.
+	corked atomic.Bool
 	// long is the last message that is sent while it is made.
 	long *Long
 	// ended is what OnEnd has set, and is told once; late is when it is told at the latest.

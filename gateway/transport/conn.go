@@ -194,6 +194,7 @@ func (c *conn) removeLocked(s *Call) {
 	}
 	s.over = true
 	delete(c.calls, s.id)
+	c.uncorkLocked(s)
 	c.dropQueueLocked(s)
 	c.releaseLocked(s)
 	if s.budget != nil {
@@ -224,6 +225,7 @@ func (c *conn) returnedLocked(s *Call) {
 		return
 	}
 	s.running = false
+	c.uncorkLocked(s)
 	c.server.handlers.Done()
 	if s.over {
 		c.orphans--

@@ -94,10 +94,13 @@
 //     wakes it. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
-//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered.
+//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. That to
+//     grpc-go's window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
 //     Ticks end the first and the last wait. TestClientStays, TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
+//  16. A message waits while a stream of its connection is corked. The last Uncork or a timer writes it.
+//     TestCorksEnd.
 //
 // # Who may call
 //

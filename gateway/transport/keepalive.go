@@ -50,15 +50,38 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	out := c.outLocked()
-	out.b = appendPing(out.b, flagAck, p)
-	c.acks++
+	if string(p) != windowProbe || c.probed {
+		out := c.outLocked()
+		out.b = appendPing(out.b, flagAck, p)
+		c.acks++
+	} else if c.probed = true; c.isProbeDueLocked() {
+		c.answerProbeLocked()
+	}
 	busy := c.busy
 	c.busy = false
 	if !c.pings.take(c.server.cfg.Clock.Now(), busy, c.server.cfg.KeepaliveMinTime) {
 		return errPings
 	}
 	return nil
+}
+
+// grpc-go sends windowProbe whenever data comes and its last probe is answered. It widens its windows if 42 KiB
+// arrive before the answer. With small calls every answer would cause a probe, which wakes both sides as
+// often as the call does. So the answer waits until probeBytes were sent, or for the next tick.
+const (
+	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
+	probeBytes  = 32 << 10
+)
+
+func (c *conn) isProbeDueLocked() bool {
+	return c.probed && c.given+int64(c.outputLen())-c.probedAt >= probeBytes
+}
+
+func (c *conn) answerProbeLocked() {
+	out := c.outLocked()
+	out.b = appendPing(out.b, flagAck, []byte(windowProbe))
+	c.acks++
+	c.probed, c.probedAt = false, c.given+int64(out.len())
 }
 
 // flushBatch sends what the calls of a read have left to be sent.
@@ -88,6 +111,9 @@ func (c *conn) tick(now uint32) {
 		c.mu.Unlock()
 		go c.close(errStalled) // which may take long, and others have the same clock
 		return
+	}
+	if c.probed {
+		c.answerProbeLocked()
 	}
 	c.closing.tickLocked(c, now)
 	quiet := now - c.heard.Load()

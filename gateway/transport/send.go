@@ -41,6 +41,10 @@ type sender struct {
 	acks  int
 	later *time.Timer
 	busy  bool
+	// probed is set while the answer to a windowProbe is put off; probedAt is given as it was after the last.
+	probed   bool
+	probedAt int64
+	corks    corks
 
 	// sendWindow is how much the client takes on all streams, initialWindow how much on one
 	// that is opened, and maxFrame how long a frame may be.
@@ -243,6 +247,9 @@ func (c *conn) writeLocked(wait bool) {
 				c.writeLocked(true)
 			}()
 			return
+		}
+		if c.isProbeDueLocked() {
+			c.answerProbeLocked()
 		}
 		out := c.out
 		c.out, c.acks, c.wrote = nil, 0, c.server.ticks.Load()

@@ -98,6 +98,9 @@ func or[T comparable](field *T, value T) {
 
 // Server serves gRPC. It has the methods of a grpc.Server that services and programs need.
 type Server struct {
+	// corkPatience is the constant of that name, except in tests.
+	corkPatience time.Duration
+
 	cfg Config
 	// services and methods are what was registered. They do not change once Serve was called.
 	services map[string]*service
@@ -147,7 +150,7 @@ type method struct {
 func New(cfg Config) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{
-		cfg: cfg, services: map[string]*service{}, methods: map[string]*method{}, streamKey: findStreamKey(),
+		corkPatience: corkPatience, cfg: cfg, services: map[string]*service{}, methods: map[string]*method{}, streamKey: findStreamKey(),
 		work: make(chan *Call), stopping: make(chan struct{}), stopped: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{},
 	}

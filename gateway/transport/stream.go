@@ -179,7 +179,8 @@ type serverStream struct {
 	// received says that the only message of a client that sends no stream has come.
 	received bool
 	// behind says that the last message has filled the queue. It is the sender's.
-	behind bool
+	behind    bool
+	usesCorks bool
 }
 
 var _ grpc.ServerStream = (*serverStream)(nil)
@@ -225,10 +226,12 @@ func (ss *serverStream) SendMsg(m any) error {
 	s.sendLocked(prefix[:], data)
 	ss.behind = s.queued >= streamQueue
 	large := ss.behind || c.outputLen() >= streamQueue
+	held := ss.usesCorks && c.holdLocked(s)
 	c.mu.Unlock()
-	if large {
+	switch {
+	case large, ss.usesCorks && !held:
 		c.flush() // Others have little to add.
-	} else {
+	case !held:
 		c.flushSoon()
 	}
 	return nil

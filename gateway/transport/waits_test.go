@@ -1,7 +1,10 @@
 package transport
 
 import (
+	"context"
+	"encoding/binary"
 	"io"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,6 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
@@ -246,6 +252,39 @@ func TestLonePingIsAnswered(t *testing.T) {
 	kind, _, _ := r.next()
 	require.Equal(t, framePing, kind)
 }
+
+// TestWindowProbe: the probes of a real client are put off, and its windows grow all the same.
+func TestWindowProbe(t *testing.T) {
+	srv, _ := run(t, blanks(func() {}))
+	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(discardCodec{defaultCodec()})),
+		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			client, server := net.Pipe()
+			srv.accepting.Add(1)
+			go srv.serveConn(server)
+			return client, nil
+		}))
+	require.NoError(t, err)
+	defer client.Close()
+	call := func(size uint32) {
+		require.NoError(t, client.Invoke(t.Context(), pathUnary, wrapperspb.Bytes(binary.BigEndian.AppendUint32([]byte{askRead}, size)), nil))
+	}
+	for range 20 {
+		call(100)
+	}
+	p := &proxy{t: t, conn: connsOf(srv)[0]}
+	p.until("the first probe to be put off", func() bool { return p.conn.probed && p.conn.probedAt == 0 })
+	p.conn.tick(srv.ticks.Load())
+	p.until("its answer", func() bool { return !p.conn.probed })
+	for range 10 {
+		call(mib)
+	}
+	p.until("wider windows", func() bool { return p.conn.initialWindow > defaultWindow })
+}
+
+type discardCodec struct{ encoding.CodecV2 }
+
+func (discardCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 
 // TestEndingIsLinear: ending the calls of a connection costs about as much CPU time as queueing their
 // answers. A search of the line for each costs over thirty times as much.

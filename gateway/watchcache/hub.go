@@ -466,6 +466,7 @@ func (h *Hub) advance() (more bool) {
 
 // tell is the second half: it wakes the streams, and then raises fanned.
 func (h *Hub) tell() {
+	h.announce()
 	for i, c := range h.calls {
 		notify(c.idle, c.from)
 		clear(c.idle)
@@ -482,6 +483,27 @@ func (h *Hub) tell() {
 	h.mu.Unlock()
 	if h.waitingCount.Load() > 0 {
 		h.wakeWaiting(fanned)
+	}
+}
+
+// minFanOut is the number of woken watchers from which on it pays to gather their responses.
+const minFanOut = 8
+
+// announce calls the functions of Stream.OnFanOut.
+func (h *Hub) announce() {
+	n := 0
+	for _, c := range h.calls {
+		n += len(c.idle)
+	}
+	if n < minFanOut {
+		return
+	}
+	for _, c := range h.calls {
+		for _, w := range c.idle {
+			if w.stream.announce != nil {
+				w.stream.announce()
+			}
+		}
 	}
 }
 

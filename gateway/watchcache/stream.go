@@ -120,6 +120,8 @@ const maxSteps = 64
 type Stream struct {
 	hub  *Hub
 	wake chan struct{}
+	// announce is the argument of OnFanOut; nil for none.
+	announce func()
 
 	watchers []*Watcher
 	// behind counts the watchers that are in no span.
@@ -167,6 +169,14 @@ func (h *Hub) NewStream() *Stream {
 	h.streams.Add(1)
 	return &Stream{hub: h, wake: make(chan struct{}, 1)}
 }
+
+// OnFanOut has announce called when events are about to wake this stream and many others, before the first
+// of them wakes. It must not block, and may be called after Close.
+// REQUIRES: the stream has had no watcher yet.
+func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
+
+// InCycle reports whether Next has more live watchers to serve at once.
+func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake receives when Next may no longer be Idle, and after Poke.
 func (s *Stream) Wake() <-chan struct{} { return s.wake }

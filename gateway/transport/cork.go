@@ -1,0 +1,96 @@
+package transport
+
+import "time"
+
+// corkPatience bounds the time for which a message waits for those of other streams.
+const corkPatience = 5 * time.Millisecond
+
+// Corker is implemented by a Server's streams. It lets the messages that one event causes on many streams
+// of a connection leave in one write.
+type Corker interface {
+	// UseCorks makes SendMsg hold a small message back while any stream of the connection is corked, and
+	// write it at once otherwise.
+	// REQUIRES: the stream has sent nothing yet.
+	UseCorks()
+	// Cork announces messages on the stream. Any goroutine may call it, also after the stream has ended.
+	Cork()
+	// Uncork ends the announcement, if there is one. The last of a connection writes the messages.
+	Uncork()
+}
+
+var _ Corker = (*serverStream)(nil)
+
+// corks is the state of a connection's corks. conn.mu guards it.
+type corks struct {
+	// count is the number of corked calls.
+	count int
+	// holding is set while messages wait in the output. Then timer runs, and writes them.
+	holding bool
+	timer   *time.Timer
+}
+
+// UseCorks implements Corker.
+func (ss *serverStream) UseCorks() { ss.usesCorks = true }
+
+// Cork implements Corker.
+func (ss *serverStream) Cork() {
+	s := ss.call
+	if s.corked.Load() {
+		return
+	}
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	// A stream that waits for its client will send nothing soon.
+	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
+		s.conn.corks.count++
+	}
+}
+
+// Uncork implements Corker.
+func (ss *serverStream) Uncork() {
+	s, c := ss.call, ss.call.conn
+	if !s.corked.Load() {
+		return
+	}
+	c.mu.Lock()
+	c.uncorkLocked(s)
+	last := c.corks.count == 0 && c.corks.holding
+	c.mu.Unlock()
+	if last {
+		c.flushHeld()
+	}
+}
+
+func (c *conn) uncorkLocked(s *Call) {
+	if s.corked.Load() {
+		s.corked.Store(false)
+		c.corks.count--
+	}
+}
+
+// holdLocked reports whether the message that s has just sent is to wait in the output.
+func (c *conn) holdLocked(s *Call) bool {
+	if s.queued > 0 {
+		c.uncorkLocked(s)
+		return false
+	}
+	k := &c.corks
+	switch {
+	case k.count == 0:
+		return false
+	case k.timer == nil:
+		k.timer = time.AfterFunc(c.server.corkPatience, c.flushHeld)
+	case !k.holding:
+		k.timer.Reset(c.server.corkPatience)
+	}
+	k.holding = true
+	return true
+}
+
+func (c *conn) flushHeld() {
+	c.mu.Lock()
+	c.corks.holding = false
+	c.corks.timer.Stop()
+	c.mu.Unlock()
+	c.flush()
+}

@@ -1,0 +1,80 @@
+package transport
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+)
+
+// corkedStreams opens n streams of one connection for the test to send on.
+func corkedStreams(t *testing.T, n int, patience time.Duration) (*proxy, []*serverStream) {
+	t.Helper()
+	opened := make(chan *serverStream, n)
+	cfg := blanks(func() {})
+	cfg.Stream = func(_ any, s grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
+		opened <- s.(*serverStream)
+		<-s.Context().Done()
+		return nil
+	}
+	p := newProxy(t, cfg)
+	p.conn.server.corkPatience = patience
+	p.ask(n, askStream, 0)
+	streams := make([]*serverStream, n)
+	for i := range streams {
+		streams[i] = <-opened
+		streams[i].UseCorks()
+		streams[i].Cork()
+	}
+	return p, streams
+}
+
+func (p *proxy) awaitBytes(s *serverStream) {
+	p.t.Helper()
+	p.until("a message", func() bool { return p.seen(s.call.id).bytes > 0 })
+}
+
+// TestCorksMakeOneWrite: nothing is written before the last stream is uncorked, and then everything.
+func TestCorksMakeOneWrite(t *testing.T) {
+	srv, socket := New(blanks(func() {})), &script{}
+	srv.corkPatience = time.Hour
+	c := srv.newConn(socket, nil)
+	var streams []*serverStream
+	for id := range uint32(50) {
+		s := &serverStream{call: &Call{conn: c, id: id, sendWindow: defaultWindow, headerSent: true, running: true}}
+		s.UseCorks()
+		s.Cork()
+		streams = append(streams, s)
+	}
+	for _, s := range streams {
+		require.NoError(t, s.SendMsg(blank{size: 100}))
+		require.Zero(t, socket.out.Len())
+		s.Uncork()
+	}
+	frame := len(data(1, 0, make([]byte, messagePrefix+100)))
+	require.Equal(t, 50*frame, socket.out.Len())
+	require.NoError(t, streams[0].SendMsg(blank{size: 100}))
+	require.Equal(t, 51*frame, socket.out.Len(), "a message without a cork waits")
+}
+
+// TestCorksEnd: a stream that never uncorks does not keep the messages of others.
+func TestCorksEnd(t *testing.T) {
+	for name, c := range map[string]struct {
+		patience time.Duration
+		end      func(*proxy, *serverStream)
+	}{
+		"silent":   {corkPatience, func(*proxy, *serverStream) {}},
+		"canceled": {time.Hour, func(p *proxy, s *serverStream) { p.cancel(s.call.id) }},
+		"unread":   {time.Hour, func(_ *proxy, s *serverStream) { _ = s.SendMsg(blank{size: mib}) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p, streams := corkedStreams(t, 2, c.patience)
+			c.end(p, streams[0])
+			streams[0].Cork()
+			require.NoError(t, streams[1].SendMsg(blank{size: 100}))
+			streams[1].Uncork()
+			p.awaitBytes(streams[1])
+		})
+	}
+}
