@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+
+	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
 // Caller is somebody who asks over HTTP, as a user of the store.
@@ -79,6 +81,9 @@ func (s *Server) Caller(r *http.Request) (Caller, error) {
 	}
 	if err == nil && by.Enabled() {
 		_, err = by.User(by.who.User) // A certificate or a JSON Web Token outlives its user.
+	}
+	if err == nil && by.Enabled() && by.who.Revision < by.Revision() {
+		err = auth.ErrAuthOldRevision // Such a token permits nothing, so every list would be empty.
 	}
 	return Caller{by}, toGRPC(err)
 }

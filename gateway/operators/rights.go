@@ -97,6 +97,10 @@ func (q *query) grants(at *place) (all []place) {
 	return all
 }
 
+// maxReviews bounds the questions to kube-apiserver for one page. They are asked one after another, while
+// the page holds one of the few turns at the history.
+const maxReviews = 2000
+
 // kubeUser is a user of kube-apiserver during one request.
 type kubeUser struct {
 	*rights
@@ -110,6 +114,9 @@ func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error
 	for _, at := range places {
 		allowed, ok := u.known[at]
 		if !ok {
+			if len(u.known) == maxReviews {
+				return false, apierrors.NewBadRequest("the permissions of too many namespaces would have to be checked: name a namespace or a resource")
+			}
 			decision, _, err := u.kube.Authorize(ctx, u.attributes(at))
 			if err != nil {
 				return false, err

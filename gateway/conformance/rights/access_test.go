@@ -114,6 +114,22 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 		code, _ := get(t, m.as(t, "nobody"), withPassword(m.secure, "root")+"/console/keys")
 		require.Equal(t, http.StatusOK, code)
 	}
+
+	// A client that sends the token itself is told, and does not get an empty list.
+	login, err := m.root.Authenticate(t.Context(), "root", "root")
+	require.NoError(t, err)
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: m.as(t, "nobody"), DisableKeepAlives: true}}
+	for _, want := range []int{http.StatusOK, http.StatusUnauthorized} {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, m.secure+group+"objectversions", nil)
+		require.NoError(t, err)
+		req.Header.Set("Authorization", "Bearer "+login.Token)
+		resp, err := client.Do(req)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, want, resp.StatusCode)
+		_, err = m.root.RoleAdd(t.Context(), resp.Status)
+		require.NoError(t, err)
+	}
 }
 
 // The configurations that ship without TLS keep web pages out, also by DNS rebinding.
