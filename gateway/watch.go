@@ -486,6 +486,9 @@ func (ws *watchStream) forget(w *watch) {
 // deliver sends what the hub has given.
 func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
 	if d.Watcher == nil {
+		for w := range ws.notified {
+			w.progress.reported.Store(d.Revision)
+		}
 		return ws.send(&pb.WatchResponse{Header: ws.server.header(d.Revision), WatchId: noWatchID})
 	}
 	w := d.Watcher.Owner().(*watch)
@@ -493,6 +496,9 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 		return ws.compacted(w, d.Compacted)
 	}
 	if d.Large {
+		if ws.corker != nil {
+			ws.corker.Uncork() // This takes long.
+		}
 		return ws.deliverLarge(ctx, w, d)
 	}
 	w.quiet = false

@@ -29,11 +29,11 @@ func TestReadPushesProgress(t *testing.T) {
 	}
 	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
 	// A notification that is due comes within a few turns of the stream.
-	expectNothing := func(progress string) {
+	expectNothing := func(revision string) {
 		t.Helper()
-		for range 4 {
-			w.requestProgress()
-			w.expect(progress)
+		for range 8 {
+			w.create(on("b", "a"))
+			w.expect("#-1@" + revision + " created canceled: " + reasonEmptyRange)
 		}
 	}
 	for _, path := range []string{"/r/pods", "/r/nodes", "/r/pods/shop"} {
@@ -49,7 +49,7 @@ func TestReadPushesProgress(t *testing.T) {
 	readAt(2, root)
 	w.expect("#0@2")
 	readAt(2, root)
-	expectNothing("#-1@2")
+	expectNothing("2")
 	w.cancel(3)
 	w.expect("#3@2 canceled")
 
@@ -62,20 +62,20 @@ func TestReadPushesProgress(t *testing.T) {
 	} {
 		readAt(3, r)
 	}
-	expectNothing("#-1@3")
+	expectNothing("3")
 
 	// An event says the same.
 	w.store.write("/r/pods/a=1")
 	readAt(4, root)
 	w.expect("#0@4 /r/pods/a=1")
-	expectNothing("#-1@4")
+	expectNothing("4")
 
 	// The read may be ahead of this member's events. The notification waits for them.
 	readAt(6, root)
-	expectNothing("#-1@4")
+	expectNothing("4")
 	w.store.write("/r/pods/a=2")
 	w.expect("#0@5 /r/pods/a=2")
-	expectNothing("#-1@5")
+	expectNothing("5")
 	w.store.write("/r/leases/a=3")
 	w.expect("#0@6")
 

@@ -24,6 +24,9 @@ const (
 	turnTicks = 2
 	// callBytes is about what a call takes besides its message.
 	callBytes = 1 << 10
+	// maxPages bounds the requests other than gRPC, whose handlers may each buffer a body. net/http
+	// allows as many.
+	maxPages = 250
 	// maxOrphans is how many calls may run that their client has given up.
 	maxOrphans = 1000
 	// maxUnsent is what may wait to be written besides calls' messages: behind it the client

@@ -34,7 +34,8 @@ const (
 	answerKinds
 )
 
-var errUnread = status.Error(codes.ResourceExhausted,
+// errUnread must not have the code of a refusal, after which callers repeat a write.
+var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
 // budgetLocked returns the budget for an answer of size bytes, and whether the call has to wait for it.

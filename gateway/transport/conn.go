@@ -66,6 +66,8 @@ type conn struct {
 	room sync.Cond
 	// orphans counts the calls that run though their clients have given them up.
 	orphans int
+	// pages counts the calls that Config.HTTP serves.
+	pages int
 	// unfinished is the memory of messages that are not complete, by calls of one message.
 	unfinished int
 	large      uploads
@@ -193,6 +195,9 @@ func (c *conn) removeLocked(s *Call) {
 		return
 	}
 	s.over = true
+	if s.isPage() && c.calls[s.id] == s {
+		c.pages--
+	}
 	delete(c.calls, s.id)
 	c.uncorkLocked(s)
 	c.dropQueueLocked(s)

@@ -17,6 +17,8 @@ import (
 // A proxy sends gRPC calls and other requests over one connection. Config.HTTP serves the others, as
 // streams whose bytes are not divided into messages.
 
+func (s *Call) isPage() bool { return s.request != nil && s.request.http }
+
 // serveHTTP has Config.HTTP answer a request.
 func (s *Call) serveHTTP() {
 	w := &responseWriter{call: s, header: http.Header{}}

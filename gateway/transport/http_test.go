@@ -61,3 +61,25 @@ func TestHTTP(t *testing.T) {
 	require.Error(t, <-left)
 	require.Len(t, connsOf(srv), 1)
 }
+
+// TestTooManyPages: a request beyond the bound is refused, calls are not, and an ended request makes room.
+func TestTooManyPages(t *testing.T) {
+	cfg := blanks(func() {})
+	cfg.HTTP = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	p := newProxy(t, cfg)
+	get := func() uint32 {
+		id := p.stream
+		p.stream += 2
+		p.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), 0x82, 0x86, 0x84)) // GET, http, /
+		return id
+	}
+	first := get()
+	for range maxPages - 1 {
+		get()
+	}
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(get()))
+	p.requireOK(p.ask(1, askRead, 1)...)
+	p.cancel(first)
+	last := get()
+	p.until("the request to be served", func() bool { return p.conn.calls[last] != nil })
+}

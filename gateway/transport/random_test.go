@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,10 +17,12 @@ import (
 func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
-	for seed := first; seed < first+8; seed++ {
+	waits := []string{"to start", "to repeat", "to upload", "to send"}
+	unseen := func(wait string) bool { return !waited[wait] } // It depends on the scheduler, too.
+	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
 	}
-	for _, wait := range []string{"to start", "to repeat", "to upload", "to send"} {
+	for _, wait := range waits {
 		require.True(t, waited[wait], "no call has waited %s", wait)
 	}
 }

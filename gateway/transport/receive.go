@@ -382,12 +382,15 @@ func (c *conn) registerLocked(s *Call) {
 		s.over = true // The client was told that nothing comes of it.
 		c.releaseLocked(s)
 		return
-	case most > 0 && len(c.calls) >= int(most):
+	case most > 0 && len(c.calls) >= int(most), s.isPage() && c.pages == maxPages:
 		code = codeRefused
 	case s.sendWindow > maxWindow:
 		code = codeFlowControl
 	default:
 		c.calls[s.id] = s
+		if s.moved = c.server.ticks.Load(); s.isPage() {
+			c.pages++
+		}
 		c.closing.last = s.id
 		if !s.deadline.IsZero() {
 			c.deadlines.addLocked(c, s.deadline)

@@ -9,14 +9,13 @@ const crowdedShare = 12
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
 // tellStalled. reached is the result of reachedLocked.
 func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
-	if c.queued == 0 && c.unfinished == 0 {
-		return nil
-	}
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/crowdedShare, turnTicks)
-	streamed := 0
+	streamed := 0 // of the streams that are not read
 	for _, s := range c.calls {
-		streamed += s.streamedLocked()
+		if len(s.queue) > 0 && c.unreadForLocked(s, reached, now) >= short {
+			streamed += s.streamedLocked()
+		}
 	}
 	for _, s := range c.calls {
 		var idle uint32
@@ -28,7 +27,7 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 		case len(s.queue) > 0:
 			idle, crowded = c.unreadForLocked(s, reached, now), streamed > maxUntaken
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
-		case s.held > 0 && !s.complete && s.postponed == nil && s.place == nil:
+		case s.incoming == nil && !s.complete && !s.ending && s.postponed == nil && s.place == nil:
 			idle, crowded, code = now-s.moved, c.unfinished > maxUnfinished/2, codeRefused
 			if idle >= turnTicks {
 				c.large.endTurnLocked(c, s)

@@ -77,7 +77,7 @@ func TestBurstOfWrites(t *testing.T) {
 	p, ids, runs := burst(t, 300, askWrite)
 	require.LessOrEqual(t, p.conn.queuedNow(), 256*mib)
 	p.setWindows(maxWindow)
-	require.Equal(t, map[string]int{endOK: 256, "8": 44}, p.ends(ids...))
+	require.Equal(t, map[string]int{endOK: 256, "2": 44}, p.ends(ids...))
 	require.EqualValues(t, 300, runs.Load())
 }
 
@@ -253,6 +253,18 @@ func TestLonePingIsAnswered(t *testing.T) {
 	require.Equal(t, framePing, kind)
 }
 
+// TestCallWithoutMessage: a call that consists of headers does not stay for ever.
+func TestCallWithoutMessage(t *testing.T) {
+	p := newProxy(t, blanks(func() {}))
+	p.pass(100)
+	headers, id := p.request(pathUnary, 0)
+	p.send(headers)
+	p.pass(30)
+	require.NotEmpty(t, p.conn.callsNow())
+	p.pass(31)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(id))
+}
+
 // TestWindowProbe: the probes of a real client are put off, and its windows grow all the same.
 func TestWindowProbe(t *testing.T) {
 	srv, _ := run(t, blanks(func() {}))
@@ -296,6 +308,7 @@ func TestEndingIsLinear(t *testing.T) {
 		s := &Call{conn: c, id: id, sendWindow: 1, headerSent: true}
 		c.calls[id] = s
 		s.sendLocked(s.prefix[:], nil)
+		s.queue = nil // A goroutine would free it, at a cost that depends on the machine's load.
 	}
 	require.Len(t, c.line, len(c.calls))
 	queued := cpuTime()
