@@ -18,8 +18,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestSlowCopiesEnd has clients take a backup and a snapshot just fast enough not to count as stalled. The
-// calls end all the same, and the member releases the files.
+// withoutTimers is a clock whose timers never fire.
+type withoutTimers struct{ clock.Clock }
+
+func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
+	return clock.NewManual(c.Now()).NewTimer(time.Hour)
+}
+
+// TestSlowCopiesEnd has clients take a backup and a snapshot slowly. clientPatience needs a timer, so only
+// copyLimit can end the calls. The member releases the files.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10
@@ -32,7 +39,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
-	_, addr := serve(t, Config{Clock: manual}, m)
+	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
 	// With a fixed window the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
 
