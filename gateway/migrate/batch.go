@@ -38,6 +38,8 @@ type batch struct {
 	unanswered      int
 	// subs is the place behind the last change of revision after.
 	subs int64
+	// gapEnd is the end of the gap that is being filled, if any.
+	gapEnd int64
 	// oldest is when the first change of next came, and of those under way.
 	oldest   time.Time
 	underway []time.Time
@@ -143,6 +145,14 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
+// flushLeases sends the batch if its leases fill a message: only its first message can carry them.
+func (b *batch) flushLeases(ctx context.Context) error {
+	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
+		return nil
+	}
+	return b.flush(ctx)
+}
+
 func (b *batch) isEmpty() bool {
 	n := b.next
 	return len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0
@@ -152,6 +162,10 @@ func (b *batch) isEmpty() bool {
 func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
+	}
+	// Versions are missing in a gap, and only compacted history may lack any.
+	if upTo := min(b.after, b.gapEnd); upTo > b.m.told {
+		b.next.CompactRevision, b.m.told = upTo, upTo
 	}
 	for _, r := range split(b.next) {
 		if err := b.stream.Send(r); err != nil {

@@ -21,8 +21,10 @@ var ErrStillWritten = errors.New("the source is still written to: stop what writ
 type Finished struct {
 	// Revision is that of both, Compacted where both are compacted.
 	Revision, Compacted int64
-	Hash                uint32
-	Leases              int
+	// Hash is that of both at revision Compared. Leases may have expired between it and Revision.
+	Hash     uint32
+	Compared int64
+	Leases   int
 	// Lost counts the revisions that clients have written to the source since. The destination
 	// lacks them.
 	Lost int64
@@ -43,8 +45,9 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 	if !st.On {
 		return done, errors.New("no migration is on at the destination")
 	}
+	guard := &writeGuard{force: force}
 	err = attempts(ctx, cfg, func(ctx context.Context, m *mirror) error {
-		done, err = m.finish(ctx, force)
+		done, err = m.finish(ctx, guard)
 		return err
 	})
 	if errors.Is(err, ErrFinished) && done.asked {
@@ -73,9 +76,9 @@ func (m *mirror) lost(ctx context.Context, revision int64) int64 {
 	return w.count
 }
 
-func (m *mirror) finish(ctx context.Context, force bool) (done Finished, err error) {
-	if m.noRoom != "" {
-		return done, fmt.Errorf("the destination has no room: %s", m.noRoom)
+func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, err error) {
+	if err := refuseNoRoom(m.noRoom); err != nil {
+		return done, err
 	}
 	// First what takes long: the clients wait.
 	users, err := m.users(ctx)
@@ -83,36 +86,34 @@ func (m *mirror) finish(ctx context.Context, force bool) (done Finished, err err
 		return done, err
 	}
 	done.Users = len(users.rows) > 0
-	head, err := m.src.head(ctx)
-	if err != nil {
-		return done, fmt.Errorf("source: %w", err)
-	}
-	if err := m.catchUp(ctx, head.Revision, true); err != nil {
+	if err := guard.check(ctx, m); err != nil {
 		return done, err
 	}
-	compared := m.batch.answered
-	if done.Leases, err = m.compareLeases(ctx); err != nil && (!force || !errors.Is(err, ErrStillWritten)) {
+	if err := m.catchUp(ctx, guard.head, true); err != nil {
 		return done, err
 	}
-	if done.Hash, done.Compacted, err = m.compareKeys(ctx, compared); err != nil {
+	done.Compared = m.batch.answered
+	if done.Leases, err = m.compareLeases(ctx); err != nil && (!guard.force || !errors.Is(err, ErrStillWritten)) {
 		return done, err
 	}
-	since, err := m.writesAfter(ctx, head.Revision)
-	if err != nil {
-		return done, fmt.Errorf("source: %w", err)
+	if done.Hash, done.Compacted, err = m.compareKeys(ctx, done.Compared); err != nil {
+		return done, err
 	}
-	if since.count > 0 && !force {
-		return done, fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, head.Revision, since.key)
+	if err := guard.check(ctx, m); err != nil {
+		return done, err
 	}
-	if err := m.catchUp(ctx, since.head, false); err != nil {
+	if err := m.catchUp(ctx, guard.head, false); err != nil {
+		return done, err
+	}
+	if err := refuseNoRoom(noRoom(ctx, m.cfg.To)); err != nil {
 		return done, err
 	}
 	if revision, err := m.authRevision(ctx); err != nil || revision != users.revision {
 		return done, errors.Join(err, ErrStillWritten)
 	}
 	done.asked = true
-	if done.Revision, err = m.end(ctx, users.rows); err != nil {
-		return done, fmt.Errorf("destination: %w", err)
+	if done.Revision, err = m.end(ctx, guard, users.rows); err != nil {
+		return done, err
 	}
 	done.Lost = m.lost(ctx, done.Revision)
 	return done, nil
@@ -131,11 +132,17 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, allLeases bool) er
 }
 
 // end ends the migration at the destination's revision, and returns that. A migration that runs
-// beside this one may still advance it.
-func (m *mirror) end(ctx context.Context, users []*migrationpb.Row) (int64, error) {
+// beside this one may still advance it, so the source is examined after each new revision.
+func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
 	for revision := m.batch.answered; ; {
+		if err := guard.check(ctx, m); err != nil {
+			return revision, err
+		}
 		_, err := m.dst.migration.Finish(ctx, &migrationpb.FinishRequest{ClusterId: m.source.ClusterId, Revision: revision, Users: users})
-		if status.Code(err) != codes.FailedPrecondition {
+		if err == nil {
+			return revision, nil
+		}
+		if err = fmt.Errorf("destination: %w", err); status.Code(err) != codes.FailedPrecondition {
 			return revision, err
 		}
 		now, failed := m.dst.head(ctx)

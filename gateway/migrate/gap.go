@@ -3,7 +3,6 @@ package migrate
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -28,10 +27,15 @@ const (
 // changes. The destination is then compacted where the source is, which drops these deletions, and
 // both have the same history.
 //
+// A late batch or a second migration may take those revisions first, and the destination then skips
+// the deletions. So its keys are listed once more just before the gap ends.
+//
 // Invariant: all deletions are added before any revision after end. A migration that stops earlier
 // still has a gap, and finds the remaining keys again.
 type gap struct {
 	batch *batch
+	// kept has the revision of each key's newest version up to end. It is nil after the second listing.
+	kept map[string]int64
 	// keys are still to be deleted, perRevision at a time.
 	keys        []string
 	perRevision int
@@ -46,13 +50,16 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	if at == mvcc.FirstRevision || at >= compacted {
 		return g, nil
 	}
-	gone, err := m.dst.keys(ctx)
+	have, err := m.dst.keys(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}
+	g.kept = map[string]int64{}
 	_, err = file.Versions(ctx, func(v *mvcc.Version) error {
-		if v.Rev.Main <= compacted {
-			delete(gone, string(v.Key))
+		if v.Tombstone && v.Rev.Main <= at {
+			delete(g.kept, string(v.Key))
+		} else if v.Rev.Main <= compacted {
+			g.kept[string(v.Key)] = v.Rev.Main
 		}
 		return nil
 	})
@@ -64,13 +71,61 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 		return nil, fmt.Errorf("destination: %w", err)
 	}
 	if now.Revision != at {
-		// The destination would skip deletions at revisions that it has.
 		return nil, passingError("another migration is writing to the destination")
 	}
-	g.keys = slices.Sorted(maps.Keys(gone))
+	for key, revision := range g.kept {
+		if revision <= at && revision != have[key] {
+			return nil, fmt.Errorf("key %q is back at revision %d at the source: %w", key, revision, errRestored)
+		}
+	}
+	m.batch.gapEnd = compacted
+	g.plan(have)
+	return g, nil
+}
+
+// plan spreads the deletions of the destination's keys that the snapshot lacks over the remaining revisions.
+func (g *gap) plan(have map[string]int64) {
+	g.keys = nil
+	for key := range have {
+		if _, ok := g.kept[key]; !ok {
+			g.keys = append(g.keys, key)
+		}
+	}
+	slices.Sort(g.keys)
 	// A compaction keeps the deletions of its own revision, so that one is avoided.
 	g.perRevision = max(minDeletions, int(int64(len(g.keys))/max(g.end-g.next, 1))+1)
-	return g, nil
+}
+
+// advance must be called before the changes of a revision are added.
+func (g *gap) advance(ctx context.Context, revision int64) error {
+	if last := g.end - 1; g.kept != nil && revision >= last && g.batch.after < last {
+		if err := g.planAgain(ctx, last); err != nil {
+			return err
+		}
+	}
+	return g.deleteBefore(ctx, revision)
+}
+
+// planAgain fills the gap up to a revision, exclusively, and plans the remaining deletions for that one.
+func (g *gap) planAgain(ctx context.Context, revision int64) error {
+	err := g.deleteBefore(ctx, revision)
+	if err == nil && g.batch.after < revision-1 {
+		err = g.batch.jump(ctx, revision-1)
+	}
+	if err == nil {
+		err = g.batch.drain(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	have, err := g.batch.m.dst.keys(ctx)
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	g.next = revision
+	g.plan(have)
+	g.kept = nil
+	return nil
 }
 
 // deleteBefore adds the deletions that are due before a revision.
@@ -88,16 +143,16 @@ func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// keys returns the names of all keys.
-func (c *cluster) keys(ctx context.Context) (map[string]struct{}, error) {
-	keys := map[string]struct{}{}
+// keys returns the revision of each key.
+func (c *cluster) keys(ctx context.Context) (map[string]int64, error) {
+	keys := map[string]int64{}
 	for from := []byte{0}; ; {
 		r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: keysPerPage})
 		if err != nil {
 			return nil, err
 		}
 		for _, kv := range r.Kvs {
-			keys[string(kv.Key)] = struct{}{}
+			keys[string(kv.Key)] = kv.ModRevision
 		}
 		if !r.More || len(r.Kvs) == 0 {
 			return keys, nil

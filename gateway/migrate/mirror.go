@@ -254,6 +254,9 @@ func (m *mirror) begin(ctx context.Context) error {
 	return removeSnapshot(m.snapshotPath())
 }
 
+// errRestored means that the source has lost changes which the destination has.
+var errRestored = errors.New("it was restored or replaced; empty the destination and start over")
+
 // resume continues a migration whose destination is at a revision. It takes the missing changes from
 // the snapshot that was kept, or else from the source's history, or else from a new snapshot.
 func (m *mirror) resume(ctx context.Context, at, base int64) error {
@@ -265,7 +268,7 @@ func (m *mirror) resume(ctx context.Context, at, base int64) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	if m.head = head.Revision; m.head < at {
-		return fmt.Errorf("the source is at revision %d, behind the destination at %d: it was restored or replaced; empty the destination and start over", m.head, at)
+		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, at, errRestored)
 	}
 	if file := m.keptSnapshot(ctx, at); file != nil {
 		return m.copySnapshot(ctx, file)
@@ -432,10 +435,16 @@ func (m *mirror) followLeases(ctx context.Context, all bool) error {
 		if ttl > 0 {
 			m.batch.grant(id, ttl)
 		}
+		if err := m.batch.flushLeases(ctx); err != nil {
+			return err
+		}
 	}
 	for id := range there {
 		if !want[id] {
 			m.batch.revoke(id)
+		}
+		if err := m.batch.flushLeases(ctx); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"fmt"
 	"time"
 )
 
@@ -23,4 +24,12 @@ func noRoom(ctx context.Context, to Endpoint) string {
 		}
 	}
 	return ""
+}
+
+// refuseNoRoom turns a result of noRoom into an error.
+func refuseNoRoom(why string) error {
+	if why == "" {
+		return nil
+	}
+	return fmt.Errorf("the destination has no room: %s", why)
 }

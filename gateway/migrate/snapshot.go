@@ -150,7 +150,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 		if v.Rev.Main <= m.batch.answered {
 			return nil
 		}
-		if failed = gap.deleteBefore(ctx, v.Rev.Main); failed != nil {
+		if failed = gap.advance(ctx, v.Rev.Main); failed != nil {
 			return failed
 		}
 		kv := &mvccpb.KeyValue{
@@ -169,7 +169,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 		return err
 	}
 	last = max(last, compacted)
-	if err := gap.deleteBefore(ctx, last+1); err != nil {
+	if err := gap.advance(ctx, last+1); err != nil {
 		return err
 	}
 	if last > m.batch.after {

@@ -3,6 +3,7 @@ package migrate
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -11,6 +12,37 @@ import (
 // Leases expire at the source for an hour after the last kube-apiserver has stopped. That makes
 // revisions, but no client's write is in them: the destination has the same leases, and ends them
 // by itself if it misses these revisions.
+
+// A writeGuard detects clients' writes to the source, across all attempts of one Finish.
+type writeGuard struct {
+	// force allows writes.
+	force bool
+	// head is the source's revision at the last successful check, 0 before the first.
+	head int64
+}
+
+// check advances head to the source's present. It fails if a client has written since the first check.
+func (g *writeGuard) check(ctx context.Context, m *mirror) error {
+	if g.force || g.head == 0 {
+		head, err := m.src.head(ctx)
+		if err != nil {
+			return fmt.Errorf("source: %w", err)
+		}
+		g.head = head.Revision
+		return nil
+	}
+	since, err := m.writesAfter(ctx, g.head)
+	switch {
+	case since.count > 0:
+		return fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, g.head, since.key)
+	case errors.Is(err, errLeftBehind): // No further attempt could examine them.
+		return fmt.Errorf("%w (it has changed after revision %d, and has compacted the changes)", ErrStillWritten, g.head)
+	case err != nil:
+		return fmt.Errorf("source: %w", err)
+	}
+	g.head = since.head
+	return nil
+}
 
 // writes describes the source's revisions after a given one.
 type writes struct {

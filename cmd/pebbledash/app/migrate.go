@@ -149,8 +149,8 @@ over 90% of a quota of the new one. Leases that expire are no writes.`
 			users = "users and roles came over"
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(),
-			"finished: both clusters are at revision %d, compacted at %d, with hash %x and %d leases; %s\nhave the clients use %s now (kube-apiserver: --etcd-servers), and do not let them go back\n",
-			done.Revision, done.Compacted, done.Hash, done.Leases, users, strings.Join(f.to.urls, ","))
+			"finished: both clusters are at revision %d, compacted at %d, with hash %x at revision %d and %d leases; %s\nhave the clients use %s now (kube-apiserver: --etcd-servers), and do not let them go back\n",
+			done.Revision, done.Compacted, done.Hash, done.Compared, done.Leases, users, strings.Join(f.to.urls, ","))
 		if done.Lost > 0 {
 			return errors.Join(err, fmt.Errorf("the old cluster was written to after that: %d revisions are lost", done.Lost))
 		}

@@ -56,6 +56,30 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, "still written to")
 
+	// The other mirror copies a write between the last check and the end.
+	dst := client(t, to, "")
+	out, err = finish(map[string]func() error{"Finish": func() error {
+		put, err := source.Put(t.Context(), "copied", "1")
+		if err == nil {
+			<-dst.Watch(t.Context(), "copied", clientv3.WithRev(put.Header.Revision))
+		}
+		return err
+	}})
+	require.Error(t, err, out)
+	require.Contains(t, out, `the last to "copied"`)
+
+	// A write and its compaction cause a second attempt.
+	out, err = finish(map[string]func() error{"LeaseTimeToLive": func() error {
+		put, err := source.Put(t.Context(), "compacted", "1")
+		if err == nil {
+			_, err = source.Compact(t.Context(), put.Header.Revision)
+		}
+		return err
+	}})
+	require.Error(t, err, out)
+	require.Contains(t, out, "still written to")
+	do(t, source, clientv3.OpPut("compacted", "2"))
+
 	end := func(i int) func() error {
 		return func() error { _, err := source.Revoke(t.Context(), leases[i]); return err }
 	}

@@ -1,0 +1,100 @@
+package snapshot
+
+import (
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+)
+
+// mirrorOnce brings the destination in step, and kills the command.
+func mirrorOnce(t *testing.T, b binaries, from, to string) {
+	t.Helper()
+	m := newMigration(t, b, from, to)
+	kill, _ := m.start()
+	waitForText(t, m.output, "in step")
+	kill()
+}
+
+// TestMigrationRefusesRestoredSource rolls a key back by a restore that looks like a compaction.
+func TestMigrationRefusesRestoredSource(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to := places(t, 1), places(t, 1)
+	old := start(t, b.etcd, filepath.Join(t.TempDir(), "old"), from, 0)
+	t.Cleanup(func() { _ = old.Kill() })
+	startNew(t, b.pebbledash, to)
+	source, file := client(t, from[0].client, ""), filepath.Join(t.TempDir(), "snapshot.db")
+	do(t, source, clientv3.OpPut("a", "1"))
+	run(t, b.etcdctl, "--endpoints="+from[0].client, "snapshot", "save", file)
+	do(t, source, clientv3.OpPut("a", "2"))
+	mirrorOnce(t, b, from[0].client, to[0].client)
+	require.NoError(t, old.Kill())
+
+	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
+	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
+	m := newMigration(t, b, from[0].client, to[0].client)
+	_, done := m.start()
+	require.Contains(t, waitForText(t, m.output, "in step", "start over"), `key "a" is back at revision 2`)
+	require.Error(t, <-done)
+}
+
+// TestMigrationGapSurvivesLateBatch has a batch of a killed command take the revision of a gap's deletions.
+// It also verifies a backup from the middle of the gap.
+func TestMigrationGapSurvivesLateBatch(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to := places(t, 1), places(t, 1)
+	startNew(t, b.etcd, from)
+	startNew(t, b.pebbledash, to)
+	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
+	do(t, source, clientv3.OpPut("gone/early", "1"), clientv3.OpPut("a", "1"))
+	mirrorOnce(t, b, from[0].client, to[0].client)
+	do(t, source, clientv3.OpPut("gone/late", "1"), clientv3.OpDelete("gone/", clientv3.WithPrefix()),
+		clientv3.OpPut("a", "2"), clientv3.OpPut("a", "3"), clientv3.OpPut("b", "1"), clientv3.OpPut("c", "1"))
+	compacted, err := source.Compact(t.Context(), revisionOf(t, source), clientv3.WithCompactPhysical())
+	require.NoError(t, err)
+
+	var batches atomic.Int64
+	gate := make(chan struct{})
+	release := sync.OnceFunc(func() { close(gate) })
+	defer release()
+	m := newMigration(t, b, from[0].client, relay(t, to[0].client, func(method string, _ int) bool {
+		if method == "Mirror" {
+			batches.Add(1)
+			<-gate
+		}
+		return true
+	}))
+	m.start()
+	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
+	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, late.Send(&migrationpb.MirrorRequest{
+		ClusterId: compacted.Header.ClusterId, After: 3,
+		Revisions: []*migrationpb.Revision{{Revision: 4, Changes: []*migrationpb.Change{
+			{Key: []byte("gone/late"), Value: []byte("1"), CreateRevision: 4, Version: 1},
+		}}},
+	}))
+	_, err = late.Recv()
+	require.NoError(t, err)
+
+	gate <- struct{}{}
+	require.Eventually(t, func() bool { return revisionOf(t, dst) > 4 }, patience, 20*time.Millisecond)
+	middle, repository := revisionOf(t, dst), filepath.Join(t.TempDir(), "repository")
+	backup(t, b.pebbledash, to[0].client, repository)
+	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)
+
+	release()
+	waitForText(t, m.output, "in step")
+	out, err := m.finish()
+	require.NoError(t, err, out)
+	require.Less(t, middle, compacted.Header.Revision)
+}
