@@ -6,7 +6,8 @@ import (
 	"github.com/pmezard/go-difflib/difflib"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"sigs.k8s.io/yaml"
+
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // Diff returns a unified diff of two versions of an object as YAML, nil where there was none,
@@ -48,7 +49,7 @@ func lines(obj *unstructured.Unstructured) ([]string, error) {
 	if obj == nil {
 		return nil, nil
 	}
-	text, err := yaml.Marshal(obj.Object)
+	text, err := terminal.YAML(obj.Object)
 	if err != nil {
 		return nil, fmt.Errorf("write an object as YAML: %w", err)
 	}

@@ -301,6 +301,13 @@ spec:
 	}
 }
 
+// TestDiffOfControlCharacters: YAML's parser refuses them, and one object must not end a whole diff.
+func TestDiffOfControlCharacters(t *testing.T) {
+	diff, err := objects.Diff(nil, parse(t, `{"apiVersion":"v1","kind":"ConfigMap","data":{"a":"\u009b31m"}}`), "a", "b")
+	require.NoError(t, err)
+	require.Contains(t, diff, `a: "\x9B31m"`)
+}
+
 // TestCopiesOfSecrets hides the annotations in which tools keep a whole Secret.
 func TestCopiesOfSecrets(t *testing.T) {
 	secret := func(password string) *unstructured.Unstructured {

@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/history"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -46,11 +47,11 @@ func (u *undoing) plan() (*undo.Plan, error) {
 	}
 	for _, s := range plan.Steps {
 		if s.Urgent {
-			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), printable([]byte(s.Reason)))
+			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), terminal.Line(s.Reason))
 		}
 	}
 	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
-		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+printable([]byte(remaining)), ": "))
+		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+terminal.Line(remaining), ": "))
 	})
 	if err != nil || !waited {
 		return plan, err

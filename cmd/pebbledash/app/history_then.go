@@ -12,12 +12,12 @@ import (
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
-	"sigs.k8s.io/yaml"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
 	"github.com/pebbledash/pebbledash/gateway/history"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // newHistoryDiff returns "history diff".
@@ -140,7 +140,7 @@ func readable(v *historypb.Version) (obj *unstructured.Unstructured, note string
 	}
 	obj, err := objects.Decode(v.Value)
 	if err != nil && !errors.Is(err, objects.ErrPartly) {
-		return nil, err.Error()
+		return nil, terminal.Line(err.Error())
 	}
 	return obj, ""
 }
@@ -189,7 +189,7 @@ To undo an accident use "history apply", which checks much more.
 		for _, obj := range all {
 			if reason, _ := undo.Caution(obj); reason != "" {
 				name := path.Join(obj.GetKind(), obj.GetNamespace(), obj.GetName())
-				fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", printable([]byte(name)), reason)
+				fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", terminal.Line(name), reason)
 			}
 		}
 		return cmp.Or(err, leftOut(unreadable))
@@ -270,7 +270,7 @@ func (a *askHistory) nothing(targets []target) error {
 
 func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {
 	for _, obj := range all {
-		text, err := yaml.Marshal(objects.Manifest(obj).Object)
+		text, err := terminal.YAML(objects.Manifest(obj).Object)
 		if err != nil {
 			return fmt.Errorf("write an object as YAML: %w", err)
 		}
