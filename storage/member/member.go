@@ -59,6 +59,8 @@ type Config struct {
 	// PeerTLS makes the configuration of a connection to them.
 	PeerListeners []net.Listener
 	PeerTLS       func() *tls.Config
+	// PeerTLSOnly reports whether all PeerListeners use TLS.
+	PeerTLSOnly bool
 	// PeerLocalAddr is the source address of connections to them; if it is zero, the system chooses one.
 	PeerLocalAddr netip.Addr
 	// SpreadLeaders gives each group's lead another home.

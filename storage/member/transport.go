@@ -25,7 +25,7 @@ func (m *Member) openPeers() error {
 	}
 	m.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, Together: m.serveTogether, Answered: m.returned,
-		Listeners: m.cfg.PeerListeners, Origin: m.cfg.origin(),
+		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.origin(),
 		FirstState: string(m.origin.encode()), AdmitFirstState: m.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// A follower waits for its leader for up to two election timeouts.

@@ -110,7 +110,8 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), err); ok {
+			// The error has times and ports in it, so all count as one reason.
+			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
 				d.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))
 			}
@@ -168,6 +169,9 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 		return hello{}, false, err
 	}
 	refused := h.check(t.cfg.ClusterID, t.cfg.MemberID)
+	if c, ok := s.(calledBack); ok && h.from != c.member {
+		refused = &failure{class: classMember, message: "the callback is for member " + formatID(c.member)}
+	}
 	if refused == nil && h.firstState != "" && t.cfg.AdmitFirstState != nil {
 		if err := t.cfg.AdmitFirstState(h.firstState); err != nil {
 			refused = &failure{class: classCluster, message: err.Error()}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/url"
+	"slices"
 	"sync"
 	"time"
 )
@@ -105,9 +107,21 @@ func (p *peer) callBack() {
 	})
 }
 
+// calledBack is a stream that this member has dialed for another. Only that member may greet on it.
+type calledBack struct {
+	stream
+	member uint64
+}
+
+// evadesListeners reports whether a callback to a URL would serve a host that the listeners refuse.
+func (t *Transport) evadesListeners(rawURL string) bool {
+	u, err := url.Parse(rawURL)
+	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
+}
+
 // serveCallback dials the member, and serves the method that it names.
 func (p *peer) serveCallback() error {
-	l, st, err := p.dial(p.ctx, callBackMethod)
+	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.evadesListeners), callBackMethod)
 	if err != nil {
 		return err
 	}
@@ -121,9 +135,9 @@ func (p *peer) serveCallback() error {
 	}
 	switch string(m.take()) {
 	case talkMethod:
-		err = p.t.talk(st, l.conn.Load())
+		err = p.t.talk(calledBack{st, p.id}, l.conn.Load())
 	case snapshotMethod:
-		err = p.t.snapshot(st, l.conn.Load())
+		err = p.t.snapshot(calledBack{st, p.id}, l.conn.Load())
 	default:
 		err = ErrProtocol
 	}

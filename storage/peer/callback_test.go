@@ -12,10 +12,10 @@ import (
 )
 
 // oneWay connects two members, of which the first can't dial. The second dials through the proxy.
-func oneWay(t *testing.T, h *handler) (a, b *node, p *proxy) {
+func oneWay(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node, p *proxy) {
 	t.Helper()
 	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence = patience, time.Hour }
-	a, b = start(t, 1, &handler{}, unhurried), start(t, 2, h, unhurried)
+	a, b = start(t, 1, &handler{}, append(change, unhurried)...), start(t, 2, h, unhurried)
 	p = newProxy(t, a)
 	a.SetPeer(2, []string{"unix://nowhere:1"})
 	b.SetPeer(1, []string{p.url})
@@ -59,4 +59,15 @@ func TestCallbackCarriesSnapshots(t *testing.T) {
 	const endless = -1
 	require.ErrorContains(t, a.SendSnapshot(t.Context(), 2, []byte("refuse"), chunks(endless, 64<<10)), "no room")
 	require.ErrorIs(t, a.SendSnapshot(giving, 2, []byte("hang"), chunks(endless, 64<<10)), peer.ErrUnknown)
+}
+
+func TestBrokenCallbackIsNotLost(t *testing.T) {
+	a, _, p := oneWay(t, &handler{}, func(c *peer.Config) { c.RedialMax = time.Hour })
+	p.refuse(true)
+	p.cut()
+	for range 3 {
+		receive(t, p.refused)
+	}
+	p.refuse(false)
+	a.expect(t, "connected 2")
 }

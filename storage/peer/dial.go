@@ -91,6 +91,8 @@ func (m *meter) Read(b []byte) (int, error) {
 	return n, err
 }
 
+func isSecure(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
+
 // open returns a link to what is at a URL. It connects when it is used first.
 func (d *dialer) open(rawURL string) (*link, error) {
 	u, err := url.Parse(rawURL)
@@ -102,7 +104,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	if u.Scheme == "unix" || u.Scheme == "unixs" {
 		network, address = "unix", u.Host+u.Path // as whoever listens there writes it
 	}
-	secure := u.Scheme == "https" || u.Scheme == "unixs"
+	secure := isSecure(u)
 	switch {
 	case address == "" || network == "tcp" && u.Port() == "":
 		return nil, fmt.Errorf("peer: the URL %q has no host and port", rawURL)

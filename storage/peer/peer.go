@@ -133,6 +133,9 @@ func (p *peer) run() {
 		pause time.Duration
 		// gone says that a connection broke, and Lost was not told.
 		gone bool
+		// grace ends the time that the member has to dial again after a callback broke. Its URLs
+		// may refuse connections while it runs.
+		grace time.Time
 	)
 	for {
 		s, refused := p.connect()
@@ -148,13 +151,16 @@ func (p *peer) run() {
 				return
 			}
 			gone = true
+			if s.url == callbackURL {
+				grace = p.t.clock.Now().Add(p.t.cfg.RedialMax)
+			}
 			if p.t.clock.Since(s.since) >= p.t.cfg.RedialMax {
 				// It broke and did not just fail to begin: see at once whether
 				// somebody is there.
 				pause = 0
 				continue
 			}
-		case refused && gone:
+		case refused && gone && !p.t.clock.Now().Before(grace):
 			gone = false
 			p.log.Warn("a member is gone")
 			p.t.cfg.Handler.Lost(p.id)
@@ -235,9 +241,9 @@ func (p *peer) routes() []string {
 }
 
 // dial opens one more connection, to the first URL that answers.
-func (p *peer) dial(ctx context.Context, method string) (l *link, st stream, err error) {
-	err = errors.New("peer: the member has no URL")
-	for _, url := range p.routes() {
+func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link, st stream, err error) {
+	err = errors.New("peer: the member has no usable URL")
+	for _, url := range urls {
 		if l, st, err = p.t.dialer.greet(ctx, url, method, p.hello()); err == nil {
 			break
 		}

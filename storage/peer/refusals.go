@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"errors"
 	"net"
 	"slices"
 	"sync"
@@ -12,6 +13,8 @@ const (
 	refusalPeriod = time.Minute
 	maxRefusals   = 16
 )
+
+var errHandshake = errors.New("peer: the TLS handshake failed")
 
 // refusals decides which refused connections are logged: one for each host and reason in a period.
 // A refused member tries again twice a second, for as long as it runs.

@@ -235,3 +235,24 @@ func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 		require.EqualValues(t, want, r.other.inbound(r.hello.from).out.pushed)
 	}
 }
+
+func TestCallbackIsForOneMember(t *testing.T) {
+	r := newRogue(t, time.Minute)
+	r.other.SetPeer(7, nil)
+	caller := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, DialTimeout: time.Minute})
+	defer caller.Close()
+	for _, method := range []string{talkMethod, snapshotMethod} {
+		newPeer(caller, 2, []string{r.url}).callBack()
+		c := <-r.other.peer(7).callbacks
+		t.Cleanup(c.close)
+		require.NoError(t, c.SendMsg(outgoing([]byte(method))))
+		require.ErrorIs(t, hello{version, oldestVersion, 1, 3, 7, ""}.say(c), ErrMemberMismatch)
+	}
+}
+
+func TestCallbackIsAsStrictAsListeners(t *testing.T) {
+	tr := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, TLSOnly: true})
+	defer tr.Close()
+	require.ErrorContains(t, newPeer(tr, 2, []string{newRogue(t, time.Minute).url}).serveCallback(), "no usable URL")
+	require.False(t, tr.evadesListeners("https://127.0.0.1:1"))
+}

@@ -112,7 +112,7 @@ func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
 			return c, c, nil
 		}
 	}
-	l, st, err := p.dial(ctx, snapshotMethod)
+	l, st, err := p.dial(ctx, p.routes(), snapshotMethod)
 	if err != nil && !viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
 			return c, c, nil

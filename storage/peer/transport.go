@@ -66,6 +66,8 @@ type Config struct {
 	// Handler.Raft is. Answered is told of answers to CallLater. Neither may block.
 	Together func(from uint64, calls []*Incoming)
 	Answered func(calls []*Later)
+	// TLSOnly reports whether all Listeners use TLS. Callbacks are then served only over TLS.
+	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
 	Origin     Origin

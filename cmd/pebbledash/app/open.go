@@ -170,6 +170,7 @@ func (j *joined) memberConfig(ver string) member.Config {
 		Routes:          c.Routes,
 		PeerListeners:   netListeners(env.PeerListeners),
 		PeerTLS:         env.PeerDialTLS,
+		PeerTLSOnly:     !slices.ContainsFunc(env.PeerListeners, func(l Listener) bool { return !options.Secure(l.URL) }),
 		PeerLocalAddr:   c.PeerLocalAddr,
 		SpreadLeaders:   c.SpreadLeaders,
 		LaxReconfig:     !c.StrictReconfigCheck,
