@@ -32,12 +32,12 @@ func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	if err != nil {
 		return Comparison{}, err
 	}
-	members, began := m.Members(), m.cfg.Clock.Now()
-	c, err := m.compareAt(ctx, rev, members, len(members))
+	members := m.Members()
+	c, again, err := m.compareAt(ctx, rev, members, len(members))
 	if err != nil {
 		return c, err
 	}
-	return m.compareLive(ctx, c, 2*m.cfg.Clock.Since(began)+m.requestTime())
+	return m.compareLive(ctx, c, slices.Concat(again.unlike, again.beyond), again.limit)
 }
 
 // CompareSelf is Compare for a member that starts, and needs to know only whether its own keys are
@@ -53,9 +53,24 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 		if err != nil {
 			return Comparison{}, err
 		}
-		members := m.Members()
-		c, err := m.compareAt(ctx, rev, members, len(members)/2+1)
+		c, err := m.compareSelfAt(ctx, rev)
 		if !errors.Is(err, mvcc.ErrCompacted) {
+			return c, err
+		}
+	}
+}
+
+// compareSelfAt compares this member with the first majority that answers. If that needed the live keys
+// and does not agree, it compares all members.
+func (m *Member) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
+	members := m.Members()
+	for enough := len(members)/2 + 1; ; enough = len(members) {
+		c, again, err := m.compareAt(ctx, rev, members, enough)
+		if err != nil || len(again.unlike) == 0 {
+			return c, err
+		}
+		c, err = m.compareLive(ctx, c, again.unlike, again.limit)
+		if err != nil || enough == len(members) || len(c.Compared) >= enough && len(c.Different) == 0 {
 			return c, err
 		}
 	}
@@ -69,9 +84,9 @@ type hashAnswer struct {
 }
 
 // compareAt has the members hash their keys up to rev, all at once. It returns when enough of them,
-// this one included, have this member's checksum, or when all have answered. The others may take
-// twice as long as this member, and the time of a request more.
-func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, error) {
+// this one included, have this member's checksum or another compaction, or when all have answered.
+// The others may take twice as long as this member, and the time of a request more.
+func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	asking, cancel := context.WithCancelCause(ctx)
@@ -96,12 +111,14 @@ func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enoug
 	own, err := m.hashShared(ctx, rev)
 	hashed()
 	if err != nil {
-		return Comparison{}, err
+		return Comparison{}, recheck{}, err
 	}
-	limit := m.cfg.Clock.NewTimer(m.cfg.Clock.Since(began) + m.requestTime())
+	took := m.cfg.Clock.Since(began)
+	again := recheck{limit: 2*took + m.requestTime()}
+	limit := m.cfg.Clock.NewTimer(took + m.requestTime())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{m.id.MemberID: own.Hash}
-	for left, equal := len(c.Missing), 1; left > 0 && equal < enough; {
+	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.unlike) < enough; {
 		select {
 		case <-limit.C():
 			cancel(group.ErrTimeout) // The remaining calls fail.
@@ -109,6 +126,7 @@ func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enoug
 			left--
 			if a.err != nil || a.CompactRevision != own.CompactRevision {
 				m.cfg.Logger.Info("a member could not be compared", "member", FormatID(a.id), "error", a.err)
+				again.note(a)
 				continue
 			}
 			if hashes[a.id] = a.Hash; a.Hash == own.Hash {
@@ -119,7 +137,7 @@ func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enoug
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
 	slices.Sort(c.Missing)
-	return c, ctx.Err()
+	return c, again, ctx.Err()
 }
 
 // outvoted returns whose hash is not that of more than half.

@@ -22,13 +22,31 @@ type liveQuestion struct {
 	Revision int64 `json:"live_at"`
 }
 
-// compareLive completes a comparison that has found no difference but has missed members. They may take
+// recheck has the members that compareAt has missed because of their compaction.
+type recheck struct {
+	// unlike still have the compared revision; beyond have compacted it away.
+	unlike, beyond []uint64
+	// limit is how long they may take for another checksum.
+	limit time.Duration
+}
+
+// note takes an answer that could not be compared.
+func (r *recheck) note(a hashAnswer) {
+	switch {
+	case a.err == nil:
+		r.unlike = append(r.unlike, a.id)
+	case errors.Is(a.err, mvcc.ErrCompacted):
+		r.beyond = append(r.beyond, a.id)
+	}
+}
+
+// compareLive adds missing members to a comparison that has found no difference. They may take
 // as long as limit.
-func (m *Member) compareLive(ctx context.Context, c Comparison, limit time.Duration) (Comparison, error) {
-	if len(c.Different) > 0 || len(c.Missing) == 0 || m.peers == nil {
+func (m *Member) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
+	if len(c.Different) > 0 || len(ids) == 0 {
 		return c, nil
 	}
-	answers, err := m.askLive(ctx, c.Missing, c.Revision, limit)
+	answers, err := m.askLive(ctx, ids, c.Revision, limit)
 	if err != nil || len(answers) == 0 {
 		return c, err
 	}
@@ -36,19 +54,14 @@ func (m *Member) compareLive(ctx context.Context, c Comparison, limit time.Durat
 	if err != nil || own.CompactRevision > c.Revision {
 		return c, err
 	}
-	now, err := m.ReadIndex(ctx)
-	if err != nil {
-		return c, err
-	}
 	hashes := map[uint64]uint32{}
 	for _, id := range c.Compared {
 		hashes[id] = own.Hash
 	}
 	for id, theirs := range answers {
-		switch {
-		case theirs.CompactRevision <= c.Revision:
+		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
-		case theirs.CompactRevision > now:
+		} else if now, err := m.ReadIndex(ctx); err == nil && theirs.CompactRevision > now {
 			hashes[id] = ^own.Hash // It is compacted at a revision that the cluster has never had.
 		}
 	}

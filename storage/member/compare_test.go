@@ -142,3 +142,25 @@ func TestCompareBesideHangingMember(t *testing.T) {
 		}, "the members do not connect")
 	}
 }
+
+// A member that starts is compared with members that are compacted at another revision.
+func TestCompareSelfAcrossCompactions(t *testing.T) {
+	c := newCluster(t, 3, nil)
+	bad := c.nodes[0]
+	bad.put("k", "v")
+	bad.put("other", "v")
+	c.same()
+	bad.close()
+	bad.damage("k")
+	c.open(bad)
+	for i, n := range c.nodes[1:] {
+		n.CompactUnnoticed(n.Revision() - int64(i))
+	}
+	for _, n := range c.nodes {
+		c.eventually(func() bool {
+			got, err := n.CompareSelf(t.Context())
+			require.NoError(t, err)
+			return len(got.Compared) > 1 && slices.Contains(got.Different, n.id()) == (n == bad)
+		}, "the member is not compared")
+	}
+}
