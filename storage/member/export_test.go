@@ -98,3 +98,6 @@ func (m *Member) LeadsAreSettled() bool {
 	}
 	return true
 }
+
+// NoteLeaving tells the member that another one stops.
+func (m *Member) NoteLeaving(ctx context.Context, id uint64) error { return m.serveLeaving(ctx, id) }

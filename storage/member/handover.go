@@ -52,7 +52,7 @@ func (m *Member) handOverCore(ctx context.Context) {
 }
 
 // MoveLeader hands the lead of core, and with it the sequencer, to another voter. The error
-// is ErrUnhealthy if that is not connected or lags, for everybody would wait for it, and
+// is ErrUnhealthy if that is not connected, stops or lags, for everybody would wait for it, and
 // group.ErrTimeout if it does not take the lead.
 // REQUIRES: this member leads core.
 func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
@@ -90,7 +90,7 @@ func (m *Member) giveLead(ctx context.Context, to uint64) error {
 			return nil
 		case leader != 0 && leader != m.id.MemberID:
 			return group.ErrTimeout
-		case !m.isConnected(to) || !m.canElect():
+		case !m.isConnected(to) || m.isLeaving(to) || !m.canElect():
 			return ErrUnhealthy
 		case leader != 0:
 			m.core.GiveLead(to)

@@ -45,6 +45,8 @@ type guide struct {
 	since []int
 	// leader has each group's last known leader, until that one is lost.
 	leader []uint64
+	// elected is the tick at which core's leader last changed.
+	elected uint64
 	// ledCore says that this member led core when it last looked.
 	ledCore bool
 	// waiting counts the ticks for which it has led core and not been the sequencer.
@@ -66,7 +68,7 @@ func (g *guide) look() {
 	for i, r := range m.replicas[1:] {
 		g.lookAt(i+1, r, leads)
 	}
-	m.abandonDeposed()
+	g.abandonDeposed()
 }
 
 // lookAt does what is to be done about one group's lead.

@@ -37,8 +37,11 @@ func (m *Member) isRestored() bool {
 }
 
 // canBeSequencer says whether another member could be the sequencer soon: it has nearly everything that this
-// one has.
+// one has, and is not stopping.
 func (m *Member) canBeSequencer(ctx context.Context, id uint64) bool {
+	if m.isLeaving(id) {
+		return false
+	}
 	for _, r := range m.replicas {
 		if r.laggards.lacks(id, r.Status().Term) {
 			return false

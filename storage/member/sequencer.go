@@ -211,11 +211,18 @@ func (m *Member) remoteSequencer() uint64 {
 }
 
 // abandonDeposed ends the calls that wait for a silent former sequencer, once core has another
-// leader. Questions are then asked again, and writes that were sent fail. A former sequencer that is
-// still heard answers by itself, and knows which writes had no effect.
-func (m *Member) abandonDeposed() {
+// leader. Questions are then asked again, and writes that were sent fail. A former sequencer that was
+// heard until the election answers by itself, and knows which writes had no effect. Its later silence
+// means nothing, because followers send each other no raft messages.
+func (g *guide) abandonDeposed() {
+	m := g.m
+	leader, now := m.core.Status().Leader, m.ticks.Load()
+	if leader != g.leader[0] {
+		g.leader[0], g.elected = leader, now
+	}
 	for _, id := range m.core.Replicas().Voters {
-		if leader := m.core.Status().Leader; leader != 0 && leader != id && m.isSilent(id) {
+		wasOverdue := m.silentTicks(id)-int(now-g.elected) > m.cfg.ElectionTicks/2
+		if leader != 0 && leader != id && wasOverdue && m.isSilent(id) {
 			m.peers.Abandon(id, isForSequencer)
 		}
 	}

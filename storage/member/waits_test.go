@@ -74,6 +74,13 @@ func (c hostConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// Close waits for the end of a pause, because gRPC's keepalive runs on real time.
+func (c hostConn) Close() error {
+	c.host.paused.RLock()
+	defer c.host.paused.RUnlock()
+	return c.Conn.Close()
+}
+
 // onHosts starts a steady cluster of three members that can be paused.
 func onHosts(t *testing.T) (*cluster, map[string]*host) {
 	t.Helper()
@@ -203,6 +210,15 @@ func TestSilentSuccessor(t *testing.T) {
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), others[0].id()), member.ErrUnhealthy)
 	leader.put("k", "v")
 	leader.close()
+}
+
+func TestNoLeadForLeavingMember(t *testing.T) {
+	c := newCluster(t, 3, steady)
+	leader := c.leader()
+	leaving := c.except(leader)[0]
+	leaving.put("k", "v") // The two are connected.
+	require.NoError(t, leader.NoteLeaving(t.Context(), leaving.id()))
+	require.ErrorIs(t, leader.MoveLeader(t.Context(), leaving.id()), member.ErrUnhealthy)
 }
 
 // TestStrangerIsLoggedOnce: a member of another cluster runs at a member's address, and both sides try again
