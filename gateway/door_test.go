@@ -285,7 +285,7 @@ func TestClientsOnNetHTTP(t *testing.T) {
 				require.Equal(t, http.StatusOK, resp.StatusCode, c.path)
 				require.Contains(t, string(body), c.want)
 				require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
-				require.EqualValues(t, 1, s.door.entrance.Open())
+				require.Equal(t, 1, s.door.entrance.Open())
 			}
 			s.Stop(within(t))
 			require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)

@@ -124,7 +124,9 @@ func (p *pod) passes(ctx context.Context, probe *corev1.Probe) bool {
 // terminate sends SIGTERM, and SIGKILL after the grace period.
 func (p *pod) terminate() {
 	s := p.set
-	assert.NoError(s.t, p.srv.Signal(syscall.SIGTERM))
+	if !assert.NoError(s.t, p.srv.Signal(syscall.SIGTERM)) {
+		return
+	}
 	select {
 	case <-p.srv.Exited():
 	case <-s.clk.After(seconds(*s.manifest.Spec.Template.Spec.TerminationGracePeriodSeconds)):

@@ -170,7 +170,9 @@ func (c *cluster) liveOn(t *testing.T, round int) (moment string) {
 // run runs a command of an accident.
 func (c *cluster) run(t *testing.T, command string) {
 	t.Helper()
-	args := strings.Fields(os.Expand(command, func(string) string { return c.field(t, "pv", `.items[?(@.spec.claimRef.name=="invoices")].metadata.name`) }))
+	args := strings.Fields(os.Expand(command, func(string) string {
+		return c.field(t, "pv", `.items[?(@.spec.claimRef.name=="invoices")].metadata.name`)
+	}))
 	if args[0] != "helm" {
 		c.kubectl(t, args...)
 		return

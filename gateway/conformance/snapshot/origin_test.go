@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -91,7 +90,7 @@ const (
 func requireRefusal(t *testing.T, s *server.Server) {
 	t.Helper()
 	log := waitForText(t, s.LogPath(), refusalText, readyText)
-	require.False(t, strings.Contains(log, readyText), "the member serves")
+	require.NotContains(t, log, readyText, "the member serves")
 }
 
 // TestDifferentRestoresMakeNoCluster starts pairs of members whose first states differ.
