@@ -99,7 +99,7 @@ help:
 	@echo 'make calls        the functions that one put enters, in their order (docs/architecture.md)'
 	@echo 'make simulate     $(CLUSTERS) simulated clusters through 20 schedules of faults each (CLUSTERS=... FIRST=...)'
 	@echo 'make mutants      bugs planted in a copy, which the simulation must find'
-	@echo 'make bench        every benchmark beside etcd, kept in benchmarks/results, and which figures are reached (some 75 minutes)'
+	@echo 'make bench        every benchmark beside etcd, kept in benchmarks/results, and which figures are reached (some 90 minutes)'
 	@echo 'make bench-quick  a short benchmark beside etcd (some 4 minutes; BENCH=... for its flags, as for those below)'
 	@echo 'make bench-MODE   one of them, not kept: $(BENCH_MODES)'
 	@echo 'make bench-weekly rolling update, drain, power cut, ... of the StatefulSet, beside etcd (20 minutes; WEEKLY=$(WEEKLY) CHORES=...; as root)'

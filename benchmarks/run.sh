@@ -68,14 +68,14 @@ main() {
 	exec "$root/bin/benchmarks" "$mode" "-commit=$commit" "${args[@]}"
 }
 
-# all runs every mode with sizes that together take some 75 minutes, keeps what they
+# all runs every mode with sizes that together take some 90 minutes, keeps what they
 # say, and tells at the end which goals were met. One that fails does not keep the
 # others from running.
 all() {
 	local run failed=()
 	for run in apiserver 'apiserver -members=3' 'full -turns=3' 'cluster -turns=3' 'overload -turns=2' fanout 'lists -turns=2' leases \
 		large 'large -keys=10000000' 'bulk -keys=100000' 'bulk -keys=100000 -members=3' compaction failover 'mix -turns=1 -overrides' \
-		'mix -turns=1 -nodes=1000 -find -warmup=3s -measure=10s' growth 'snapshot -fill=1073741824' backup console; do
+		'mix -turns=1 -nodes=1000 -find -warmup=3s -measure=10s' growth 'snapshot -fill=1073741824' backup console 'proxies -turns=1'; do
 		# shellcheck disable=SC2086 # Words.
 		"$here/run.sh" $run -save "$@" || failed+=("$run")
 	done

@@ -103,7 +103,7 @@ func unframe(value []byte) ([]byte, error) {
 	}
 	how, rest, table := value[checksumAt-1], value[bodyAt:], crc32.MakeTable(crc32.Castagnoli)
 	if crc32.Update(crc32.Checksum(value[:checksumAt], table), table, rest) != binary.LittleEndian.Uint32(value[checksumAt:]) {
-		return nil, errors.New("it is compressed, and has a wrong checksum")
+		return nil, errors.New("it is compressed, and damaged: its checksum is wrong")
 	}
 	switch how {
 	case 0:
