@@ -124,8 +124,8 @@ func (p *pod) passes(ctx context.Context, probe *corev1.Probe) bool {
 // terminate sends SIGTERM, and SIGKILL after the grace period.
 func (p *pod) terminate() {
 	s := p.set
-	if !assert.NoError(s.t, p.srv.Signal(syscall.SIGTERM)) {
-		return
+	if err := p.srv.Signal(syscall.SIGTERM); err != nil {
+		s.t.Error(err) // This may not be the test's goroutine.
 	}
 	select {
 	case <-p.srv.Exited():
