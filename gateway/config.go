@@ -165,7 +165,7 @@ func (c Config) withDefaults() Config {
 	or(&c.SlowRequest, 300*time.Millisecond)
 	or(&c.WatchProgressInterval, 10*time.Minute)
 	or(&c.MaxWatchResponseBytes, math.MaxInt32)
-	or(&c.ServerVersion, "3.7.3")
+	or(&c.ServerVersion, "3.7.4")
 	or(&c.ClusterVersion, "3.7.0")
 	or(&c.StorageVersion, "3.7.0")
 	or(&c.QuotaBytes, DefaultQuotaBytes)

@@ -26,7 +26,7 @@
 //
 // # Promises to clients
 //
-//  1. The answers are those of etcd 3.7.3: messages, error codes and texts, header revisions and
+//  1. The answers are those of etcd 3.7.4: messages, error codes and texts, header revisions and
 //     names of metrics. Where etcd would crash or contradict itself, the request is refused. Each
 //     such place has a comment.
 //  2. A request that passed validate.go can be translated and evaluated. If a request panics all

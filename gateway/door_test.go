@@ -82,7 +82,7 @@ func testOnePort(t *testing.T, by Transport) {
 	t.Helper()
 	serverTLS, clientTLS := certify(t)
 	secure := grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))
-	const version = `{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}`
+	const version = `{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
 	t.Run("plain", func(t *testing.T) {
 		_, addr := serve(t, Config{Transport: by}, newFakeStore())

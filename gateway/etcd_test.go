@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// record names an empty etcd 3.7.3 with default flags, of whose answers
-// testdata/etcd-3.7.3.txt is made:
+// record names an empty etcd 3.7.4 with default flags, of whose answers
+// testdata/etcd-3.7.txt is made:
 //
 //	go test ./gateway -run TestAnswersLikeEtcd -args -record=127.0.0.1:2379
 var record = flag.String("record", "", "endpoint of a fresh etcd whose answers to record")
@@ -32,7 +32,7 @@ var record = flag.String("record", "", "endpoint of a fresh etcd whose answers t
 // says the same, to the letter. What is different on purpose is not asked here
 // but tested beside the code that makes the difference.
 func TestAnswersLikeEtcd(t *testing.T) {
-	golden := filepath.Join("testdata", "etcd-3.7.3.txt")
+	golden := filepath.Join("testdata", "etcd-3.7.txt")
 	if *record != "" {
 		require.NoError(t, os.WriteFile(golden, []byte(interview(t, dial(t, *record))), 0o600))
 		return

@@ -53,7 +53,7 @@ func TestHealth(t *testing.T) {
 		"[+]data_corruption ok\n[+]serializable_read ok\n[+]non_learner ok\nok\n")
 	expect("/readyz/linearizable_read", ok, "ok\n")
 	expect("/readyz/nonsense", http.StatusNotFound, "404 page not found\n")
-	expect("/version", ok, `{"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}`)
+	expect("/version", ok, `{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`)
 	for _, path := range []string{"/health", "/livez", "/version"} {
 		code, _ := ask(s, http.MethodPost, path)
 		require.Equal(t, http.StatusMethodNotAllowed, code)
@@ -164,7 +164,7 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// As many as etcd 3.7.3 shows, our own of migrations, backups and histories, and the 7 of locks and elections,
+	// As many as etcd 3.7.4 shows, our own of migrations, backups and histories, and the 7 of locks and elections,
 	// which it shows when they are called.
 	require.Equal(t, 45+7+6+1, strings.Count(metrics, "\ngrpc_server_started_total{"))
 }

@@ -67,7 +67,7 @@ func TestStatus(t *testing.T) {
 	require.Equal(t, "rev=2", m.renderHeader(r.Header))
 	// kube-apiserver reads it; below 3.5.13 it would not serve consistent reads
 	// from its cache.
-	require.Equal(t, "3.7.3", r.Version)
+	require.Equal(t, "3.7.4", r.Version)
 	require.Equal(t, "3.7.0", r.StorageVersion)
 	require.Equal(t, m.memberID, r.Leader, "a lonely member leads")
 	require.Equal(t, r.Header.RaftTerm, r.RaftTerm)

@@ -26,7 +26,7 @@ func (m *member) http(t *testing.T, method, path, body string) string {
 	return fmt.Sprintf("%d: %s", resp.StatusCode, strings.TrimSpace(string(answer)))
 }
 
-const decidedVersion = `200: {"etcdserver":"3.7.3","etcdcluster":"3.7.0","storage":"3.7.0"}`
+const decidedVersion = `200: {"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
 // awaitVersion waits until the cluster has decided on its version, which etcd
 // does just after it is ready.

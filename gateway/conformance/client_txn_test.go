@@ -305,7 +305,7 @@ func TestTxnDuplicateKey(t *testing.T) {
 	})
 }
 
-// With k there, etcd 3.7.3 lets these through its check, because it takes the
+// With k there, etcd 3.7.4 lets these through its check, because it takes the
 // interval from a to \0 for an empty one; then it dies while applying them, and
 // again at each start.
 func TestTxnDuplicateKeyFromKeyOn(t *testing.T) {

@@ -1,4 +1,4 @@
-// Package conformance holds Pebbledash to the behaviour of etcd 3.7.3, from
+// Package conformance holds Pebbledash to the behaviour of etcd 3.7.4, from
 // outside: every test runs a server process and talks to its client port.
 //
 //	client_*_test.go   the etcd API itself, written like a specification: a

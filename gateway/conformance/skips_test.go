@@ -16,8 +16,8 @@ type skip struct {
 
 // skips is the whole list. README.md repeats it.
 var skips = []skip{
-	{server.Etcd, "TestTxnDuplicateKeyFromKeyOn", "etcd 3.7.3 dies of it, and again at each start"},
-	{server.Etcd, "TestRangeStreamTargetWithoutOrder", "etcd 3.7.3 sorts each chunk for itself and sends keys twice"},
+	{server.Etcd, "TestTxnDuplicateKeyFromKeyOn", "etcd 3.7.4 dies of it, and again at each start"},
+	{server.Etcd, "TestRangeStreamTargetWithoutOrder", "etcd 3.7.4 sorts each chunk for itself and sends keys twice"},
 }
 
 var (

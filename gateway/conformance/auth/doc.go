@@ -5,7 +5,7 @@
 // that is none, as users with other roles than it takes, with the right one, as root,
 // and with certificates instead of tokens. testdata/jwt.txt is about tokens that are
 // signed elsewhere, testdata/session.txt a session with the real etcdctl. They were
-// written by etcd 3.7.3, and are compared with the server that package server
+// written by etcd 3.7.4, and are compared with the server that package server
 // resolves:
 //
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./gateway/conformance/auth -rewrite

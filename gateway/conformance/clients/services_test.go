@@ -127,12 +127,12 @@ func TestElectionService(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(err))
 }
 
-// Who has to say who it is gives its place up as well. etcd 3.7.3 gives it up in
+// Who has to say who it is gives its place up as well. etcd 3.7.4 gives it up in
 // nobody's name, which is refused, and keeps the place until the lease ends.
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {
-		t.Skip("etcd 3.7.3 does not")
+		t.Skip("etcd 3.7.4 does not")
 	}
 	s := server.Run(t, server.Config{Binary: target.Path})
 	c := dial(t, s.Endpoint())

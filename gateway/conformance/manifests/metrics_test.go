@@ -64,7 +64,7 @@ func knownMetrics(t *testing.T) map[string]labels {
 		add(row[1], row[2], row[3])
 	}
 	require.Greater(t, len(known), 80)
-	for _, row := range regexp.MustCompile(`(?m)^(\w+) (\w+) \{([\w,]*)\}`).FindAllStringSubmatch(read(t, "../metrics/testdata/etcd-3.7.3.txt"), -1) {
+	for _, row := range regexp.MustCompile(`(?m)^(\w+) (\w+) \{([\w,]*)\}`).FindAllStringSubmatch(read(t, "../metrics/testdata/etcd-3.7.txt"), -1) {
 		if !strings.Contains(page, "\n| "+row[1]+" | ") {
 			add(row[1], row[2], row[3])
 		}

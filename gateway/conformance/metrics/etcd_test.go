@@ -53,7 +53,7 @@ var leftOut = map[string]string{
 	"etcd_server_heartbeat_send_failures_total": "heartbeats do not wait for the disk",
 }
 
-const etcdList = "testdata/etcd-3.7.3.txt"
+const etcdList = "testdata/etcd-3.7.txt"
 
 // testEtcd compares with what a real etcd says: names, types, labels, buckets.
 func testEtcd(t *testing.T, scrapes []scrape) {
@@ -63,7 +63,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 		etcd, err := server.ResolvePeer(t.Context(), "etcd")
 		require.NoError(t, err)
 		var b strings.Builder
-		b.WriteString("# What /metrics of etcd 3.7.3 has: one member, and three. go test ./gateway/conformance/metrics -rewrite\n")
+		b.WriteString("# What /metrics of etcd 3.7.4 has: one member, and three. go test ./gateway/conformance/metrics -rewrite\n")
 		theirs := describe(append(busy(t, etcd, 3), busy(t, etcd, 1)...))
 		for _, name := range slices.Sorted(maps.Keys(theirs)) {
 			if !strings.HasPrefix(name, "go_") { // They follow Go's version.

@@ -34,7 +34,7 @@ const restarts = 3
 //
 // A read must not fail. A write that is under way when the leader's process is killed may,
 // with an error that leaves open whether it was done, which the library must not repeat:
-// etcd 3.7.3 says "request timed out, possibly due to previous leader failure" to some,
+// etcd 3.7.4 says "request timed out, possibly due to previous leader failure" to some,
 // after seven seconds, sometimes also if it is only stopped; Pebbledash says "leader
 // changed", at once.
 type writer struct {
