@@ -26,7 +26,11 @@
 set -euo pipefail
 
 # The versions of etcd and kine are pinned in etcd/go.mod and kine/go.mod.
-readonly kube_version=v1.37.1
+readonly kube_version=v1.38.0-rc.0
+# Kubernetes 1.38 needs a newer Go, which the go command fetches like a module.
+readonly kube_toolchain=go1.27.3
+# kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
+readonly hollow_version=v1.37.1
 # What members of today's version must be able to run beside, and whose data they must read.
 readonly released_commit=58fbc72 released_2_commit=c6eac26
 
@@ -63,7 +67,7 @@ version_of() {
 	case $(family_of "$1") in
 	etcd) echo "$etcd_version" ;;
 	kine) echo "$kine_version" ;;
-	kube) echo "$kube_version" ;;
+	kube) if [[ $1 == kube-* ]]; then echo "$kube_version"; else echo "$hollow_version"; fi ;;
 	released) if [[ $1 == *-2 ]]; then echo "$released_2_commit"; else echo "$released_commit"; fi ;;
 	esac
 }
@@ -108,16 +112,18 @@ build_released() {
 #
 # REQUIRES: the kube lock, for the wrapper module.
 build_kube() {
-	local wrapper=$cache/kube-$kube_version flags='-s -w' main=k8s.io/kubernetes/cmd/$1 pkg major minor
+	local version wrapper flags='-s -w' main=k8s.io/kubernetes/cmd/$1 pkg major minor
+	version=$(version_of "$1") wrapper=$cache/kube-$version
+	[[ $version != "$kube_version" ]] || local -x GOTOOLCHAIN=$kube_toolchain
 	# Built by the name of the file, for its build tag.
 	[[ $1 != hollow-nodes ]] || main=$here/kube/hollow-nodes/main.go
 	if [[ ! -f $wrapper/go.mod ]]; then
 		say "preparing the wrapper module in $wrapper"
-		"$here/kube/wrapper.sh" "$kube_version" "$wrapper" || return
+		"$here/kube/wrapper.sh" "$version" "$wrapper" || return
 	fi
-	IFS=. read -r major minor _ <<<"${kube_version#v}"
+	IFS=. read -r major minor _ <<<"${version#v}"
 	for pkg in k8s.io/component-base/version k8s.io/client-go/pkg/version; do
-		flags+=" -X $pkg.gitVersion=$kube_version -X $pkg.gitTreeState=archive"
+		flags+=" -X $pkg.gitVersion=$version -X $pkg.gitTreeState=archive"
 		flags+=" -X $pkg.gitMajor=$major -X $pkg.gitMinor=$minor"
 	done
 	nice -n 10 go build -C "$wrapper" -mod=mod -trimpath -ldflags "$flags" \
