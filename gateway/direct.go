@@ -78,14 +78,14 @@ func (s *Server) serveDirectly(t *transport.Server) {
 // directBatch are calls that begin together.
 type directBatch struct {
 	server *Server
-	writes member.Together
+	writes member.WriteBatch
 	reads  []*directCall
 	// began is the present, and late until when writes may last.
 	began, late time.Time
 }
 
 func (s *Server) newBatch() directBatch {
-	return directBatch{server: s, writes: s.member.Together(), began: s.clock.Now(), late: deadlineIn(s.cfg.RequestTimeout)}
+	return directBatch{server: s, writes: s.member.NewWriteBatch(), began: s.clock.Now(), late: deadlineIn(s.cfg.RequestTimeout)}
 }
 
 // deadlineIn is in that time, by the clock of contexts.
@@ -95,7 +95,7 @@ func deadlineIn(d time.Duration) time.Time {
 
 // begin has them done.
 func (b *directBatch) begin() {
-	b.writes.Begin()
+	b.writes.Submit()
 	if len(b.reads) > 0 {
 		go (&readBatch{reads: b.reads}).answer()
 	}
@@ -344,8 +344,8 @@ func (d *directCall) giveUp(err error) {
 // directAnswers has answerDirect told.
 type directAnswers struct{ *Server }
 
-// Told implements group.Audience.
-func (a directAnswers) Told(ls []*group.Proposal) { a.answerDirect(ls) }
+// Finished implements group.Listener.
+func (a directAnswers) Finished(ls []*group.Proposal) { a.answerDirect(ls) }
 
 // answerDirect is told by the storage what has come of writes. It does not wait.
 func (s *Server) answerDirect(ls []*group.Proposal) {

@@ -41,8 +41,8 @@ var notShown = map[string]string{
 	"peer.ErrProtocol":           "another member's fault, for which there is only its text",
 	"backup.ErrInUse":            "only commands use repositories, without a server",
 	"codec.ErrMalformed":         "another member's fault, for which there is only its text",
-	"archive.ErrFailed":          "its text says it all",
-	"archive.ErrNextSlot":        "for who reads an archive",
+	"history.ErrFailed":          "its text says it all",
+	"history.ErrNextSlot":        "for who reads an archive",
 }
 
 // TestEverySentinelHasARow reads the storage's sources for exported errors.

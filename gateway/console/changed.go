@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/gateway"
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -154,7 +154,7 @@ func (c *console) isWanted(p *changesPage, key []byte) bool {
 	if strings.HasPrefix(p.Of, "/") {
 		return true
 	}
-	if history.IsHeartbeat(c.root(), string(key)) {
+	if historyclient.IsHeartbeat(c.root(), string(key)) {
 		return false
 	}
 	path := c.Prefix.ResourcePath(key)
@@ -247,7 +247,7 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 		if err := c.before(&one); err != nil {
 			return err
 		}
-		past := history.Past{Plain: c.note}
+		past := historyclient.Past{Plain: c.note}
 		if one.before != nil {
 			past.Tell(one.before)
 		}

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -36,7 +36,7 @@ type told struct {
 // Before is the revision before it.
 func (t *told) Before() int64 { return t.Revision - 1 }
 
-func (c *console) tellOf(r *history.Record) told {
+func (c *console) tellOf(r *historyclient.Record) told {
 	return told{
 		Short: c.short(r.Key), Revision: r.Revision, Millis: r.Millis, Key: r.Key, What: r.What, IsStatus: r.OnlyStatus(),
 		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Authors()), Notes: r.Summary(),
@@ -104,7 +104,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	before := history.Past{Plain: c.note}
+	before := historyclient.Past{Plain: c.note}
 	for i, v := range last {
 		if t := c.tellOf(before.Tell(v)); i > 0 || !isCut {
 			p.Versions = append(p.Versions, t)

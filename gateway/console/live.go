@@ -9,7 +9,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -83,7 +83,7 @@ func (c *console) since(r *http.Request, from int64) (answer changes, err error)
 		return answer, err
 	}
 	// In a large cluster there would be nothing else to see.
-	s.hidesHeartbeats = q.Get("all") != "yes" && !history.IsHeartbeat(c.root(), prefix)
+	s.hidesHeartbeats = q.Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
@@ -137,7 +137,7 @@ type stretch struct {
 // changesIn adds the changes of a stretch, and says where to go on if there are more than fit.
 func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
-		if s.hidesHeartbeats && history.IsHeartbeat(c.root(), string(e.Kv.Key)) {
+		if s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {
 			return nil
 		}
 		if n := len(to.Changes); n == maxChanges {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -33,8 +33,8 @@ func (c *console) zoned(next http.Handler) http.Handler {
 				q.Del(name)
 				continue
 			}
-			local, err := history.ParseMoment(text, there)
-			if utc, uerr := history.ParseMoment(text, now.UTC()); err == nil && (uerr != nil || local.GetTime() != utc.GetTime()) {
+			local, err := historyclient.ParseMoment(text, there)
+			if utc, uerr := historyclient.ParseMoment(text, now.UTC()); err == nil && (uerr != nil || local.GetTime() != utc.GetTime()) {
 				text = time.UnixMilli(local.GetTime()).UTC().Format(time.RFC3339)
 			}
 			q.Set(name, text)
@@ -55,7 +55,7 @@ func (c *console) momentOf(text string) (member.Moment, error) {
 // beginOf reads a parameter that says from when on something is asked for; the zero Moment is the
 // beginning.
 func (c *console) beginOf(text string) (member.Moment, error) {
-	m, err := history.MomentOf(text, c.Clock.Now().UTC())
+	m, err := historyclient.MomentOf(text, c.Clock.Now().UTC())
 	if err != nil {
 		return member.Moment{}, badRequest{err}
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
-	"github.com/pebbledash/pebbledash/storage/archive"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -177,8 +177,8 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	now := c.Clock.Now()
 	replaced := map[string][]int64{}
 	_, err = c.Source.Replaced(r.Context(), func(begin time.Time, resource string, bytes int64) {
-		const steps = int(replacedSpan / archive.Step)
-		i := steps - 1 - int(now.Sub(begin)/archive.Step)
+		const steps = int(replacedSpan / history.Step)
+		i := steps - 1 - int(now.Sub(begin)/history.Step)
 		if i < 0 || i >= steps {
 			return
 		}

@@ -22,7 +22,7 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/registry/rest"
 
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
@@ -246,7 +246,7 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 	if m.Time, err = time.Parse(time.RFC3339, text); err == nil {
 		return m, nil
 	}
-	return history.MomentOf(text, now)
+	return historyclient.MomentOf(text, now)
 }
 
 // place is what a key says of its object.
@@ -291,7 +291,7 @@ type page struct {
 	*query
 	may     func(key []byte) (bool, error)
 	list    v1alpha1.ObjectVersionList
-	past    history.Past
+	past    historyclient.Past
 	bytes   int
 	scanned int
 	marked  bookmark
@@ -308,7 +308,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many histories are read at once", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, may: may, past: history.Past{Plain: func(_, value []byte) string {
+	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Plain: func(_, value []byte) string {
 		return fmt.Sprintf("%d bytes that are no object", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
@@ -381,7 +381,7 @@ func microTime(t time.Time) *metav1.MicroTime {
 // read is not enough: a client's token says where to begin.
 func (q *query) wants(at *place) bool {
 	switch {
-	case q.path == "" && history.IsHeartbeat("", at.path),
+	case q.path == "" && historyclient.IsHeartbeat("", at.path),
 		q.path != "" && q.path != at.path,
 		q.name != "" && q.name != at.name:
 		return false

@@ -233,7 +233,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if configured {
 		a.g.cfg.Observer.Configured()
 	}
-	Tell(later) // The loop goes on meanwhile.
+	Notify(later) // The loop goes on meanwhile.
 	return n, nil
 }
 

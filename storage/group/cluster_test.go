@@ -293,7 +293,7 @@ func (n *node) close() {
 
 // turn is one turn of the group's loop.
 func (n *node) turn() {
-	var box letters
+	var box inputs
 	n.group.inbox.take(&box)
 	n.group.handle(&box)
 	n.group.evaluate()
@@ -511,7 +511,7 @@ func (c *cluster) request() {
 		op = &evaluate.Compact{Revision: c.shown - c.rng.Int64N(20)}
 	}
 	k.p = later(op)
-	c.sequencer().group.DoLater([]*Proposal{k.p})
+	c.sequencer().group.DoAsync([]*Proposal{k.p})
 }
 
 // answers looks which clients were answered.
@@ -791,7 +791,7 @@ func (c *cluster) run(faults bool) {
 	}
 	c.settle()
 	last := later(put("last", "x"))
-	c.sequencer().group.DoLater([]*Proposal{last})
+	c.sequencer().group.DoAsync([]*Proposal{last})
 	c.settle()
 	require.True(c.t, last.Answered())
 	require.NoError(c.t, last.err)

@@ -137,7 +137,7 @@ func TestEntriesKeepTheirMemory(t *testing.T) {
 			ps[i] = &Proposal{}
 			ps[i].Set(t.Context(), &evaluate.Put{Key: fmt.Append(nil, i), Value: values[i]}, &audience)
 		}
-		r.DoLater(ps)
+		r.DoAsync(ps)
 		<-told
 		for i, p := range ps {
 			res, err := p.Outcome()

@@ -54,7 +54,7 @@ func (w *LogWriter) first(n int) []appendRequest {
 // of them is a call.
 type Hand struct {
 	*Group
-	box   letters
+	box   inputs
 	ticks chan time.Time
 }
 
@@ -177,7 +177,7 @@ func (h *Hand) Die() {
 // request is Answered.
 func (h *Hand) Propose(ctx context.Context, op evaluate.Op) *Proposal {
 	p := &Proposal{ctx: ctx, Op: op, size: evaluate.Size(op), done: make(chan struct{})}
-	h.DoLater([]*Proposal{p})
+	h.DoAsync([]*Proposal{p})
 	return p
 }
 

@@ -173,7 +173,7 @@ type Group struct {
 	leaderless int
 	// ticks are the clock's, nil until the loop runs; between is what meanwhile takes.
 	ticks   <-chan time.Time
-	between letters
+	between inputs
 	// ledTerm is the term that Observer.Leads was told of, 0 for none.
 	ledTerm uint64
 	seq     seqState
@@ -334,7 +334,7 @@ func (g *Group) run() {
 			g.rn.Tick()
 		}
 	}
-	var box letters
+	var box inputs
 	for {
 		g.handleReady()
 		g.inbox.rest(g.role == raft.StateLeader && g.appending > 0) // see room
@@ -388,7 +388,7 @@ func (g *Group) tick() {
 }
 
 // handle takes in what has arrived.
-func (g *Group) handle(box *letters) {
+func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
 	// Before the calls: who leaves one may know that this is applied.
 	for _, a := range box.applied {

@@ -145,7 +145,7 @@ func TestLargeMessage(t *testing.T) {
 	require.Equal(t, 3, again.seen.batches, "the fence begins one of its own")
 	require.Len(t, again.seen.events, 5)
 	require.Equal(t, last, again.AppliedIndex())
-	var box letters
+	var box inputs
 	again.inbox.take(&box)
 	require.Len(t, box.applied, 3)
 	require.Nil(t, box.applied[0].response)
@@ -292,10 +292,10 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// listener is an Audience by its address.
+// listener is a Listener by its address.
 type listener func([]*Proposal)
 
-func (l *listener) Told(ps []*Proposal) { (*l)(ps) }
+func (l *listener) Finished(ps []*Proposal) { (*l)(ps) }
 
 // TestTellTellsEachItsOwn: those of several audiences may be answered together.
 func TestTellTellsEachItsOwn(t *testing.T) {
@@ -306,7 +306,7 @@ func TestTellTellsEachItsOwn(t *testing.T) {
 		audiences[i] = func(ps []*Proposal) {
 			require.Zero(t, told[i], "all at once")
 			for _, p := range ps {
-				require.Same(t, &audiences[i], p.told)
+				require.Same(t, &audiences[i], p.listener)
 			}
 			told[i] = len(ps)
 		}
@@ -315,7 +315,7 @@ func TestTellTellsEachItsOwn(t *testing.T) {
 		ps[i] = new(Proposal)
 		ps[i].Set(t.Context(), unchanged("a"), &audiences[i%3%2])
 	}
-	Tell(ps)
+	Notify(ps)
 	require.Equal(t, [2]int{5, 2}, told)
 }
 
@@ -337,7 +337,7 @@ func TestAbandonedRequestsKeepNobodyOut(t *testing.T) {
 	request := func(ctx context.Context) {
 		l := new(Proposal)
 		l.Set(ctx, unchanged("a"), &audience)
-		r.DoLater([]*Proposal{l})
+		r.DoAsync([]*Proposal{l})
 	}
 	for i := range 4 * maxQueued {
 		ctx, cancel := context.WithCancel(t.Context())

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// letters is what can arrive for the loop.
-type letters struct {
+// inputs is what can arrive for the loop.
+type inputs struct {
 	proposals []*Proposal
 	reads     []*read
 	steps     []*raftpb.Message
@@ -17,7 +17,7 @@ type letters struct {
 	calls []func()
 }
 
-func (l *letters) reset() {
+func (l *inputs) reset() {
 	clear(l.proposals)
 	clear(l.reads)
 	clear(l.steps)
@@ -57,9 +57,9 @@ type inbox struct {
 	queued, reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below; nothing is taken after it
-	box    letters
+	box    inputs
 	closed bool
-	// appends says that the loop waits for an append, of which a letter will tell, and evaluates
+	// appends says that the loop waits for an append, of which an input will tell, and evaluates
 	// nothing before: what is for evaluation need not wake it.
 	appends bool
 }
@@ -71,11 +71,11 @@ func (in *inbox) signal() {
 	}
 }
 
-// put adds letters, and wakes the loop.
-func (in *inbox) put(add func(*letters) error) error { return in.leave(true, add) }
+// put adds inputs, and wakes the loop.
+func (in *inbox) put(add func(*inputs) error) error { return in.leave(true, add) }
 
-// leave is put, but that letters which are not urgent do not wake a loop that waits for an append.
-func (in *inbox) leave(urgent bool, add func(*letters) error) error {
+// leave is put, but that inputs which are not urgent do not wake a loop that waits for an append.
+func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	in.mu.Lock()
 	if in.closed {
 		in.mu.Unlock()
@@ -98,7 +98,7 @@ func (in *inbox) rest(appends bool) {
 }
 
 func (in *inbox) read(r *read) error {
-	return in.put(func(l *letters) error {
+	return in.put(func(l *inputs) error {
 		if in.reading.Load() >= maxQueued {
 			return ErrTooManyRequests
 		}
@@ -110,21 +110,21 @@ func (in *inbox) read(r *read) error {
 
 // step takes a raft message. One that comes after the end is dropped.
 func (in *inbox) step(m *raftpb.Message) {
-	_ = in.put(func(l *letters) error { l.steps = append(l.steps, m); return nil })
+	_ = in.put(func(l *inputs) error { l.steps = append(l.steps, m); return nil })
 }
 
 func (in *inbox) apply(a appliedNote) error {
 	// Evaluation has to know it before it goes on. What else there may be is waited for.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
-	return in.leave(urgent, func(l *letters) error { l.applied = append(l.applied, a); return nil })
+	return in.leave(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }
 
 func (in *inbox) call(f func()) error {
-	return in.put(func(l *letters) error { l.calls = append(l.calls, f); return nil })
+	return in.put(func(l *inputs) error { l.calls = append(l.calls, f); return nil })
 }
 
 // take swaps what has arrived for the emptied box.
-func (in *inbox) take(box *letters) {
+func (in *inbox) take(box *inputs) {
 	in.mu.Lock()
 	in.box, *box = *box, in.box
 	in.appends = false
@@ -133,18 +133,18 @@ func (in *inbox) take(box *letters) {
 
 // takeRaft takes what has arrived for raft alone: messages and questions whether this
 // replica leads. box is empty.
-func (in *inbox) takeRaft(box *letters) {
+func (in *inbox) takeRaft(box *inputs) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.box.steps, box.steps = box.steps, in.box.steps
 	in.box.reads, box.reads = box.reads, in.box.reads
 }
 
-func (in *inbox) close() letters {
+func (in *inbox) close() inputs {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.closed = true
 	box := in.box
-	in.box = letters{}
+	in.box = inputs{}
 	return box
 }

@@ -10,7 +10,7 @@ import (
 // TestInboxWakes: a loop that waits for an append is woken by it, and by what does not wait for it.
 func TestInboxWakes(t *testing.T) {
 	in := inbox{wake: make(chan struct{}, 1)}
-	var box letters
+	var box inputs
 	wakes := func() bool {
 		select {
 		case <-in.wake:
@@ -22,7 +22,7 @@ func TestInboxWakes(t *testing.T) {
 		}
 	}
 	request := func() error {
-		return in.leave(false, func(l *letters) error { l.proposals = append(l.proposals, &Proposal{}); return nil })
+		return in.leave(false, func(l *inputs) error { l.proposals = append(l.proposals, &Proposal{}); return nil })
 	}
 
 	in.rest(false)

@@ -129,7 +129,7 @@ func later(op evaluate.Op) *Proposal {
 // propose sends a request to a replica and lets it be evaluated.
 func (n *node) propose(op evaluate.Op) *Proposal {
 	p := later(op)
-	n.group.DoLater([]*Proposal{p})
+	n.group.DoAsync([]*Proposal{p})
 	n.turn()
 	return p
 }
@@ -483,7 +483,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	r.post(func() { require.NoError(t, r.rn.Propose([]byte{99, 1})) })
 	require.ErrorContains(t, <-r.fatal, "format 99, kind 1 is not known")
 	p := later(put("after", 1))
-	r.DoLater([]*Proposal{p})
+	r.DoAsync([]*Proposal{p})
 	for range 2 { // The second call finds done what the first came with.
 		turned := make(chan struct{})
 		r.post(func() { close(turned) })

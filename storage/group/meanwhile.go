@@ -20,7 +20,7 @@ func (g *Group) meanwhile() {
 }
 
 // handleRaft takes in what has arrived for raft.
-func (g *Group) handleRaft(box *letters) {
+func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {
 		case raftpb.MsgStorageAppend:

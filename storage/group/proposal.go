@@ -9,42 +9,42 @@ import (
 )
 
 // Proposal is one request on its way through a group. Do makes one and waits. Who does not wait
-// Sets one, gives it to DoLater with others, and is told of the outcome: those that one commit has
+// Sets one, gives it to DoAsync with others, and is told of the outcome: those that one commit has
 // answered are told together.
 type Proposal struct {
 	// Caller is whose request it is.
 	Caller any
-	// Taker is who is given it.
-	Taker Taker
+	// Executor is who is given it.
+	Executor Executor
 	// Op is what is asked for.
 	Op evaluate.Op
 
 	ctx  context.Context
 	size int
-	// res and err are set when done is closed, or told is called.
-	res  evaluate.Result
-	err  error
-	done chan struct{}
-	told Audience
+	// res and err are set when done is closed, or listener is called.
+	res      evaluate.Result
+	err      error
+	done     chan struct{}
+	listener Listener
 	// trace is nil if the request is not traced.
 	trace *tracing.Request
 }
 
-// Taker is who has taken a Proposal: a Group, or who passes it on to another member.
-type Taker interface {
+// Executor is who has taken a Proposal: a Group, or who passes it on to another member.
+type Executor interface {
 	// Abandoned is told that the caller does not wait for the outcome any more.
 	Abandoned()
 }
 
-// Audience is told of the outcomes of proposals.
-type Audience interface {
-	// Told is given those that were answered together. It may not wait for anything.
-	Told(ps []*Proposal)
+// Listener is told of the outcomes of proposals.
+type Listener interface {
+	// Finished is given those that were answered together. It may not wait for anything.
+	Finished(ps []*Proposal)
 }
 
 // Set says what is asked for, and who is told, which must be comparable.
-func (p *Proposal) Set(ctx context.Context, op evaluate.Op, told Audience) {
-	*p = Proposal{Caller: p.Caller, Taker: p.Taker, Op: op, ctx: ctx, size: evaluate.Size(op), told: told}
+func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
+	*p = Proposal{Caller: p.Caller, Executor: p.Executor, Op: op, ctx: ctx, size: evaluate.Size(op), listener: listener}
 }
 
 // Context is what Set was given.
@@ -60,12 +60,12 @@ func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
 // GiveUp counts a request whose caller does not wait for the outcome any more. If its context
 // has ended before it is evaluated, it has no effect.
-func (p *Proposal) GiveUp() { p.Taker.Abandoned() }
+func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
-// Abandoned implements Taker.
+// Abandoned implements Executor.
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
-// Answer sets the outcome of a proposal that no Group has. Tell has to follow.
+// Answer sets the outcome of a proposal that no Group has. Notify has to follow.
 func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
 
 func (p *Proposal) fail(err error) {
@@ -78,7 +78,7 @@ func (p *Proposal) fail(err error) {
 // whether the request takes effect is not known.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Op: op, ctx: ctx, size: evaluate.Size(op), done: make(chan struct{})}
-	g.DoLater([]*Proposal{p})
+	g.DoAsync([]*Proposal{p})
 	select {
 	case <-p.done:
 		return p.res, p.err
@@ -88,9 +88,9 @@ func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error)
 	}
 }
 
-// DoLater begins requests that come together. Those that the group does not take are answered
+// DoAsync begins requests that come together. Those that the group does not take are answered
 // before it returns.
-func (g *Group) DoLater(ps []*Proposal) {
+func (g *Group) DoAsync(ps []*Proposal) {
 	if g.cfg.Traced {
 		for _, p := range ps {
 			p.trace = tracing.From(p.ctx)
@@ -98,7 +98,7 @@ func (g *Group) DoLater(ps []*Proposal) {
 		}
 	}
 	taken := 0
-	err := g.inbox.leave(false, func(box *letters) error {
+	err := g.inbox.leave(false, func(box *inputs) error {
 		for _, p := range ps {
 			if g.inbox.queued.Load() >= maxQueued {
 				break
@@ -122,12 +122,12 @@ func (g *Group) DoLater(ps []*Proposal) {
 }
 
 // finish tells those who wait for proposals that res and err are set.
-func finish(ps ...*Proposal) { Tell(finishNow(nil, ps)) }
+func finish(ps ...*Proposal) { Notify(finishNow(nil, ps)) }
 
-// finishNow is finish, but that it adds those to later who are to be told by Tell.
+// finishNow is finish, but that it adds those to later who are to be told by Notify.
 func finishNow(later, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
-		if p.told == nil {
+		if p.listener == nil {
 			close(p.done)
 		} else {
 			later = append(slices.Grow(later, len(ps)-i), p)
@@ -136,27 +136,27 @@ func finishNow(later, ps []*Proposal) []*Proposal {
 	return later
 }
 
-// Tell tells those who do not wait of outcomes, each of its own together.
-func Tell(ps []*Proposal) {
+// Notify tells those who do not wait of outcomes, each of its own together.
+func Notify(ps []*Proposal) {
 	for len(ps) > 0 {
-		told := ps[0].told
+		listener := ps[0].listener
 		n := 1
-		for n < len(ps) && ps[n].told == told {
+		for n < len(ps) && ps[n].listener == listener {
 			n++
 		}
 		if n == len(ps) { // most often
-			told.Told(ps)
+			listener.Finished(ps)
 			return
 		}
 		var own, others []*Proposal
 		for _, p := range ps {
-			if p.told == told {
+			if p.listener == listener {
 				own = append(own, p)
 			} else {
 				others = append(others, p)
 			}
 		}
-		told.Told(own)
+		listener.Finished(own)
 		ps = others
 	}
 }

@@ -12,9 +12,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -49,9 +49,9 @@ type Dir struct {
 	logsErr error
 	state   *engine.DB
 	guarded *engine.Guard
-	// archive is nil if there is none, or if archiveErr says why it can't be read.
-	archive    *archive.Archive
-	archiveErr error
+	// history is nil if there is none, or if historyErr says why it can't be read.
+	history    *history.Store
+	historyErr error
 }
 
 // Open opens a data directory. It returns member.ErrLocked if a member runs in it.
@@ -76,9 +76,9 @@ func Open(cfg Config) (*Dir, error) {
 	if err != nil {
 		return nil, errors.Join(&Damage{"", fmt.Sprintf("a database can't be opened: %v", err)}, d.Close())
 	}
-	d.archive, d.archiveErr = archive.Look(archive.Config{Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix())})
-	if errors.Is(d.archiveErr, fs.ErrNotExist) {
-		d.archiveErr = nil
+	d.history, d.historyErr = history.Look(history.Config{Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix())})
+	if errors.Is(d.historyErr, fs.ErrNotExist) {
+		d.historyErr = nil
 	}
 	return d, nil
 }
@@ -94,8 +94,8 @@ func (d *Dir) guard(fn func() error) error { return d.guarded.Do(fn) }
 
 // Close gives the directory back.
 func (d *Dir) Close() error {
-	if d.archive != nil {
-		_ = d.archive.Close() // as below
+	if d.history != nil {
+		_ = d.history.Close() // as below
 	}
 	// Nothing was written. What Pebble has left open when it met damage it complains about here.
 	if d.state != nil {
@@ -283,8 +283,8 @@ func prefixSpan(prefix []byte) mvcc.Span {
 // History calls fn for every version of a key that is kept, from the oldest to the
 // newest: those that a compaction has freed, too. What fn is given is valid only within it.
 func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) error) error {
-	if d.archiveErr != nil {
-		return fmt.Errorf("the history can't be read: %w", d.archiveErr)
+	if d.historyErr != nil {
+		return fmt.Errorf("the history can't be read: %w", d.historyErr)
 	}
 	found := map[mvcc.Revision]*mvcc.Version{}
 	add := func(v *mvcc.Version) error {
@@ -302,8 +302,8 @@ func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) er
 		}
 		return space.Store(space.Of(key)).History(ctx, key, add)
 	})
-	if err == nil && d.archive != nil {
-		err = d.archive.Read(ctx, mvcc.SpanOf(key, nil), time.Time{}, archive.Latest, add)
+	if err == nil && d.history != nil {
+		err = d.history.Read(ctx, mvcc.SpanOf(key, nil), time.Time{}, history.Latest, add)
 	}
 	if err != nil {
 		return err

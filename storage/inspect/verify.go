@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -75,15 +75,15 @@ func (d *Dir) checkLogs() error {
 
 // VerifyHistory is Verify for the versions that compactions have freed. there says whether there
 // are any.
-func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v archive.Verified, there bool, err error) {
+func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, there bool, err error) {
 	switch {
-	case d.archiveErr != nil:
-		report(d.archiveErr.Error())
+	case d.historyErr != nil:
+		report(d.historyErr.Error())
 		return v, true, nil
-	case d.archive == nil:
+	case d.history == nil:
 		return v, false, nil
 	}
-	if v, err = d.archive.Verify(ctx, report); err != nil && ctx.Err() == nil {
+	if v, err = d.history.Verify(ctx, report); err != nil && ctx.Err() == nil {
 		report(err.Error())
 		err = nil
 	}

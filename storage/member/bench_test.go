@@ -151,7 +151,7 @@ type benchWriter struct {
 	failed  func(...any)
 }
 
-func (w *benchWriter) Told(ps []*group.Proposal) {
+func (w *benchWriter) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		if _, err := p.Outcome(); err != nil {
 			w.failed(err)
@@ -161,7 +161,7 @@ func (w *benchWriter) Told(ps []*group.Proposal) {
 }
 
 func (w *benchWriter) put(ps []*group.Proposal) {
-	all := w.m.Together()
+	all := w.m.NewWriteBatch()
 	for _, p := range ps {
 		n := w.left.Add(-1)
 		if n < 0 {
@@ -176,7 +176,7 @@ func (w *benchWriter) put(ps []*group.Proposal) {
 			w.failed("a put that does not go together")
 		}
 	}
-	all.Begin()
+	all.Submit()
 }
 
 // openCluster opens three members on the machine's disk.

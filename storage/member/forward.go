@@ -19,7 +19,7 @@ import (
 
 // forwarded is a request that the sequencer is asked to do, at the member that asks.
 type forwarded struct {
-	peer.Later
+	peer.AsyncCall
 	member   *Member
 	proposal *group.Proposal
 	checked  TableVersion
@@ -29,20 +29,20 @@ type forwarded struct {
 	abandoned bool
 }
 
-// Abandoned implements group.Taker.
+// Abandoned implements group.Executor.
 func (f *forwarded) Abandoned() {
 	f.GiveUp()
 	f.member.unshown.abandon(f)
 }
 
 // addAway adds a request that the sequencer is to do.
-func (t *Together) addAway(l *group.Proposal, checked TableVersion) bool {
+func (t *WriteBatch) addAway(l *group.Proposal, checked TableVersion) bool {
 	if t.member.peers == nil || !isShort(l.Op) {
 		return false
 	}
 	f := &forwarded{member: t.member, proposal: l, checked: checked}
 	f.Caller = f
-	l.Taker = f
+	l.Executor = f
 	t.away = append(t.away, f)
 	return true
 }
@@ -64,7 +64,7 @@ func (m *Member) forward(fs []*forwarded) {
 		size += f.proposal.Size() + head
 	}
 	buf := make([]byte, 0, size)
-	calls := make([]*peer.Later, len(fs))
+	calls := make([]*peer.AsyncCall, len(fs))
 	for i, f := range fs {
 		start := len(buf)
 		f.Method = methodDo
@@ -75,13 +75,13 @@ func (m *Member) forward(fs []*forwarded) {
 		buf = codec.AppendOp(buf, f.proposal.Op)
 		f.Payload = buf[start:len(buf):len(buf)]
 		m.trace(f.proposal.Context()).Mark(tracing.Forwarded)
-		calls[i] = &f.Later
+		calls[i] = &f.AsyncCall
 	}
-	m.peers.CallLater(m.remoteSequencer(), calls) // Calls to member 0 fail as not sent.
+	m.peers.CallAsync(m.remoteSequencer(), calls) // Calls to member 0 fail as not sent.
 }
 
 // returned is told of the sequencer's answers.
-func (m *Member) returned(calls []*peer.Later) {
+func (m *Member) returned(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
 	var newest int64
@@ -107,7 +107,7 @@ func (m *Member) returned(calls []*peer.Later) {
 		newest = max(newest, res.Revision)
 		done = append(done, f)
 	}
-	group.Tell(failed)
+	group.Notify(failed)
 	if len(done) > 0 {
 		m.line.Saw(newest)
 		m.unshown.add(done)
@@ -124,7 +124,7 @@ func (m *Member) showAnswers() {
 	for _, p := range shown {
 		m.trace(p.Context()).Mark(tracing.Ready)
 	}
-	group.Tell(shown)
+	group.Notify(shown)
 }
 
 // endAnswers tells those whose changes this member will not show any more.
@@ -133,7 +133,7 @@ func (m *Member) endAnswers() {
 	for _, p := range rest {
 		p.Answer(evaluate.Result{}, group.ErrStopped)
 	}
-	group.Tell(rest)
+	group.Notify(rest)
 }
 
 // unshown are requests that the sequencer has answered, and whose changes this member does not show
@@ -199,20 +199,20 @@ type served struct {
 // how long an answer that is encoded by who has committed it: others wait for them.
 const maxServedBytes = 64 << 10
 
-// serveTogether takes what another member asks, all of one frame.
-func (m *Member) serveTogether(_ uint64, calls []*peer.Incoming) {
-	all := m.Together()
+// serveBatch takes what another member asks, all of one frame.
+func (m *Member) serveBatch(_ uint64, calls []*peer.Incoming) {
+	all := m.NewWriteBatch()
 	for _, c := range calls {
 		if !m.serveLater(&all, c) {
 			c.Serve()
 		}
 	}
-	all.Begin()
+	all.Submit()
 }
 
 // serveLater adds a request to those that the sequencer does together. It returns false if handler's
 // Call has to answer.
-func (m *Member) serveLater(all *Together, c *peer.Incoming) bool {
+func (m *Member) serveLater(all *WriteBatch, c *peer.Incoming) bool {
 	payload, checked := c.Payload(), TableVersion{}
 	if !m.isSequencer.Load() || len(payload) > maxServedBytes {
 		return false
@@ -245,8 +245,8 @@ func (m *Member) serveLater(all *Together, c *peer.Incoming) bool {
 // answersAway answers other members.
 type answersAway struct{ m *Member }
 
-// Told implements group.Audience.
-func (answersAway) Told(ps []*group.Proposal) {
+// Finished implements group.Listener.
+func (answersAway) Finished(ps []*group.Proposal) {
 	var answers peer.Answers
 	var buf []byte
 	for _, p := range ps {

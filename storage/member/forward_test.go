@@ -27,7 +27,7 @@ type crowd struct {
 	each func(*group.Proposal)
 }
 
-func (c *crowd) Told(ps []*group.Proposal) {
+func (c *crowd) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		if c.each != nil {
 			c.each(p)
@@ -39,7 +39,7 @@ func (c *crowd) Told(ps []*group.Proposal) {
 // together has a member do requests together, which all have to be taken.
 func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*group.Proposal {
 	n.c.t.Helper()
-	all := n.Together()
+	all := n.NewWriteBatch()
 	ps := make([]*group.Proposal, len(ops))
 	for i, op := range ops {
 		p := &group.Proposal{}
@@ -48,12 +48,12 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 		ps[i] = p
 	}
 	c.Add(len(ops))
-	all.Begin()
+	all.Submit()
 	return ps
 }
 
-// TestTogetherAnywhere: who is answered by any member finds there what was changed.
-func TestTogetherAnywhere(t *testing.T) {
+// TestWriteBatchAnywhere: who is answered by any member finds there what was changed.
+func TestWriteBatchAnywhere(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
 		cfg.Traced = true
@@ -111,9 +111,9 @@ func TestTogetherAnywhere(t *testing.T) {
 	c.same()
 }
 
-// TestTogetherWhileTheLeadMoves: each outcome is true, whoever is asked and whoever becomes the
+// TestWriteBatchWhileTheLeadMoves: each outcome is true, whoever is asked and whoever becomes the
 // sequencer meanwhile.
-func TestTogetherWhileTheLeadMoves(t *testing.T) {
+func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	var mu sync.Mutex
 	outcomes := map[string]error{}

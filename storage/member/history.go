@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -14,8 +14,8 @@ import (
 type HistoryConfig struct {
 	// Limits are for all resources, Resources for those that have others, by their paths
 	// below Prefix (route.PathOf).
-	archive.Limits
-	Resources map[string]archive.Limits
+	history.Limits
+	Resources map[string]history.Limits
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
 }
@@ -31,7 +31,7 @@ func (m *Member) openHistory() error {
 		return nil
 	}
 	c := m.cfg.History
-	a, err := archive.Open(archive.Config{
+	a, err := history.Open(history.Config{
 		Dir: dir, FS: m.cfg.FS, Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources,
 		Clock: m.cfg.Clock, Logger: m.cfg.Logger, Closed: func() int64 { return m.line.Closed() },
 	})

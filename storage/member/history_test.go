@@ -8,16 +8,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 func withHistory(cfg *member.Config) {
-	cfg.History = &member.HistoryConfig{Limits: archive.Limits{Retention: time.Hour, MaxBytes: 1 << 30}, Prefix: "/registry"}
+	cfg.History = &member.HistoryConfig{Limits: history.Limits{Retention: time.Hour, MaxBytes: 1 << 30}, Prefix: "/registry"}
 }
 
 // TestHistory has versions that compactions have freed read from the data directories, also of a

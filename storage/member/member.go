@@ -16,10 +16,10 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -222,7 +222,7 @@ type Member struct {
 	points    points
 
 	// archive has the history; it is nil if there is none.
-	archive     *archive.Archive
+	archive     *history.Store
 	checkpoints checkpoints
 	scrub       *scrubber
 	// deleted is told that there are tombstones to be written.

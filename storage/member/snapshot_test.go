@@ -68,7 +68,7 @@ func restored(t *testing.T, path string, routes *route.Table) *member.Member {
 	return start(t, fs, routes)
 }
 
-func history(t *testing.T, m *member.Member, to int64) (out []string) {
+func allChanges(t *testing.T, m *member.Member, to int64) (out []string) {
 	t.Helper()
 	from := max(m.Compacted(), 1)
 	require.NoError(t, m.Changes(t.Context(), []byte{0}, []byte{0}, from, to, func(e *mvccpb.Event) error {
@@ -88,7 +88,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 	// What a compaction frees may be seen until it is deleted.
 	require.NoError(t, want.CompactWait(ctx, want.Compacted()))
 	require.NoError(t, got.CompactWait(ctx, got.Compacted()))
-	require.Equal(t, history(t, want, want.Revision()), history(t, got, want.Revision()))
+	require.Equal(t, allChanges(t, want, want.Revision()), allChanges(t, got, want.Revision()))
 	for rev := max(want.Compacted(), 1); rev <= want.Revision(); rev++ {
 		all := &evaluate.Range{Key: []byte{0}, End: []byte{0}, Revision: rev}
 		a, err := want.Read(ctx, all, false, member.TableVersion{})

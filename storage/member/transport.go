@@ -24,7 +24,7 @@ func (m *Member) openPeers() error {
 		return nil
 	}
 	m.peers = peer.New(peer.Config{
-		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, Together: m.serveTogether, Answered: m.returned,
+		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.serveBatch, Answered: m.returned,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.origin(),
 		FirstState: string(m.origin.encode()), AdmitFirstState: m.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -166,7 +166,7 @@ func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*V
 }
 
 // history returns the archive, nil if there is none, or none that can be read.
-func (m *Member) history() *archive.Archive {
+func (m *Member) history() *history.Store {
 	if m.archive == nil || m.archive.Err() != nil {
 		return nil
 	}
@@ -243,7 +243,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 }
 
 // Replaced calls fn with the bytes of keys and values that were replaced or deleted of each resource, by when: from
-// begin on for archive.Step. Resources have their paths below --etcd-prefix. It knows what the history
+// begin on for history.Step. Resources have their paths below --etcd-prefix. It knows what the history
 // has, and returns false if there is none.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.reading(ctx, func(ctx context.Context) error {
@@ -252,7 +252,7 @@ func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource
 			return nil
 		}
 		ok = true
-		return a.UsageOverTime(ctx, func(begin time.Time, resource string, u archive.Usage) { fn(begin, resource, u.Bytes) })
+		return a.UsageOverTime(ctx, func(begin time.Time, resource string, u history.Usage) { fn(begin, resource, u.Bytes) })
 	})
 	return ok, err
 }
@@ -415,7 +415,7 @@ func (m *Member) fill(ctx context.Context, w *window, span mvcc.Span) error {
 	}
 	// What is not in the state any more was in the archive before: so the archive comes second.
 	for _, r := range m.replicas {
-		if err := m.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, archive.ErrNextSlot) {
+		if err := m.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err
 		}
 	}
@@ -491,11 +491,11 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has says whether a version is in the window. It returns archive.ErrNextSlot if those that follow
+// has says whether a version is in the window. It returns history.ErrNextSlot if those that follow
 // are not, either.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.ended && bytes.Compare(key, w.hi.key) > 0 {
-		return false, archive.ErrNextSlot
+		return false, history.ErrNextSlot
 	}
 	inside := rev.Main <= w.wanted.To && w.lo.compare(key, rev) <= 0 && (!w.ended || w.hi.compare(key, rev) > 0)
 	if !inside || w.visible == nil {
@@ -535,7 +535,7 @@ func (w *window) shows(i int) bool {
 	return w.ended && bytes.Equal(w.hi.key, v.Key) // The next window has what replaced it.
 }
 
-// add takes a version. It returns archive.ErrNextSlot if those that follow are not in the
+// add takes a version. It returns history.ErrNextSlot if those that follow are not in the
 // window.
 func (w *window) add(v *mvcc.Version) error {
 	if ok, err := w.has(v.Key, v.Rev); err != nil || !ok {

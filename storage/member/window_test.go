@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -59,7 +59,7 @@ func TestWindow(t *testing.T) {
 			windows++
 			for _, r := range runs {
 				for i := range r {
-					if err := w.add(&r[i]); errors.Is(err, archive.ErrNextSlot) {
+					if err := w.add(&r[i]); errors.Is(err, history.ErrNextSlot) {
 						break
 					}
 				}

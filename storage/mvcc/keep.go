@@ -17,9 +17,9 @@ type Keeper interface {
 	Begin(from, to int64)
 	// Most is about how many bytes may come between Begin and Kept.
 	Most() int64
-	// Together returns up to where the changes from revision rev on are looked at together. What they
+	// BatchEnd returns up to where the changes from revision rev on are looked at together. What they
 	// have replaced comes by key, and of a key from the newest to the oldest.
-	Together(rev int64) (last int64)
+	BatchEnd(rev int64) (last int64)
 	// Wants says whether a version of a key is to be kept that a compaction at revision by, and none
 	// before it, frees: that which has replaced it, or the next if it is a deletion.
 	Wants(key []byte, by int64) bool

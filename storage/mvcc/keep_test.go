@@ -53,7 +53,7 @@ func (k *keeper) Begin(from, to int64) {
 
 func (k *keeper) Most() int64 { return k.most }
 
-func (k *keeper) Together(rev int64) int64 {
+func (k *keeper) BatchEnd(rev int64) int64 {
 	require.Greater(k.t, rev, k.together)
 	k.together, k.last = rev+int64(k.rng.IntN(40)), nil
 	return k.together

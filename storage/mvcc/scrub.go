@@ -207,7 +207,7 @@ func (r *scrubRound) lookAll(it *engine.Iterator) error {
 	}
 	r.keeper.Begin(r.from, r.to)
 	for rest := r.changes; len(rest) > 0; {
-		last := r.keeper.Together(rest[0].rev.Main)
+		last := r.keeper.BatchEnd(rest[0].rev.Main)
 		n := 1
 		for n < len(rest) && rest[n].rev.Main <= last {
 			n++

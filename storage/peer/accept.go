@@ -325,7 +325,7 @@ func (s *inbound) begin(r *record) error {
 		s.t.metrics.busyCalls.Inc()
 		return s.fail(c.id, failure{class: classBusy})
 	}
-	if s.t.cfg.Together == nil {
+	if s.t.cfg.HandleBatch == nil {
 		c.Serve()
 	} else {
 		s.came = append(s.came, c)
@@ -336,7 +336,7 @@ func (s *inbound) begin(r *record) error {
 // handOver passes the calls on that a frame has brought.
 func (s *inbound) handOver() {
 	if len(s.came) > 0 {
-		s.t.cfg.Together(s.member, s.came)
+		s.t.cfg.HandleBatch(s.member, s.came)
 		clear(s.came)
 		s.came = s.came[:0]
 	}

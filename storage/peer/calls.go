@@ -11,7 +11,7 @@ type pendingCall struct {
 	// done has room for one, and gets one when reply and err are set. A call whose caller does not
 	// wait has later instead.
 	done  chan struct{}
-	later *Later
+	later *AsyncCall
 	reply []byte
 	err   error
 	// method is set before the call enters the table.
@@ -23,7 +23,7 @@ type pendingCall struct {
 }
 
 // finish wakes the caller, or appends the call to later if the caller does not wait.
-func (c *pendingCall) finish(later []*Later) []*Later {
+func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
 	if c.later != nil {
 		return append(later, c.later)
 	}
@@ -109,7 +109,7 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 
 // close answers all calls, and returns those whose callers do not wait. REQUIRES: the outbox is
 // closed, so that what is sent does not change any more.
-func (t *callTable) close(cause error) (later []*Later) {
+func (t *callTable) close(cause error) (later []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
@@ -199,7 +199,7 @@ func (s *outbound) retract(id uint64, c *pendingCall) error {
 
 // abandon fails the calls with a matching method.
 func (s *outbound) abandon(matches func(method byte) bool) {
-	var later []*Later
+	var later []*AsyncCall
 	for _, id := range s.calls.find(matches) {
 		if c := s.calls.remove(id); c != nil {
 			c.err = s.retract(id, c)

@@ -16,7 +16,7 @@
 // about a MiB. Below are gRPC, HTTP/2, and TLS if the URL begins with https.
 //
 // The calls of one frame may also be handled together, without workers, and so may its replies
-// (later.go).
+// (async.go).
 //
 // # Invariants
 //

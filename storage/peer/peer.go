@@ -54,7 +54,7 @@ type outbound struct {
 	calls callTable
 	// answers are those of the frame that is being read to calls whose callers do not wait; they
 	// belong to the reader.
-	answers []*Later
+	answers []*AsyncCall
 }
 
 func newPeer(t *Transport, id uint64, urls []string) *peer {

@@ -61,11 +61,11 @@ type Config struct {
 	// of a member that connects and has one. An error refuses the member with ErrClusterMismatch.
 	FirstState      string
 	AdmitFirstState func(theirs string) error
-	// Together, if not nil, takes the calls that have come in one frame, in place of Handler.Call.
+	// HandleBatch, if not nil, takes the calls that have come in one frame, in place of Handler.Call.
 	// Each has to be answered once, by Answers, or given to Handler.Call by Serve. It is called as
-	// Handler.Raft is. Answered is told of answers to CallLater. Neither may block.
-	Together func(from uint64, calls []*Incoming)
-	Answered func(calls []*Later)
+	// Handler.Raft is. Answered is told of answers to CallAsync. Neither may block.
+	HandleBatch func(from uint64, calls []*Incoming)
+	Answered    func(calls []*AsyncCall)
 	// TLSOnly reports whether all Listeners use TLS. Callbacks are then served only over TLS.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.

@@ -13,7 +13,7 @@ import (
 	"k8s.io/client-go/dynamic"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
@@ -34,7 +34,7 @@ at all.`
 	u := &undoing{cmd: cmd}
 	u.flags.add(cmd, environ)
 	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
-	at := cmd.Flags().String("at", "", "Moment: "+history.MomentHelp+".")
+	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
 	labelled := selectorFlag(cmd)
 	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Further field managers that write on behalf of people, such as your deployment script. * matches any text.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
@@ -44,7 +44,7 @@ at all.`
 			return err
 		}
 		if *at == "" {
-			return usageError{errors.New("--at says which moment: " + history.MomentHelp)}
+			return usageError{errors.New("--at says which moment: " + historyclient.MomentHelp)}
 		}
 		kube, err := u.flags.kube.config(cmd.ErrOrStderr())
 		if err != nil {
@@ -187,9 +187,9 @@ func (u *undoing) do(plan *undo.Plan) error {
 			failed++
 			fmt.Fprintf(stderr, "%s: %s\n", nameOf(s.Ref), terminal.Line(err.Error()))
 		case s.Action == undo.Create:
-			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), history.Created)
+			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Created)
 		default:
-			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), history.Changed)
+			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Changed)
 		}
 		done++
 		bar.set("writing", done, total)

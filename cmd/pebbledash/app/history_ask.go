@@ -18,7 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -279,7 +279,7 @@ type askHistory struct {
 }
 
 // open connects to a member, and finds the custom resources that the targets name. from and to are as
-// history.ParseMoment takes them.
+// historyclient.ParseMoment takes them.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*askHistory, error) {
 	a, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -304,7 +304,7 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*askHistory
 		to   **historypb.Moment
 	}{{from, &a.from}, {to, &a.to}} {
 		var err error
-		if *m.to, err = history.ParseMoment(m.text, now); err != nil {
+		if *m.to, err = historyclient.ParseMoment(m.text, now); err != nil {
 			return nil, usageError{err}
 		}
 	}

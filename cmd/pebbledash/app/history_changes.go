@@ -14,17 +14,17 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
 // shown is the summary as a terminal can show it. It must be in the last column of a table.
-func shown(r *history.Record, coloured bool) string {
+func shown(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
 		return text
 	}
-	return colour(text, map[string]string{history.Created: green, history.Deleted: red}[r.What])
+	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
 }
 
 // newHistoryVersions returns "history versions".
@@ -36,7 +36,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
     pebbledash history versions widgets.example.com/w -w yaml`
 	var f historyFlags
 	f.add(cmd, environ)
-	from := cmd.Flags().String("from", "", "Start: "+history.MomentHelp+". Empty for the beginning of the history.")
+	from := cmd.Flags().String("from", "", "Start: "+historyclient.MomentHelp+". Empty for the beginning of the history.")
 	to := cmd.Flags().String("to", "", "End; empty for now.")
 	writeOut(cmd, []string{formatTable, formatJSON, formatYAML}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, err := f.targets(args)
@@ -57,7 +57,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			if format == formatTable {
 				tabs = newTabs(out)
 			}
-			before := history.Past{Plain: shortValue}
+			before := historyclient.Past{Plain: shortValue}
 			err := a.versions(targets[0], func(v *historypb.Version) error {
 				if !found && tabs != nil {
 					tabs.row("TIME", "REVISION", "BY", "CHANGE")
@@ -112,7 +112,7 @@ them.`
 	var f historyFlags
 	f.add(cmd, environ)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
-	from := cmd.Flags().String("from", "1h", "Start: "+history.MomentHelp+".")
+	from := cmd.Flags().String("from", "1h", "Start: "+historyclient.MomentHelp+".")
 	to := cmd.Flags().String("to", "", "End; empty for now.")
 	withStatus := cmd.Flags().Bool("status", false, "Include changes of nothing but a status, and writes that changed nothing.")
 	labelled := selectorFlag(cmd)
@@ -127,12 +127,12 @@ them.`
 		}
 		defer a.close()
 		a.changed = true
-		var all []*history.Record
+		var all []*historyclient.Record
 		left := 0
 		for _, t := range targets {
-			before := history.Past{Plain: shortValue}
+			before := historyclient.Past{Plain: shortValue}
 			err := a.versions(t, func(v *historypb.Version) error {
-				if !t.named && history.IsHeartbeat(t.key, string(v.Key)) {
+				if !t.named && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 					return nil
 				}
 				r := before.Tell(v)
@@ -149,7 +149,7 @@ them.`
 				return err
 			}
 		}
-		slices.SortStableFunc(all, func(a, b *history.Record) int { return cmp.Compare(a.Revision, b.Revision) })
+		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
 		if left > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d changes of nothing but a status are not shown (--status)\n", left)
 		}
@@ -170,7 +170,7 @@ func matches(selector labels.Selector, versions ...*unstructured.Unstructured) b
 	})
 }
 
-func writeRecords(out io.Writer, format, root string, all []*history.Record, coloured bool) error {
+func writeRecords(out io.Writer, format, root string, all []*historyclient.Record, coloured bool) error {
 	if format == formatJSON {
 		enc := json.NewEncoder(out)
 		for _, r := range all {

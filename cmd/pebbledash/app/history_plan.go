@@ -12,7 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -160,7 +160,7 @@ func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change
 		if note := a.lacks(); note != "" {
 			return errors.New(note)
 		}
-		if t.naming() == undo.ByScope && history.IsHeartbeat(root, string(v.Key)) {
+		if t.naming() == undo.ByScope && historyclient.IsHeartbeat(root, string(v.Key)) {
 			return nil
 		}
 		if key != string(v.Key) {

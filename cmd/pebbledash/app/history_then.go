@@ -14,7 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -31,7 +31,7 @@ differs.
 	var f historyFlags
 	f.add(cmd, environ)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
-	from := cmd.Flags().String("from", "1h", "Start: "+history.MomentHelp+".")
+	from := cmd.Flags().String("from", "1h", "Start: "+historyclient.MomentHelp+".")
 	to := cmd.Flags().String("to", "", "End; empty for now.")
 	labelled := selectorFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -51,7 +51,7 @@ differs.
 				// Of each object the first version and the last count.
 				var first, last *historypb.Version
 				show := func() error {
-					if last == nil || last.Revision <= a.head.From || !t.named && history.IsHeartbeat(t.key, string(last.Key)) {
+					if last == nil || last.Revision <= a.head.From || !t.named && historyclient.IsHeartbeat(t.key, string(last.Key)) {
 						return nil
 					}
 					return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
@@ -169,7 +169,7 @@ To undo an accident use "history apply", which checks much more.
 	var f historyFlags
 	f.add(cmd, environ)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
-	at := cmd.Flags().String("at", "now", "Moment: "+history.MomentHelp+".")
+	at := cmd.Flags().String("at", "now", "Moment: "+historyclient.MomentHelp+".")
 	labelled := selectorFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		targets, selector, err := f.selection(args, *labelled)

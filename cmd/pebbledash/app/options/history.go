@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -79,8 +79,8 @@ func perResource(text string, each func(path, value string) error) error {
 
 func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 	c := &member.HistoryConfig{
-		Limits:    archive.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
-		Resources: map[string]archive.Limits{},
+		Limits:    history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
+		Resources: map[string]history.Limits{},
 	}
 	// Nothing is kept of these unless a flag names them.
 	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
@@ -119,14 +119,14 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 		errs = append(errs, fmt.Errorf("--history-max-bytes: %w", err))
 	}
 	for path, d := range retentions {
-		c.Resources[path] = archive.Limits{Retention: d, MaxBytes: c.MaxBytes}
+		c.Resources[path] = history.Limits{Retention: d, MaxBytes: c.MaxBytes}
 	}
 	for path, n := range sizes {
 		d, ok := retentions[path]
 		if !ok {
 			d = c.Retention
 		}
-		c.Resources[path] = archive.Limits{Retention: d, MaxBytes: n}
+		c.Resources[path] = history.Limits{Retention: d, MaxBytes: n}
 	}
 	return c, errs
 }

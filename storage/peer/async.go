@@ -8,12 +8,12 @@ import (
 )
 
 // Members call each other for many requests at once. A goroutine for each would cost as much as
-// the rest. So a caller may be told of the answers that one frame has brought (CallLater), and a
+// the rest. So a caller may be told of the answers that one frame has brought (CallAsync), and a
 // member may take the calls that one frame has brought, and answer those together that are done
-// together (Config.Together, Answers). On the way they are like any other call.
+// together (Config.HandleBatch, Answers). On the way they are like any other call.
 
-// Later is a call whose caller does not wait.
-type Later struct {
+// AsyncCall is a call whose caller does not wait.
+type AsyncCall struct {
 	// Caller is whose call it is.
 	Caller any
 	Method byte
@@ -28,14 +28,14 @@ type Later struct {
 
 // Outcome is what Transport.Call returns.
 // REQUIRES: Config.Answered was told.
-func (c *Later) Outcome() (reply []byte, err error) { return c.pending.reply, c.pending.err }
+func (c *AsyncCall) Outcome() (reply []byte, err error) { return c.pending.reply, c.pending.err }
 
-// CallLater makes calls of a member that go together. Config.Answered is told of the outcomes, maybe
-// before CallLater returns.
-func (t *Transport) CallLater(to uint64, calls []*Later) {
+// CallAsync makes calls of a member that go together. Config.Answered is told of the outcomes, maybe
+// before CallAsync returns.
+func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	s := t.session(to)
-	var failed []*Later
-	fail := func(c *Later, err error) {
+	var failed []*AsyncCall
+	fail := func(c *AsyncCall, err error) {
 		c.pending.err = err
 		failed = append(failed, c)
 	}
@@ -73,7 +73,7 @@ func (t *Transport) CallLater(to uint64, calls []*Later) {
 
 // GiveUp ends a call whose outcome nobody waits for any more. If it was not answered yet, the other
 // side is told that, and Config.Answered is not.
-func (c *Later) GiveUp() {
+func (c *AsyncCall) GiveUp() {
 	s := c.via.Load()
 	if s == nil || s.calls.remove(c.id) == nil {
 		return
@@ -81,7 +81,7 @@ func (c *Later) GiveUp() {
 	_ = s.retract(c.id, &c.pending)
 }
 
-func (t *Transport) answered(calls []*Later) {
+func (t *Transport) answered(calls []*AsyncCall) {
 	if len(calls) > 0 {
 		t.cfg.Answered(calls)
 	}
@@ -106,11 +106,11 @@ func (c *Incoming) Method() byte { return c.method }
 // Payload is the handler's.
 func (c *Incoming) Payload() []byte { return c.payload }
 
-// Serve has Handler.Call answer a call that Config.Together was given, on a goroutine of its own.
+// Serve has Handler.Call answer a call that Config.HandleBatch was given, on a goroutine of its own.
 // REQUIRES: it was not answered.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
-// Answers gathers answers to calls that Config.Together was given, and sends them together. It is
+// Answers gathers answers to calls that Config.HandleBatch was given, and sends them together. It is
 // for one goroutine.
 type Answers struct{ of []answersTo }
 

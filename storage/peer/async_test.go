@@ -11,10 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// told has a member's answers to CallLater come by a channel, one after another.
-func told(c *peer.Config) chan *peer.Later {
-	answers := make(chan *peer.Later, 10_000)
-	c.Answered = func(calls []*peer.Later) {
+// told has a member's answers to CallAsync come by a channel, one after another.
+func told(c *peer.Config) chan *peer.AsyncCall {
+	answers := make(chan *peer.AsyncCall, 10_000)
+	c.Answered = func(calls []*peer.AsyncCall) {
 		for _, l := range calls {
 			answers <- l
 		}
@@ -23,23 +23,23 @@ func told(c *peer.Config) chan *peer.Later {
 }
 
 // laters makes calls whose payloads are their numbers.
-func laters(n int) []*peer.Later {
-	calls := make([]*peer.Later, n)
+func laters(n int) []*peer.AsyncCall {
+	calls := make([]*peer.AsyncCall, n)
 	for i := range calls {
-		calls[i] = &peer.Later{Caller: i, Method: byte(i), Payload: fmt.Append(nil, i)}
+		calls[i] = &peer.AsyncCall{Caller: i, Method: byte(i), Payload: fmt.Append(nil, i)}
 	}
 	return calls
 }
 
-// TestCallsTogether has calls answered together, one by one, later, and by Handler.Call, all with
+// TestBatchedCalls has calls answered together, one by one, later, and by Handler.Call, all with
 // the caller's answers in time.
-func TestCallsTogether(t *testing.T) {
-	var answers chan *peer.Later
+func TestBatchedCalls(t *testing.T) {
+	var answers chan *peer.AsyncCall
 	batches := make(chan int, 10_000)
 	to := start(t, 2, &handler{call: func(_ context.Context, from uint64, method byte, p []byte) ([]byte, error) {
 		return fmt.Appendf(nil, "%d served %s", method, p), nil
 	}}, func(c *peer.Config) {
-		c.Together = func(_ uint64, calls []*peer.Incoming) {
+		c.HandleBatch = func(_ uint64, calls []*peer.Incoming) {
 			batches <- len(calls)
 			var now peer.Answers
 			for i, call := range calls {
@@ -65,7 +65,7 @@ func TestCallsTogether(t *testing.T) {
 	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
 	connect(t, from, to)
 	const n = 1000
-	from.CallLater(to.id, laters(n))
+	from.CallAsync(to.id, laters(n))
 	remote, served := 0, 0
 	for range n {
 		l := receive(t, answers)
@@ -94,25 +94,25 @@ func TestCallsTogether(t *testing.T) {
 
 // TestCallsThatAreNotSent are told so.
 func TestCallsThatAreNotSent(t *testing.T) {
-	var answers chan *peer.Later
+	var answers chan *peer.AsyncCall
 	w := newWaiting()
 	to := start(t, 2, &handler{call: w.call})
 	from := start(t, 1, &handler{}, func(c *peer.Config) {
 		answers = told(c)
 		c.MaxCalls = 3
 	})
-	from.CallLater(77, laters(2))
+	from.CallAsync(77, laters(2))
 	for range 2 {
 		_, err := receive(t, answers).Outcome()
 		require.ErrorIs(t, err, peer.ErrNotSent)
 	}
 	connect(t, from, to)
-	long := &peer.Later{Payload: make([]byte, peer.MaxPayloadBytes+1)}
-	from.CallLater(to.id, []*peer.Later{long})
+	long := &peer.AsyncCall{Payload: make([]byte, peer.MaxPayloadBytes+1)}
+	from.CallAsync(to.id, []*peer.AsyncCall{long})
 	_, err := receive(t, answers).Outcome()
 	require.ErrorIs(t, err, peer.ErrNotSent)
 
-	from.CallLater(to.id, laters(5))
+	from.CallAsync(to.id, laters(5))
 	for range 2 {
 		_, err := receive(t, answers).Outcome()
 		require.ErrorIs(t, err, peer.ErrBusy)
@@ -127,7 +127,7 @@ func TestCallsThatAreNotSent(t *testing.T) {
 // passOn has a member pass on the calls that come together.
 func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
 	return func(c *peer.Config) {
-		c.Together = func(_ uint64, calls []*peer.Incoming) {
+		c.HandleBatch = func(_ uint64, calls []*peer.Incoming) {
 			for _, call := range calls {
 				came <- call
 			}
@@ -137,14 +137,14 @@ func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
 
 // TestLaterCallersGiveUp: the other side is told, and who has given up is not.
 func TestLaterCallersGiveUp(t *testing.T) {
-	var answers chan *peer.Later
+	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
 	to := start(t, 2, &handler{}, passOn(came))
 	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
 	connect(t, from, to)
 	calls := laters(3)
 	calls[0].GiveUp() // It was not made yet.
-	from.CallLater(to.id, calls)
+	from.CallAsync(to.id, calls)
 	var incoming [3]*peer.Incoming
 	for i := range incoming {
 		incoming[i] = receive(t, came)
@@ -170,14 +170,14 @@ func TestLaterCallersGiveUp(t *testing.T) {
 
 // TestConnectionBreaksUnderLaterCalls: nobody knows what has become of them.
 func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
-	var answers chan *peer.Later
+	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
 	b := start(t, 2, &handler{}, passOn(came))
 	a := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")
-	a.CallLater(2, laters(10))
+	a.CallAsync(2, laters(10))
 	var incoming []*peer.Incoming
 	for range 10 {
 		incoming = append(incoming, receive(t, came))

@@ -1,4 +1,4 @@
-package archive_test
+package history_test
 
 import (
 	"cmp"
@@ -17,8 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -40,8 +40,8 @@ func (v *version) String() string {
 	return fmt.Sprintf("%d.%d %s %s", v.rev.Main, v.rev.Sub, v.key, v.value)
 }
 
-// history is a log of one group, and all versions that it makes.
-type history struct {
+// timeline is a log of one group, and all versions that it makes.
+type timeline struct {
 	log  [][]byte
 	all  []*version
 	now  map[string]*version
@@ -55,16 +55,16 @@ type history struct {
 	timeless bool
 }
 
-func newHistory(seed uint64) *history {
-	return &history{now: map[string]*version{}, rev: 1, time: time.Unix(1_800_000_000, 0), rng: rand.New(rand.NewPCG(seed, 7))}
+func newTimeline(seed uint64) *timeline {
+	return &timeline{now: map[string]*version{}, rev: 1, time: time.Unix(1_800_000_000, 0), rng: rand.New(rand.NewPCG(seed, 7))}
 }
 
 // write adds a revision that changes these keys, after a while.
-func (h *history) write(after time.Duration, keys ...string) {
+func (h *timeline) write(after time.Duration, keys ...string) {
 	h.writeValue(after, func() string { return strings.Repeat("x", h.rng.IntN(300)) }, keys...)
 }
 
-func (h *history) writeValue(after time.Duration, value func() string, keys ...string) {
+func (h *timeline) writeValue(after time.Duration, value func() string, keys ...string) {
 	h.time = h.time.Add(after)
 	h.rev++
 	e := mvcc.NewEffects(nil)
@@ -91,7 +91,7 @@ func (h *history) writeValue(after time.Duration, value func() string, keys ...s
 	h.log = append(h.log, e.Bytes())
 }
 
-func (h *history) compact(rev int64) {
+func (h *timeline) compact(rev int64) {
 	if rev <= h.compacted {
 		return
 	}
@@ -104,22 +104,22 @@ func (h *history) compact(rev int64) {
 // member has the state of a history, and an archive.
 type member struct {
 	t       *testing.T
-	h       *history
+	h       *timeline
 	fs      *engine.MemFS
-	cfg     archive.Config
+	cfg     history.Config
 	state   *engine.DB
 	store   *mvcc.Store
-	archive *archive.Archive
+	archive *history.Store
 	// faulty says that closing may fail.
 	faulty bool
 }
 
-func newMember(t *testing.T, h *history, change func(*archive.Config)) *member {
+func newMember(t *testing.T, h *timeline, change func(*history.Config)) *member {
 	t.Helper()
 	m := &member{t: t, h: h, fs: engine.NewCrashableMem()}
-	m.cfg = archive.Config{
-		Dir: "history", Prefix: "/registry", Limits: archive.Limits{Retention: day, MaxBytes: 1 << 30},
-		Resources: map[string]archive.Limits{"events": {}}, Clock: clock.NewManual(h.time),
+	m.cfg = history.Config{
+		Dir: "history", Prefix: "/registry", Limits: history.Limits{Retention: day, MaxBytes: 1 << 30},
+		Resources: map[string]history.Limits{"events": {}}, Clock: clock.NewManual(h.time),
 	}
 	if change != nil {
 		change(&m.cfg)
@@ -142,7 +142,7 @@ func (m *member) open() {
 	if m.cfg.FS == nil {
 		m.cfg.FS = m.fs
 	}
-	m.archive, err = archive.Open(m.cfg)
+	m.archive, err = history.Open(m.cfg)
 	require.NoError(m.t, err)
 	m.archive.Keep(mvcc.CoreGroup, m.store)
 }
@@ -224,7 +224,7 @@ func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []str
 }
 
 // want returns the versions that fit.
-func (h *history) want(fits func(*version) bool) (all []string) {
+func (h *timeline) want(fits func(*version) bool) (all []string) {
 	for _, v := range h.all {
 		if fits(v) {
 			all = append(all, v.String())
@@ -251,7 +251,7 @@ func TestWhole(t *testing.T) {
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			h := newHistory(seed)
+			h := newTimeline(seed)
 			members := []*member{newMember(t, h, nil), newMember(t, h, nil)}
 			for range 25 {
 				for range h.rng.IntN(30) {
@@ -318,9 +318,9 @@ func TestWhole(t *testing.T) {
 				}
 				require.GreaterOrEqual(t, int(sum), len(there), "what a crash has repeated counts again")
 				require.Equal(t, len(there) > 0, disk > 0)
-				require.NoError(t, m.archive.UsageOverTime(t.Context(), func(begin time.Time, resource string, u archive.Usage) {
+				require.NoError(t, m.archive.UsageOverTime(t.Context(), func(begin time.Time, resource string, u history.Usage) {
 					require.False(t, begin.After(h.time))
-					require.Zero(t, begin.UnixMilli()%archive.Step.Milliseconds())
+					require.Zero(t, begin.UnixMilli()%history.Step.Milliseconds())
 					left := usage[resource]
 					left.Versions -= u.Versions
 					usage[resource] = left
@@ -341,10 +341,10 @@ type retaining struct {
 
 func newRetaining(t *testing.T) *retaining {
 	t.Helper()
-	h := newHistory(1)
-	return &retaining{start: h.time, member: newMember(t, h, func(cfg *archive.Config) {
-		cfg.Resources["pods"] = archive.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
-		cfg.Resources["secrets"] = archive.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
+	h := newTimeline(1)
+	return &retaining{start: h.time, member: newMember(t, h, func(cfg *history.Config) {
+		cfg.Resources["pods"] = history.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
+		cfg.Resources["secrets"] = history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
 	})}
 }
 
@@ -478,9 +478,9 @@ func TestRetention(t *testing.T) {
 
 	// What is not to be kept any more goes.
 	require.NoError(t, m.archive.Close())
-	m.cfg.Resources = map[string]archive.Limits{"nodes": {}}
+	m.cfg.Resources = map[string]history.Limits{"nodes": {}}
 	var err error
-	m.archive, err = archive.Open(m.cfg)
+	m.archive, err = history.Open(m.cfg)
 	require.NoError(t, err)
 	require.NoError(t, m.archive.Trim(t.Context()))
 	require.Empty(t, m.read(mvcc.SpanOf([]byte("/registry/nodes/a"), nil), time.Time{}, always, false))
@@ -492,11 +492,11 @@ func TestRetention(t *testing.T) {
 
 // TestMaxBytes forgets the oldest where there is too much.
 func TestMaxBytes(t *testing.T) {
-	h := newHistory(2)
+	h := newTimeline(2)
 	const most, mostPods = 100 << 10, 40 << 10
-	m := newMember(t, h, func(cfg *archive.Config) {
+	m := newMember(t, h, func(cfg *history.Config) {
 		cfg.Limits.MaxBytes = most
-		cfg.Resources["pods"] = archive.Limits{Retention: day, MaxBytes: mostPods}
+		cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: mostPods}
 	})
 	noise := func(key string) {
 		h.writeValue(time.Minute, func() string {
@@ -538,7 +538,7 @@ func TestMaxBytes(t *testing.T) {
 }
 
 // randomDigits returns text that can't be packed well.
-func (h *history) randomDigits(n int) string {
+func (h *timeline) randomDigits(n int) string {
 	var b strings.Builder
 	for b.Len() < n {
 		fmt.Fprintf(&b, "%016x", h.rng.Uint64())
@@ -553,13 +553,13 @@ func TestStorm(t *testing.T) {
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
 		for _, own := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/own=%t", name, own), func(t *testing.T) {
-				h := newHistory(4)
-				h.time = h.time.Truncate(archive.Step).Add(time.Second)
+				h := newTimeline(4)
+				h.time = h.time.Truncate(history.Step).Add(time.Second)
 				begin := h.time
-				m := newMember(t, h, func(cfg *archive.Config) {
+				m := newMember(t, h, func(cfg *history.Config) {
 					if cfg.Limits.MaxBytes = most; own {
 						cfg.Limits.MaxBytes = 1 << 30
-						cfg.Resources["pods"] = archive.Limits{Retention: day, MaxBytes: most}
+						cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: most}
 					}
 				})
 				h.write(0, "/registry/nodes/a")
@@ -596,7 +596,7 @@ func TestStorm(t *testing.T) {
 					require.Less(t, size, 3*most) // hexadecimal digits are packed to the half
 				}
 				require.Greater(t, cuts, 3)
-				require.Less(t, h.time.Sub(begin), archive.Step)
+				require.Less(t, h.time.Sub(begin), history.Step)
 				if own {
 					since, _ := m.archive.Since(prefix("/registry/nodes/"))
 					require.True(t, since.IsZero())
@@ -615,8 +615,8 @@ func TestStorm(t *testing.T) {
 // TestMakeRoom has a single scrub free much more than there may be: there is never much more on the disk.
 func TestMakeRoom(t *testing.T) {
 	const most = 400 << 10
-	h := newHistory(5)
-	m := newMember(t, h, func(cfg *archive.Config) { cfg.Limits.MaxBytes = most })
+	h := newTimeline(5)
+	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = most })
 	for i := range 3000 {
 		h.writeValue(10*time.Millisecond, func() string { return h.randomDigits(1600) }, fmt.Sprintf("/registry/pods/%d", i%7))
 	}
@@ -639,7 +639,7 @@ func TestMakeRoom(t *testing.T) {
 // TestFailure has writes fail from any on: scrubs go on, and the archive says what it lacks.
 func TestFailure(t *testing.T) {
 	for fails := range 60 {
-		h := newHistory(uint64(fails))
+		h := newTimeline(uint64(fails))
 		var count atomic.Int64
 		m := newMember(t, h, nil)
 		m.close()
@@ -671,7 +671,7 @@ func TestFailure(t *testing.T) {
 		m.scrub(5, nil)
 		got := m.read(all, time.Time{}, always, true)
 		covered := func(rev int64) bool {
-			return slices.ContainsFunc(m.archive.Covered(mvcc.CoreGroup), func(i archive.Interval) bool { return i.From < rev && rev <= i.To })
+			return slices.ContainsFunc(m.archive.Covered(mvcc.CoreGroup), func(i history.Interval) bool { return i.From < rev && rev <= i.To })
 		}
 		for i, v := range h.all {
 			if i+1 == len(h.all) || covered(h.all[i+1].rev.Main) {
@@ -685,7 +685,7 @@ func TestFailure(t *testing.T) {
 // TestTimeless: that nothing can be kept beside members of earlier versions is no failure, and ends
 // with them.
 func TestTimeless(t *testing.T) {
-	h := newHistory(1)
+	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	for _, h.timeless = range []bool{true, false} {
 		require.Zero(t, m.archive.Versions.Load())
@@ -703,7 +703,7 @@ func TestTimeless(t *testing.T) {
 
 // TestDamaged puts an archive aside that can't be read, and begins anew.
 func TestDamaged(t *testing.T) {
-	h := newHistory(3)
+	h := newTimeline(3)
 	m := newMember(t, h, nil)
 	for range 20 {
 		h.write(time.Minute, "/registry/pods/a")

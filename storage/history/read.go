@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"context"
@@ -16,7 +16,7 @@ var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 // Since returns from when on it is known what the keys in span were, as far as limits go. The
 // zero time is from the beginning on. ok is false if there are keys in the span of which
 // nothing is kept.
-func (a *Archive) Since(span mvcc.Span) (since time.Time, ok bool) {
+func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
 		if forgotten.IsZero() {
@@ -56,7 +56,7 @@ var ErrNextSlot = errors.New("archive: go on with the next slot")
 // another: slot by slot, in each by key, and of a key from the newest to the oldest. Those
 // are the versions that were replaced then, and a few from before and after; one may come more than
 // once. What fn is given is valid only within it.
-func (a *Archive) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
+func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
@@ -67,14 +67,14 @@ const slack = time.Hour + slotSpan
 // ReadSince is Read of the versions that were current at a time, and of all that were made
 // later, but for those that nothing has replaced. There may be some from before. The zero time is the
 // beginning.
-func (a *Archive) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
+func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)
 	}
 	return a.Read(ctx, span, since, Latest, fn)
 }
 
-func (a *Archive) read(ctx context.Context, span mvcc.Span, from, to slot, fn func(*mvcc.Version) error) (err error) {
+func (a *Store) read(ctx context.Context, span mvcc.Span, from, to slot, fn func(*mvcc.Version) error) (err error) {
 	a.mu.Lock()
 	slots := a.present
 	a.mu.Unlock()

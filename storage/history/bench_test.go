@@ -1,4 +1,4 @@
-package archive_test
+package history_test
 
 import (
 	"bytes"
@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -43,13 +43,13 @@ func BenchmarkVersions(b *testing.B) {
 					require.NoError(b, err)
 					store, err := mvcc.Open(state, mvcc.CoreGroup)
 					require.NoError(b, err)
-					var a *archive.Archive
+					var a *history.Store
 					if with != "none" {
-						limits := archive.Limits{Retention: day, MaxBytes: 1 << 40}
+						limits := history.Limits{Retention: day, MaxBytes: 1 << 40}
 						if with == "full" {
 							limits.MaxBytes = 64 << 20
 						}
-						a, err = archive.Open(archive.Config{Dir: dir + "/history", Prefix: "/registry", Limits: limits})
+						a, err = history.Open(history.Config{Dir: dir + "/history", Prefix: "/registry", Limits: limits})
 						require.NoError(b, err)
 						a.Keep(mvcc.CoreGroup, store)
 					}
@@ -132,7 +132,7 @@ func BenchmarkVersions(b *testing.B) {
 }
 
 // openLarge returns an empty store on the disk, with its database, and what opens an archive beside it.
-func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, archive.Config) {
+func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.Config) {
 	b.Helper()
 	dir := b.TempDir()
 	state, err := engine.Open(engine.Config{
@@ -142,8 +142,8 @@ func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, archive.
 	require.NoError(b, err)
 	store, err := mvcc.Open(state, mvcc.CoreGroup)
 	require.NoError(b, err)
-	return state, store, archive.Config{
-		Dir: dir + "/history", Prefix: "/registry", Limits: archive.Limits{Retention: 2 * day, MaxBytes: 1 << 40}, Clock: now,
+	return state, store, history.Config{
+		Dir: dir + "/history", Prefix: "/registry", Limits: history.Limits{Retention: 2 * day, MaxBytes: 1 << 40}, Clock: now,
 	}
 }
 
@@ -155,7 +155,7 @@ func BenchmarkObject(b *testing.B) {
 	now := clock.NewManual(time.Unix(1_800_000_000, 0))
 	state, store, cfg := openLarge(b, now)
 	defer func() { require.NoError(b, state.Close()) }()
-	a, err := archive.Open(cfg)
+	a, err := history.Open(cfg)
 	require.NoError(b, err)
 	a.Keep(mvcc.CoreGroup, store)
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -194,14 +194,14 @@ func BenchmarkObject(b *testing.B) {
 		}
 	}
 	require.NoError(b, a.Close())
-	a, err = archive.Look(cfg)
+	a, err = history.Look(cfg)
 	require.NoError(b, err)
 	defer func() { require.NoError(b, a.Close()) }()
 	for _, key := range []string{"hourly", "often", "never"} {
 		b.Run(key, func(b *testing.B) {
 			span := mvcc.SpanOf([]byte("/registry/pods/ns-7/"+key), nil)
 			read := func() (n int) {
-				require.NoError(b, a.Read(b.Context(), span, time.Time{}, archive.Latest, func(*mvcc.Version) error { n++; return nil }))
+				require.NoError(b, a.Read(b.Context(), span, time.Time{}, history.Latest, func(*mvcc.Version) error { n++; return nil }))
 				return n
 			}
 			began := cpu(b)

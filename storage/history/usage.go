@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"context"
@@ -58,7 +58,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 
 // addWritten adds what a row has already: a scrub may come to the same revision again, with the rows of
 // another replica.
-func (a *Archive) addWritten(key []byte, u *Usage) error {
+func (a *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := a.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
 		return nil
@@ -73,7 +73,7 @@ func (a *Archive) addWritten(key []byte, u *Usage) error {
 
 // Usage returns what there is of each resource, by its path below the prefix, and what all
 // of it takes on the disk. The resource "" is all that is none of Kubernetes'.
-func (a *Archive) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
+func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
 	err = a.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
 		u := all[resource]
@@ -91,7 +91,7 @@ func (a *Archive) Usage(ctx context.Context) (all map[string]Usage, disk uint64,
 
 // UsageOverTime calls fn with what there is of each resource, by the time in which it was replaced: from
 // begin on for Step. The same may come in several parts.
-func (a *Archive) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
+func (a *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
 	return a.do(func() error {
 		return each(a.db, tableUsage, func(key, row []byte) error {
 			at, u, err := splitUsage(key, row)

@@ -16,11 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestTogetherDeletesNoRanges: who may delete many keys is waited for by Do.
-func TestTogetherDeletesNoRanges(t *testing.T) {
+// TestWriteBatchDeletesNoRanges: who may delete many keys is waited for by Do.
+func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	add := func(op evaluate.Op) bool {
-		l, all := &group.Proposal{}, leader.Together()
+		l, all := &group.Proposal{}, leader.NewWriteBatch()
 		l.Set(t.Context(), op, nil)
 		return all.Add(l, member.TableVersion{})
 	}
@@ -34,7 +34,7 @@ func TestTogetherDeletesNoRanges(t *testing.T) {
 // tally counts how often each request was told of: its Caller does.
 type tally struct{ done, failed atomic.Int64 }
 
-func (a *tally) Told(ps []*group.Proposal) {
+func (a *tally) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		if _, err := p.Outcome(); err != nil {
 			a.failed.Add(1)
@@ -58,7 +58,7 @@ func TestEachIsToldOnce(t *testing.T) {
 	for c := range told {
 		clients.Go(func() {
 			for !closed.Load() {
-				batch := m.Together()
+				batch := m.NewWriteBatch()
 				for i := range 16 * len(groupKeys) {
 					p := &group.Proposal{Caller: new(atomic.Int32)}
 					p.Set(t.Context(), &evaluate.Put{Key: fmt.Append([]byte(groupKeys[i%4]), c, i)}, &all)
@@ -66,7 +66,7 @@ func TestEachIsToldOnce(t *testing.T) {
 						told[c] = append(told[c], p.Caller.(*atomic.Int32))
 					}
 				}
-				batch.Begin()
+				batch.Submit()
 				for _, n := range told[c][max(0, len(told[c])-16*len(groupKeys)):] {
 					for n.Load() == 0 && !closed.Load() {
 						runtime.Gosched()

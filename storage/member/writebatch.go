@@ -8,24 +8,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Together are requests that may change something and come at the same time. Each group is
+// WriteBatch are requests that may change something and come at the same time. Each group is
 // given its own at once, or the sequencer all of them, and callers are told of the outcomes
 // (group.Proposal). It is for one goroutine.
-type Together struct {
+type WriteBatch struct {
 	member *Member
 	of     [][]*group.Proposal
 	// away are those that another member is asked to do.
 	away []*forwarded
 }
 
-// Together returns none.
-func (m *Member) Together() Together { return Together{member: m} }
+// NewWriteBatch returns none.
+func (m *Member) NewWriteBatch() WriteBatch { return WriteBatch{member: m} }
 
 // Add adds a request, which was checked against a table. It returns false for one that has
 // to be done by Do: several groups are touched, it may delete many keys, the member was paused, or the table
 // may have changed. It waits for nothing. An outcome may say so too, with group.ErrNotSequencer,
 // evaluate.ErrMultiGroup or evaluate.ErrRecordsChanged: then the request had no effect.
-func (t *Together) Add(l *group.Proposal, checked TableVersion) bool {
+func (t *WriteBatch) Add(l *group.Proposal, checked TableVersion) bool {
 	if t.member.isSequencer.Load() {
 		return !t.member.mayBeDeposed() && t.addHere(l, checked)
 	}
@@ -33,7 +33,7 @@ func (t *Together) Add(l *group.Proposal, checked TableVersion) bool {
 }
 
 // addHere adds a request that the groups here are to do.
-func (t *Together) addHere(l *group.Proposal, checked TableVersion) bool {
+func (t *WriteBatch) addHere(l *group.Proposal, checked TableVersion) bool {
 	m := t.member
 	if !m.knowsNewest(checked) || evaluate.DeletesRanges(l.Op) {
 		return false
@@ -46,16 +46,16 @@ func (t *Together) addHere(l *group.Proposal, checked TableVersion) bool {
 		t.of = make([][]*group.Proposal, len(m.replicas))
 	}
 	at := g - mvcc.CoreGroup
-	l.Taker = m.replicas[at].Group
+	l.Executor = m.replicas[at].Group
 	t.of[at] = append(t.of[at], l)
 	return true
 }
 
-// Begin begins what was added.
-func (t *Together) Begin() {
+// Submit submits what was added.
+func (t *WriteBatch) Submit() {
 	for i, ls := range t.of {
 		if len(ls) > 0 {
-			t.member.replicas[i].DoLater(ls)
+			t.member.replicas[i].DoAsync(ls)
 			t.of[i] = nil
 		}
 	}
@@ -65,7 +65,7 @@ func (t *Together) Begin() {
 	}
 }
 
-// Answered counts a request of Together that was done.
+// Answered counts a request of WriteBatch that was done.
 func (m *Member) Answered(l *group.Proposal) {
 	res, _ := l.Outcome()
 	m.metrics.answered(l.Op, res)
@@ -74,7 +74,7 @@ func (m *Member) Answered(l *group.Proposal) {
 // ReadsAlone says whether linearizable reads need nobody else now.
 func (m *Member) ReadsAlone() bool { return m.isSequencer.Load() && m.core.Sole() }
 
-// isForDo says whether an outcome of Together has the request be done by doHere.
+// isForDo says whether an outcome of WriteBatch has the request be done by doHere.
 func isForDo(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"bytes"
@@ -21,7 +21,7 @@ type run struct {
 // runWriter writes a run: to tables that do not overlap. What has limits of its own is not in one table
 // with others, so that its room is free when it is forgotten.
 type runWriter struct {
-	a *Archive
+	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
 	// class is that of the last version, resource its resource, and used the usage of that.
@@ -33,7 +33,7 @@ type runWriter struct {
 	key       []byte // scratch
 }
 
-func newRunWriter(a *Archive) runWriter {
+func newRunWriter(a *Store) runWriter {
 	return runWriter{a: a, run: run{usage: map[usageKey]*Usage{}}}
 }
 
@@ -94,14 +94,14 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 }
 
 // drop removes tables that are not taken.
-func (a *Archive) drop(r *run) {
+func (a *Store) drop(r *run) {
 	for _, path := range r.paths {
 		_ = a.cfg.FS.Remove(path) // else Open does
 	}
 }
 
 // add makes a run part of the archive, and then notes the changes of a group that have replaced it.
-func (a *Archive) add(g mvcc.GroupID, done Interval, r *run) error {
+func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	a.writing.Lock()
 	defer a.writing.Unlock()
 	if len(r.paths) > 0 {
@@ -144,7 +144,7 @@ func (a *Archive) add(g mvcc.GroupID, done Interval, r *run) error {
 }
 
 // addSlots notes slots, before their versions are there.
-func (a *Archive) addSlots(more []slot) {
+func (a *Store) addSlots(more []slot) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	all := append(slices.Clone(a.present), more...)

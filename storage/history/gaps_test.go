@@ -1,4 +1,4 @@
-package archive_test
+package history_test
 
 import (
 	"fmt"
@@ -10,8 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -29,7 +29,7 @@ func (m *member) checkCovered() (missing int) {
 			continue
 		}
 		missing++
-		require.False(m.t, slices.ContainsFunc(covered, func(i archive.Interval) bool { return i.From < by && by <= i.To }),
+		require.False(m.t, slices.ContainsFunc(covered, func(i history.Interval) bool { return i.From < by && by <= i.To }),
 			"%s, which revision %d has replaced, is missing in %v", v, by, covered)
 	}
 	return missing
@@ -37,7 +37,7 @@ func (m *member) checkCovered() (missing int) {
 
 // TestBegunLater: an archive does not say to have what was deleted before there was one.
 func TestBegunLater(t *testing.T) {
-	h := newHistory(1)
+	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	for range 2 {
 		for range 10 {
@@ -59,7 +59,7 @@ func TestBegunLater(t *testing.T) {
 
 // TestPartFails has a part of a long revision get lost: the parts behind it do not hide that.
 func TestPartFails(t *testing.T) {
-	h := newHistory(1)
+	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	m.close()
 	fail := false
@@ -95,7 +95,7 @@ func TestPartFails(t *testing.T) {
 // TestClocksDiffer has times that lie in the future, and such that go back.
 func TestClocksDiffer(t *testing.T) {
 	t.Run("ahead", func(t *testing.T) {
-		h := newHistory(1)
+		h := newTimeline(1)
 		m := newMember(t, h, nil)
 		h.write(time.Minute, "/registry/pods/a", "/registry/pods/b")
 		h.write(8*time.Minute, "/registry/pods/b")
@@ -108,7 +108,7 @@ func TestClocksDiffer(t *testing.T) {
 		require.Zero(t, m.checkCovered())
 	})
 	t.Run("back", func(t *testing.T) {
-		h := newHistory(1)
+		h := newTimeline(1)
 		m := newMember(t, h, nil)
 		h.write(15*time.Minute, "/registry/pods/a")
 		h.write(-10*time.Minute, "/registry/pods/a")
@@ -138,9 +138,9 @@ func TestClocksDiffer(t *testing.T) {
 // is not said to be there.
 func TestLimitsChange(t *testing.T) {
 	m := newRetaining(t)
-	long := archive.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
-	short := archive.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
-	for i, limits := range []map[string]archive.Limits{
+	long := history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
+	short := history.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
+	for i, limits := range []map[string]history.Limits{
 		{"secrets": {}, "pods": short}, {"nodes": long}, {"secrets": long, "pods": long}, {}, {"nodes": {}, "pods": long}, {"nodes": long},
 	} {
 		require.NoError(t, m.state.Flush()) // else it has all of it again
@@ -150,7 +150,7 @@ func TestLimitsChange(t *testing.T) {
 		m.apply()
 		for range 2 {
 			for key := range kept {
-				if l, own := limits[strings.Split(key, "/")[2]]; !own || l != (archive.Limits{}) {
+				if l, own := limits[strings.Split(key, "/")[2]]; !own || l != (history.Limits{}) {
 					m.whole(key)
 				}
 			}

@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 // missing.
 
 // readForgotten reads the 'd' rows.
-func (a *Archive) readForgotten() error {
+func (a *Store) readForgotten() error {
 	return each(a.db, tableForgotten, func(key, row []byte) error {
 		if len(row) != 8 {
 			return fmt.Errorf("%w: %x: %x", errBadCoverage, key, row)
@@ -39,7 +39,7 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 }
 
 // changeLimits notes what is missing because there were other limits until now.
-func (a *Archive) changeLimits() error {
+func (a *Store) changeLimits() error {
 	now := a.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
@@ -73,7 +73,7 @@ func (a *Archive) changeLimits() error {
 
 // Trim forgets what is older than it has to be, and the oldest where there is more than there
 // may be, or the disk is nearly full.
-func (a *Archive) Trim(ctx context.Context) error {
+func (a *Store) Trim(ctx context.Context) error {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
 	for wholly := false; ; {
@@ -105,7 +105,7 @@ func (a *Archive) Trim(ctx context.Context) error {
 
 // trim forgets slots. It ends early, and returns the next, if that is to be cut. wholly has that one go as a
 // whole.
-func (a *Archive) trim(ctx context.Context, wholly bool) (*cut, error) {
+func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
@@ -137,7 +137,7 @@ func (a *Archive) trim(ctx context.Context, wholly bool) (*cut, error) {
 }
 
 // lookForSlots lets go the slots that are forgotten.
-func (a *Archive) lookForSlots() error {
+func (a *Store) lookForSlots() error {
 	slots, err := a.slots()
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ func (a *Archive) lookForSlots() error {
 }
 
 // slots returns those that there are, in order.
-func (a *Archive) slots() (all []slot, err error) {
+func (a *Store) slots() (all []slot, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
 	})
@@ -166,7 +166,7 @@ func (a *Archive) slots() (all []slot, err error) {
 
 // shorten has so little of a class stay that it takes no more than most bytes. It returns the slot of which
 // only a part may stay, if there is one.
-func (a *Archive) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
+func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
 	left := most
 	for i := len(slots) - 1; i >= 0 && slots[i] >= until[class]; i-- {
 		n := int64(0)
@@ -194,7 +194,7 @@ func (a *Archive) shorten(slots []slot, until []slot, class int, most int64) (*c
 }
 
 // pieceBounds are the engine's bounds of a slot's versions of the keys of a piece.
-func (a *Archive) pieceBounds(s slot, piece int) (lower, upper []byte) {
+func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(a.classes.pieces[piece].start))
 	if piece+1 < len(a.classes.pieces) {
 		return lower, s.versionsKey(nil, []byte(a.classes.pieces[piece+1].start))
@@ -204,7 +204,7 @@ func (a *Archive) pieceBounds(s slot, piece int) (lower, upper []byte) {
 }
 
 // forget forgets, of each class, the slots before until.
-func (a *Archive) forget(ctx context.Context, slots, until []slot) error {
+func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -231,7 +231,7 @@ func (a *Archive) forget(ctx context.Context, slots, until []slot) error {
 
 // excise deletes the versions in [lower, upper), which are of a slot, if there are any. First
 // it notes that they are not to be relied upon.
-func (a *Archive) excise(ctx context.Context, s slot, until []slot, lower, upper []byte) error {
+func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper []byte) error {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err
@@ -252,7 +252,7 @@ func (a *Archive) excise(ctx context.Context, s slot, until []slot, lower, upper
 // note notes that what was current before until is not to be relied upon, of the classes that go, and forgets
 // the usage that a slot has of them up to a revision.
 // REQUIRES: writing is held.
-func (a *Archive) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
+func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	noted := map[string]time.Time{}
@@ -285,7 +285,7 @@ func (a *Archive) note(s slot, until time.Time, goes func(class int) bool, rev i
 }
 
 // forgetUsage deletes the usage, up to a revision, of what is forgotten of a slot.
-func (a *Archive) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bool, rev int64) error {
+func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -314,7 +314,7 @@ func (a *Archive) forgetUsage(batch *engine.Batch, s slot, goes func(class int) 
 
 // trimAll forgets the oldest slots of all classes until what is left may be there. It returns the slot of which
 // a part may stay, if there is one, unless that is to go wholly.
-func (a *Archive) trimAll(ctx context.Context, slots, until []slot, wholly bool) (*cut, error) {
+func (a *Store) trimAll(ctx context.Context, slots, until []slot, wholly bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {
 		used, err := a.diskUsage()

@@ -1,4 +1,4 @@
-package history_test
+package historyclient_test
 
 import (
 	"testing"
@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/gateway/history"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 )
 
 func TestParseMoment(t *testing.T) {
@@ -24,21 +24,21 @@ func TestParseMoment(t *testing.T) {
 		"Tue Dec  1 12:05:00 UTC 2026": time.Date(2026, 12, 1, 14, 5, 0, 0, zone),
 		"2026-12-01T12:05:00Z":         time.Date(2026, 12, 1, 14, 5, 0, 0, zone), " 2026-12-01 14:05 ": time.Date(2026, 12, 1, 14, 5, 0, 0, zone),
 	} {
-		m, err := history.ParseMoment(text, now)
+		m, err := historyclient.ParseMoment(text, now)
 		require.NoError(t, err, text)
 		require.Equal(t, want.UnixMilli(), m.GetTime(), text)
 	}
-	m, err := history.ParseMoment("4711", now)
+	m, err := historyclient.ParseMoment("4711", now)
 	require.NoError(t, err)
 	require.EqualValues(t, 4711, m.GetRevision())
-	m, err = history.ParseMoment("now", now)
+	m, err = historyclient.ParseMoment("now", now)
 	require.NoError(t, err)
 	require.Greater(t, m.GetTime(), now.UnixMilli())
-	m, err = history.ParseMoment("", now)
+	m, err = historyclient.ParseMoment("", now)
 	require.NoError(t, err)
 	require.Nil(t, m)
 	for _, bad := range []string{"-5", "ago", "yesterday", "-10m", "10 parsecs", "99999999999999999999d", "25:00", "1960-01-01", "2026-12-02", "2147483647 weeks", "Tue Dec  1 12:05:00 XYZ 2026", "12:05 XYZ", "1.2.3 hours", ". h", "hours"} {
-		_, err := history.ParseMoment(bad, now)
+		_, err := historyclient.ParseMoment(bad, now)
 		require.Error(t, err, bad)
 	}
 }
@@ -49,7 +49,7 @@ func FuzzParseMoment(f *testing.F) {
 	}
 	now := time.Date(2026, 12, 1, 14, 5, 30, 0, time.UTC)
 	f.Fuzz(func(t *testing.T, text string) {
-		m, err := history.ParseMoment(text, now)
+		m, err := historyclient.ParseMoment(text, now)
 		if err != nil || m == nil {
 			return
 		}

@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"bytes"
@@ -32,7 +32,7 @@ type cut struct {
 }
 
 // bounds are the engine's bounds of the versions.
-func (c *cut) bounds(a *Archive) (all []engine.Range) {
+func (c *cut) bounds(a *Store) (all []engine.Range) {
 	for at, p := range a.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
 			continue
@@ -48,7 +48,7 @@ func (c *cut) bounds(a *Archive) (all []engine.Range) {
 }
 
 // cut forgets the oldest versions of a slot. ok is false if it can't.
-func (a *Archive) cut(ctx context.Context, c *cut) (ok bool, err error) {
+func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
 		for _, r := range all {
@@ -103,7 +103,7 @@ func (a *Archive) cut(ctx context.Context, c *cut) (ok bool, err error) {
 
 // noteCut notes that versions are not to be relied upon that were replaced up to a revision, which was made
 // at until at the latest.
-func (a *Archive) noteCut(c *cut, rev int64, until time.Time) error {
+func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	return a.do(func() error {
 		a.writing.Lock()
 		defer a.writing.Unlock()
@@ -113,7 +113,7 @@ func (a *Archive) noteCut(c *cut, rev int64, until time.Time) error {
 
 // deleteReplaced deletes the versions that were replaced up to a revision. The newest of each key goes after the
 // others: it may be its deletion, without which they would seem to be there still, if this ends early.
-func (a *Archive) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
+func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
 	deleteAll := func() error {
@@ -139,7 +139,7 @@ func (a *Archive) deleteReplaced(ctx context.Context, in engine.Range, rev int64
 		if goes == nil {
 			return nil
 		}
-		if keys = append(keys, goes); len(keys) < rowsTogether {
+		if keys = append(keys, goes); len(keys) < rowsPerRead {
 			return nil
 		}
 		err := deleteAll()
@@ -177,11 +177,11 @@ func (r *replacedRow) sameUser(other *replacedRow) bool {
 	return err == nil && otherErr == nil && bytes.Equal(key, before)
 }
 
-// rowsTogether is how many rows are read at once.
-const rowsTogether = 1 << 12
+// rowsPerRead is how many rows are read at once.
+const rowsPerRead = 1 << 12
 
 // replaced calls fn for the versions in a range, of a single slot.
-func (a *Archive) replaced(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
+func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
 	var last replacedRow // of those before
 	for next := in.Lower; len(next) > 0; {
 		var rows []replacedRow
@@ -212,7 +212,7 @@ func (a *Archive) replaced(ctx context.Context, in engine.Range, fn func(*replac
 }
 
 // rows reads some rows. Those of deletions have their by. next is where to go on, nil at the end.
-func (a *Archive) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
+func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return nil, nil, err
@@ -220,7 +220,7 @@ func (a *Archive) rows(lower, upper []byte) (rows []replacedRow, next []byte, er
 	defer func() { err = errors.Join(err, it.Close()) }()
 	for ok := it.First(); ok; ok = it.Next() {
 		key := bytes.Clone(it.Key())
-		if len(rows) == rowsTogether {
+		if len(rows) == rowsPerRead {
 			return rows, key, nil
 		}
 		_, main, sub, err := engine.SplitVersion(key)
@@ -238,7 +238,7 @@ func (a *Archive) rows(lower, upper []byte) (rows []replacedRow, next []byte, er
 }
 
 // findReplacing finds what has replaced the versions in rows, behind last.
-func (a *Archive) findReplacing(last *replacedRow, rows []replacedRow) error {
+func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
 	var before []byte
@@ -275,7 +275,7 @@ func (a *Archive) findReplacing(last *replacedRow, rows []replacedRow) error {
 }
 
 // madeUpTo returns a time after which nothing up to a revision was made; the zero time if that is not known.
-func (a *Archive) madeUpTo(rev int64) (t time.Time, err error) {
+func (a *Store) madeUpTo(rev int64) (t time.Time, err error) {
 	for _, s := range a.stores {
 		last, ok, err := s.MomentOf(rev)
 		if err != nil {
@@ -290,7 +290,7 @@ func (a *Archive) madeUpTo(rev int64) (t time.Time, err error) {
 			return t, err
 		}
 		for next := from.Revision; next <= rev; {
-			all, err := s.Moments(next, momentsTogether)
+			all, err := s.Moments(next, momentsPerRead)
 			if err != nil {
 				return t, err
 			}
@@ -299,7 +299,7 @@ func (a *Archive) madeUpTo(rev int64) (t time.Time, err error) {
 					t = m.Time
 				}
 			}
-			if len(all) < momentsTogether {
+			if len(all) < momentsPerRead {
 				break
 			}
 			next = all[len(all)-1].Revision + 1

@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"encoding/binary"

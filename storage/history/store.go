@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config of an Archive.
+// Config of a Store.
 type Config struct {
 	// Dir is the archive's directory, which is made if it is not there.
 	Dir string
@@ -58,8 +58,8 @@ const (
 	leastSpace = 512 << 20
 )
 
-// Archive is an open archive.
-type Archive struct {
+// Store is an open archive.
+type Store struct {
 	cfg     Config
 	classes *classes
 	db      *engine.DB
@@ -97,7 +97,7 @@ var ErrFailed = errors.New("archive: the history can't be read or written until 
 
 // Open opens an archive, or makes an empty one. One that is damaged is put aside, with
 // ".damaged" behind its name, and an empty one is made.
-func Open(cfg Config) (*Archive, error) {
+func Open(cfg Config) (*Store, error) {
 	cfg.complete()
 	a, err := open(cfg)
 	if err == nil || !engine.IsDamage(err) && !errors.Is(err, errBadCoverage) {
@@ -111,15 +111,15 @@ func Open(cfg Config) (*Archive, error) {
 	return open(cfg)
 }
 
-func newArchive(cfg Config) *Archive {
-	return &Archive{
+func newArchive(cfg Config) *Store {
+	return &Store{
 		cfg: cfg, classes: newClasses(cfg.Prefix, cfg.Limits, cfg.Resources),
 		failed: make(chan struct{}), forgotten: map[string]time.Time{},
 	}
 }
 
 // load reads what is in memory always.
-func (a *Archive) load() (err error) {
+func (a *Store) load() (err error) {
 	if a.covered, err = readIntervals(a.db); err == nil {
 		err = a.readForgotten()
 	}
@@ -129,7 +129,7 @@ func (a *Archive) load() (err error) {
 	return err
 }
 
-func open(cfg Config) (*Archive, error) {
+func open(cfg Config) (*Store, error) {
 	a := newArchive(cfg)
 	// What was being written when a process ended.
 	if err := cfg.FS.RemoveAll(a.incoming()); err != nil {
@@ -158,10 +158,10 @@ func open(cfg Config) (*Archive, error) {
 }
 
 // incoming is where tables are written before they are ingested.
-func (a *Archive) incoming() string { return a.cfg.FS.PathJoin(a.cfg.Dir, "incoming") }
+func (a *Store) incoming() string { return a.cfg.FS.PathJoin(a.cfg.Dir, "incoming") }
 
 // fail is told when the database gives up.
-func (a *Archive) fail(err error) {
+func (a *Store) fail(err error) {
 	if a.failure.CompareAndSwap(nil, &err) {
 		close(a.failed)
 		a.cfg.Logger.Error("the history has failed: nothing is added to it until the member starts again; everything else goes on", "error", err)
@@ -169,7 +169,7 @@ func (a *Archive) fail(err error) {
 }
 
 // Err returns what the archive has failed of, nil if it has not.
-func (a *Archive) Err() error {
+func (a *Store) Err() error {
 	if err := a.failure.Load(); err != nil {
 		return fmt.Errorf("%w: %w", ErrFailed, *err)
 	}
@@ -178,7 +178,7 @@ func (a *Archive) Err() error {
 
 // do calls fn, which uses the database, on a goroutine of its own: a database that gives up
 // ends the goroutine, or never comes back. What fn uses must not be used after an error.
-func (a *Archive) do(fn func() error) error {
+func (a *Store) do(fn func() error) error {
 	if err := a.Err(); err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func (a *Archive) do(fn func() error) error {
 }
 
 // Run forgets what is too old until ctx is done.
-func (a *Archive) Run(ctx context.Context) {
+func (a *Store) Run(ctx context.Context) {
 	ticker := a.cfg.Clock.NewTicker(slotSpan)
 	defer ticker.Stop()
 	for {
@@ -234,7 +234,7 @@ var errBehind = errors.New("archive: the state is behind it")
 const againBehind = 100 * time.Millisecond
 
 // tryTrim is Trim. It returns false if the state is behind, and it is to be called again.
-func (a *Archive) tryTrim(ctx context.Context) bool {
+func (a *Store) tryTrim(ctx context.Context) bool {
 	err := a.Trim(ctx)
 	if errors.Is(err, errBehind) {
 		return false
@@ -247,7 +247,7 @@ func (a *Archive) tryTrim(ctx context.Context) bool {
 
 // MakeRoom forgets the oldest if scrubs have brought too much. They call it between their steps, so that
 // the history is never much larger than it may be, however fast they are.
-func (a *Archive) MakeRoom(ctx context.Context) {
+func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return
 	}
@@ -258,7 +258,7 @@ func (a *Archive) MakeRoom(ctx context.Context) {
 
 // Close closes the archive.
 // REQUIRES: nobody uses it.
-func (a *Archive) Close() error {
+func (a *Store) Close() error {
 	if a.Err() != nil {
 		return nil // the database may never come back from it, and needs no closing
 	}
@@ -285,14 +285,14 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 }
 
 // Covered returns the changes of a group of which nothing is missing, in order.
-func (a *Archive) Covered(g mvcc.GroupID) []Interval {
+func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.covered[g]
 }
 
 // DiskUsage returns about what the versions take on the disk.
-func (a *Archive) DiskUsage() (n uint64, err error) {
+func (a *Store) DiskUsage() (n uint64, err error) {
 	err = a.do(func() (err error) {
 		n, err = a.diskUsage()
 		return err
@@ -301,8 +301,8 @@ func (a *Archive) DiskUsage() (n uint64, err error) {
 }
 
 // MaxBytes returns how much that may be.
-func (a *Archive) MaxBytes() int64 { return a.classes.most() }
+func (a *Store) MaxBytes() int64 { return a.classes.most() }
 
-func (a *Archive) diskUsage() (uint64, error) {
+func (a *Store) diskUsage() (uint64, error) {
 	return a.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }

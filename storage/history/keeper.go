@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 
 // Keep has the scrubs of a group's store bring what they are about to delete. To be called before the
 // first.
-func (a *Archive) Keep(g mvcc.GroupID, store *mvcc.Store) {
+func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	a.stores = append(a.stores, store)
 	store.SetKeeper(&keeper{a: a, group: g, store: store})
 }
@@ -19,7 +19,7 @@ func (a *Archive) Keep(g mvcc.GroupID, store *mvcc.Store) {
 // keeper writes what scrubs bring to tables, in the order in which it comes: nothing of it is held in
 // memory.
 type keeper struct {
-	a     *Archive
+	a     *Store
 	group mvcc.GroupID
 	store *mvcc.Store
 
@@ -53,21 +53,21 @@ func (k *keeper) Begin(from, to int64) {
 	k.run = newRunWriter(a)
 }
 
-// mostTogether is how many bytes a scrub brings at once where there may be many.
-const mostTogether = 256 << 20
+// maxScrubBytes is how many bytes a scrub brings at once where there may be many.
+const maxScrubBytes = 256 << 20
 
 // Most implements mvcc.Keeper: between one and the next the oldest can be forgotten.
-func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, mostTogether) }
+func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
-// momentsTogether is how many times are read at once.
-const momentsTogether = 1 << 10
+// momentsPerRead is how many times are read at once.
+const momentsPerRead = 1 << 10
 
-// Together implements mvcc.Keeper: a slot has its versions by key.
-func (k *keeper) Together(rev int64) (last int64) {
+// BatchEnd implements mvcc.Keeper: a slot has its versions by key.
+func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
 		var all []mvcc.Moment
-		if all, k.err = k.store.Moments(from, momentsTogether); k.err != nil {
+		if all, k.err = k.store.Moments(from, momentsPerRead); k.err != nil {
 			break
 		}
 		if len(all) == 0 {
@@ -83,7 +83,7 @@ func (k *keeper) Together(rev int64) (last int64) {
 				return m.Revision - 1
 			}
 		}
-		if from = all[len(all)-1].Revision; len(all) < momentsTogether || from >= k.to {
+		if from = all[len(all)-1].Revision; len(all) < momentsPerRead || from >= k.to {
 			break
 		}
 	}
@@ -144,7 +144,7 @@ var errNoTimes = errors.New("archive: it is not known when the changes were made
 var errNoSpace = fmt.Errorf("archive: less than %d MiB are left on the disk", leastSpace>>20)
 
 // checkSpace refuses to write where others need the room.
-func (a *Archive) checkSpace() error {
+func (a *Store) checkSpace() error {
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
 	if err == nil && known && left < leastSpace {
 		err = errNoSpace

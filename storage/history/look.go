@@ -1,4 +1,4 @@
-package archive
+package history
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 
 // Look opens an archive to be read, of a member that does not run. Nothing in it is changed.
 // It returns fs.ErrNotExist if there is none.
-func Look(cfg Config) (*Archive, error) {
+func Look(cfg Config) (*Store, error) {
 	cfg.complete()
 	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ type Verified struct {
 
 // Verify reads everything, and calls report with what is not as the package's doc says. An
 // error says that something can't be read.
-func (a *Archive) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
+func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
 	err = a.do(func() error {
 		if err := engine.CheckLevels(a.db); err != nil {
 			return err
@@ -86,7 +86,7 @@ func (a *Archive) Verify(ctx context.Context, report func(damage string)) (v Ver
 }
 
 // verifyTables looks for tables that there are not, and for intervals that touch.
-func (a *Archive) verifyTables(report func(damage string)) (err error) {
+func (a *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := a.db.NewIter(nil)
 	if err != nil {
 		return err

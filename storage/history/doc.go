@@ -1,4 +1,4 @@
-// Package archive keeps the versions of keys that compactions free, up to an age and a size that the
+// Package history keeps the versions of keys that compactions free, up to an age and a size that the
 // operator sets. So old versions can be shown and restored after etcd's clients can no longer read
 // them.
 //
@@ -37,5 +37,5 @@
 //  4. Nobody waits for the archive but scrubs, and these for no longer than it takes to
 //     write it, and to forget what there may not be.
 //
-// An Archive may be used concurrently, a keeper is for its group's scrubs.
-package archive
+// A Store may be used concurrently, a keeper is for its group's scrubs.
+package history

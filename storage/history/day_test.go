@@ -1,4 +1,4 @@
-package archive_test
+package history_test
 
 import (
 	"fmt"
@@ -14,7 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/storage/archive"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -169,7 +169,7 @@ func BenchmarkDay(b *testing.B) {
 	for b.Loop() {
 		now := clock.NewManual(time.Unix(1_800_000_000, 0))
 		state, store, cfg := openLarge(b, now)
-		a, err := archive.Open(cfg)
+		a, err := history.Open(cfg)
 		require.NoError(b, err)
 		a.Keep(mvcc.CoreGroup, store)
 		d := &today{b: b, rng: rand.New(rand.NewPCG(1, 2)), clock: now, store: store, rev: 1}
@@ -216,7 +216,7 @@ func BenchmarkDay(b *testing.B) {
 			now.Advance(5 * time.Minute)
 		}
 		require.NoError(b, a.Close())
-		a, err = archive.Look(cfg) // now all of it is on the disk
+		a, err = history.Look(cfg) // now all of it is on the disk
 		require.NoError(b, err)
 		usage, disk, err := a.Usage(b.Context())
 		require.NoError(b, err)

@@ -1,4 +1,4 @@
-package archive_test
+package history_test
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/storage/archive"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -56,9 +56,9 @@ func (m *member) current(at time.Time) map[string]string {
 // TestCutEndsEarly has a member stop between a deletion that is forgotten and what was deleted: that is not
 // there again.
 func TestCutEndsEarly(t *testing.T) {
-	const rowsTogether = 1 << 12
-	h := newHistory(6)
-	m := newMember(t, h, func(cfg *archive.Config) { cfg.Limits.MaxBytes = 150 << 10 })
+	const rowsPerRead = 1 << 12
+	h := newTimeline(6)
+	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 150 << 10 })
 	bring := func() {
 		h.compact(h.rev)
 		m.apply()
@@ -79,13 +79,13 @@ func TestCutEndsEarly(t *testing.T) {
 		var last mvcc.Version
 		n := 0
 		require.NoError(t, m.archive.Read(t.Context(), all, time.Time{}, always, func(v *mvcc.Version) error {
-			if n++; n == rowsTogether+1 {
+			if n++; n == rowsPerRead+1 {
 				between = last.Tombstone && string(last.Key) == string(v.Key)
 			}
 			last = mvcc.Version{Key: append([]byte(nil), v.Key...), Tombstone: v.Tombstone}
 			return nil
 		}))
-		require.Greater(t, n, rowsTogether)
+		require.Greater(t, n, rowsPerRead)
 	}
 	right := func() {
 		t.Helper()
@@ -134,8 +134,8 @@ func (m *member) storm(n int) {
 
 // TestCutWhereClocksDiffer has clocks go back all the time.
 func TestCutWhereClocksDiffer(t *testing.T) {
-	h := newHistory(7)
-	m := newMember(t, h, func(cfg *archive.Config) { cfg.Limits.MaxBytes = 100 << 10 })
+	h := newTimeline(7)
+	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
 	for range 30 {
 		m.storm(100)
 		require.NoError(t, m.archive.Trim(t.Context()))
@@ -161,7 +161,7 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 func TestNoCut(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {
-			m := newMember(t, newHistory(8), nil)
+			m := newMember(t, newTimeline(8), nil)
 			m.storm(1000)
 			require.NoError(t, m.state.Flush()) // else the log brings all of it again
 			m.close()
@@ -187,10 +187,10 @@ func TestNoCut(t *testing.T) {
 
 // TestOnlyOne keeps versions of a single resource: it stays, and comes together.
 func TestOnlyOne(t *testing.T) {
-	h := newHistory(9)
-	m := newMember(t, h, func(cfg *archive.Config) {
+	h := newTimeline(9)
+	m := newMember(t, h, func(cfg *history.Config) {
 		cfg.Limits.MaxBytes = 0
-		cfg.Resources["pods"] = archive.Limits{Retention: day, MaxBytes: 1 << 30}
+		cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: 1 << 30}
 	})
 	m.close()
 	tables := 0
