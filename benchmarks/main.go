@@ -1,35 +1,5 @@
 //go:build linux
 
-// Command benchmarks measures servers that speak etcd's protocol beside each
-// other: the same load, from the same generator, on the same machine, in turn.
-// run.sh builds what it needs and calls it; README.md says what the columns
-// mean.
-//
-//	main.go        the order of things
-//	plan.go        modes and flags
-//	turn.go        one server's turn
-//	book.go        tables: medians, spreads, ratios
-//	machine.go     what the figures were measured on
-//	profile.go     CPU profiles, if asked for
-//	report.go      goals met or not, and the page of plots
-//
-//	apiserver.go   a real kube-apiserver on top
-//	loads.go       puts, transactions and gets
-//	overload.go    too many of them
-//	fanout.go      one event to many watchers
-//	proxies.go     puts through proxies, beside clients that do not read
-//	console.go     the pages of the console on a large cluster
-//	store.go       a store filled for a snapshot or backups
-//	snapshot.go    a snapshot of it
-//	backup.go      our own backups of it, whole and incremental, and a restore
-//	lists.go       lists, whole, in pages, and as streams
-//	leases.go      leases granted and kept alive
-//	large.go       a large store: load, memory, disk, restart
-//	bulk.go        many keys deleted at once, and who is beside that
-//	compaction.go  writers beside a compaction, and what is written in the long run
-//	failover.go    the next write after the leader's end
-//	mix.go         what kube-apiserver sends, for so many nodes
-//	growth.go      how cost grows with keys, watchers, groups and sizes
 package main
 
 import (

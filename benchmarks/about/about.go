@@ -1,6 +1,5 @@
 //go:build linux
 
-// Package about says what figures were measured on, and how: the rows above the tables.
 package about
 
 import (

@@ -1,7 +1,5 @@
 //go:build linux
 
-// Package apiserver runs a real kube-apiserver on a store, without controllers or nodes, and sends it the
-// calls of a small cluster.
 package apiserver
 
 import (

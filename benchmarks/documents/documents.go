@@ -1,7 +1,3 @@
-// Package documents makes values like Kubernetes': objects whose field names, images
-// and managed fields repeat, with names, uids and times that do not. What a store that
-// compresses makes of them is what it would make of a cluster's. The same arguments
-// always give the same bytes.
 package documents
 
 import (

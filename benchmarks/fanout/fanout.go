@@ -1,6 +1,3 @@
-// Package fanout has many watchers of one prefix follow a writer. Its watchers read
-// no more of a response than they need, so that the server and not the client is
-// what is measured.
 package fanout
 
 import (

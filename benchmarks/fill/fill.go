@@ -1,5 +1,3 @@
-// Package fill puts many keys into a store, in transactions of many puts: a load of
-// millions that is to be there, and not what is measured by the request.
 package fill
 
 import (

@@ -1,6 +1,3 @@
-// Package listing lists a prefix in the three ways there are: in one answer, in pages
-// as kube-apiserver reads them, and as a stream. It looks at no more of an answer than
-// it must.
 package listing
 
 import (

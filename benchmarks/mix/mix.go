@@ -1,11 +1,3 @@
-// Package mix sends what kube-apiserver sends for a cluster of so many nodes, at the
-// rates at which they want it, whether or not the store keeps up: a kubemark of the
-// storage only.
-//
-//	rates.go   how many of each kind of request
-//	store.go   the objects that there are
-//	watch.go   the watches of kube-apiserver's caches
-//	mix.go     the requests
 package mix
 
 import (

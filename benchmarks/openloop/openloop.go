@@ -1,6 +1,3 @@
-// Package openloop sends requests when they are due, whether or not earlier ones have
-// been answered, and measures each from when it was due: a server that stands still for
-// a second is charged with every request of that second (no coordinated omission).
 package openloop
 
 import (

@@ -1,9 +1,5 @@
 //go:build linux
 
-// Package overload has the clients of the overload benchmark: the nodes, whose
-// leases must be renewed in time whatever else goes on, and those who are in their
-// way. Each kind is a process of its own, so that a node's answer does not wait for
-// the generator of the storm.
 package overload
 
 import (

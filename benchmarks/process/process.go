@@ -1,8 +1,5 @@
 //go:build linux
 
-// Package process runs a server, Pebbledash or etcd, as a process of its own
-// and measures what that process, and no other, has used. It needs Linux's
-// /proc.
 package process
 
 import (

@@ -1,6 +1,3 @@
-// Package raw receives messages without decoding them: to decode a list or an event
-// would cost the machine more than the server's making it, and it is the server that
-// is measured.
 package raw
 
 import (

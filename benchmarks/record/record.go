@@ -1,6 +1,3 @@
-// Package record is the form in which results are kept for programs, beside the text
-// for people: lines of JSON, first what was measured on and how, then a line for each
-// row of a table and server.
 package record
 
 import (

@@ -1,5 +1,3 @@
-// Package report makes of results that were kept what one wants to know of them: which
-// goals are met, and plots.
 package report
 
 import (

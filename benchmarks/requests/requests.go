@@ -1,5 +1,3 @@
-// Package requests makes the transactions that kube-apiserver sends: it knows no
-// others, and no plain puts and deletes.
 package requests
 
 import pb "go.etcd.io/etcd/api/v3/etcdserverpb"

@@ -1,5 +1,3 @@
-// Package stats says what a few measurements of the same thing have to say:
-// their median, and how far they lie apart. It is pure.
 package stats
 
 import (

@@ -1,4 +1,3 @@
-// Package svg draws charts: a canvas, scales with round ticks, and the colours of servers.
 package svg
 
 import (

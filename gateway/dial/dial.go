@@ -1,5 +1,3 @@
-// Package dial finds a member for the commands that ask one, as etcdctl does: by endpoints, of
-// which the first that answers is taken, and as a user if there is one.
 package dial
 
 import (

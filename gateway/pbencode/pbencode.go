@@ -1,6 +1,3 @@
-// Package pbencode encodes the parts of etcd's messages that are most of what a server
-// sends: without reflection, and into memory that the caller has. Messages are put
-// together by gateway and gateway/watchcache.
 package pbencode
 
 import (

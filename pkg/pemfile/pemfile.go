@@ -1,5 +1,3 @@
-// Package pemfile reads certificates and keys in PEM, and finds out why one can't be used
-// where those who parse it do not say: they skip what they do not understand.
 package pemfile
 
 import (

@@ -1,12 +1,3 @@
-// Package ports gives tests and benchmarks loopback addresses for their servers.
-//
-// The ports lie below those that Linux takes for outgoing connections (32768 and up). In that
-// range a client that connects again and again to a server that is down can be given the server's
-// port as its own; TCP then connects it to itself, and the server can't have its port back.
-//
-// Tests run in several processes at once, and a server may begin to listen on its port long after
-// that was chosen, or be down for a while. So ports belong to a process in blocks: to the one that
-// listens on the first of them. It gives none away twice as long as there are others.
 package ports
 
 import (

@@ -1,8 +1,3 @@
-// Package seeds gives random tests the number that their random numbers begin from.
-//
-// It is the same in every run, so that a run shows what a change has done and not what chance has.
-// Who looks for faults sets PEBBLEDASH_SEED=new, which picks another one in every run. A number
-// there replays what a failed test has said.
 package seeds
 
 import (

@@ -1,4 +1,3 @@
-// Package steps has scripts of the datadriven library take several commands a step.
 package steps
 
 import (

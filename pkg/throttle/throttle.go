@@ -1,5 +1,3 @@
-// Package throttle keeps a log from filling with what strangers can cause at
-// will: one line a second, which says how many were left out.
 package throttle
 
 import (

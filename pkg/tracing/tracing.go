@@ -1,11 +1,3 @@
-// Package tracing carries the times at which one request has passed the rooms of
-// its way. Whoever traces puts a Request into the request's context; the rooms mark
-// their steps on it, and know nothing of what becomes of that. gateway/tracing.go
-// makes spans of the marks.
-//
-// A room looks for a Request only if it was told that somebody traces, and marks
-// nothing on one that is nil: tracing costs nothing where it is off, and next to
-// nothing of a request that is not traced.
 package tracing
 
 import (

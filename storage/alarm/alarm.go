@@ -1,14 +1,3 @@
-// Package alarm names the cluster's alarms, which are records of core's state
-// (storage/mvcc, records.go), and carries them to etcd's snapshots and back. Who raises
-// them, and what they forbid, is gateway's.
-//
-// A row has no value; its name says it all, and is part of the file format:
-//
-//	NOSPACE/<member>            the quota of the store is reached
-//	NOSPACE/<member>/<group>    that of a group
-//	CORRUPT/<member>            the member's data is not what it should be
-//
-// Members are in hexadecimal digits.
 package alarm
 
 import (

@@ -1,15 +1,3 @@
-// Package engine opens Pebble, the log-structured merge tree in which a member
-// keeps its raft logs and its state. It decides Pebble's options, key order and
-// format version, and turns Pebble's events into logs. Its users work with Pebble's own
-// types through the aliases below, but for DB, which has no more of Pebble's methods than
-// are needed; it is the only package that imports Pebble.
-//
-// What keys mean is not its business: see storage/mvcc for the state and
-// storage/group for the logs.
-//
-// A DB, a Cache and a Collector may be used concurrently; a Batch, an Iterator and a
-// TableWriter are for one goroutine at a time. Pebble calls what is in Config on
-// goroutines of its own and of its callers.
 package engine
 
 import (

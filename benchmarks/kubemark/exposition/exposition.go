@@ -1,5 +1,3 @@
-// Package exposition reads what Prometheus would scrape, as far as it takes to tell how
-// often and how long something was done between two readings. It is pure.
 package exposition
 
 import (

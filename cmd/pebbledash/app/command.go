@@ -1,9 +1,3 @@
-// Package app is the pebbledash command: it turns options into a
-// configuration, opens the sockets and the log, runs the member and the
-// gateway before it (wire.go), and stops them when it is told to.
-//
-// The way of a start is Main, NewCommand, Run. Nothing here keeps state in the
-// package: a test may run several servers in one process.
 package app
 
 import (

@@ -1,4 +1,3 @@
-// Package calls lists the functions of ours that one put enters, in a running member.
 package calls
 
 import (

@@ -1,5 +1,3 @@
-// Package certs makes certificates for tests that start members: an authority and
-// what it has signed, as files of a folder.
 package certs
 
 import (

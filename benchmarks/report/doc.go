@@ -1,0 +1,2 @@
+// Package report reads saved results, checks them against the goals, and plots them.
+package report

@@ -1,0 +1,2 @@
+// Package stats computes the median and the spread of repeated measurements. It has no state.
+package stats

@@ -1,0 +1,3 @@
+// Package pbencode encodes the most frequent parts of etcd's responses, without reflection and into
+// the caller's buffer. gateway and gateway/watchcache assemble the messages.
+package pbencode

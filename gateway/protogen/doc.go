@@ -1,0 +1,11 @@
+// Command protogen makes the Go code of the services that etcd has in its server
+// and not in its API module, gateway/lockpb and gateway/electionpb, and of our own,
+// gateway/migrationpb, gateway/backuppb and gateway/historypb. It is a
+// module of its own, whose go.mod says which versions of protoc's plugins are
+// run, so that the product needs none of them:
+//
+//	cd gateway/protogen && go run .
+//
+// What the .proto files import is taken from the Go packages of the same content,
+// so neither protoc nor a copy of other people's files is needed.
+package main
