@@ -2,35 +2,34 @@ package transport
 
 import "time"
 
-// MaxShort is how long an answer may be that Config.Short encodes.
+// MaxShort is the maximum size of an answer that Config.Short encodes.
 const MaxShort = 4 << 10
 
-// What a connection may cost. doc.go says what happens at each bound.
+// Limits per connection. doc.go describes what happens at each.
 const (
-	// streamWindow is how much a client may send ahead on a stream, connWindow on all.
+	// streamWindow and connWindow are the receive windows of a stream and of the connection.
 	streamWindow = 256 << 10
 	connWindow   = 4 << 20
-	// maxHeaderBlock bounds a header block as it comes, maxHeaderList what it stands for.
+	// maxHeaderBlock limits an encoded header block, and maxHeaderList a decoded one.
 	maxHeaderBlock = 64 << 10
 	maxHeaderList  = 64 << 10
-	// maxUploads is how many messages may come at a time that are larger than a stream's
-	// window, and maxUnfinished the memory of all that are not complete.
+	// maxUploads limits the concurrent messages that are larger than a stream's window.
+	// maxUnfinished limits the memory of all incomplete messages.
 	maxUploads    = 64
 	maxUnfinished = 128 << 20
 	// shortReserve is memory beyond maxUnfinished for messages no longer than a frame.
 	shortReserve = 8 << 20
-	// turnTicks is after how many ticks without a frame's worth of bytes an upload loses its turn. The
-	// first tick may be near.
+	// turnTicks is the number of ticks after which an upload that has not sent a full frame loses
+	// its turn. It is two because the first tick may come at once.
 	turnTicks = 2
-	// callBytes is about what a call takes besides its message.
+	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
 	// maxPages bounds the requests other than gRPC, whose handlers may each buffer a body. net/http
 	// allows as many.
 	maxPages = 250
-	// maxOrphans is how many calls may run that their client has given up.
+	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
-	// maxUnsent is what may wait to be written besides calls' messages: behind it the client
-	// is not read from.
+	// maxUnsent is the amount of unwritten output past which the connection is not read.
 	maxUnsent = 1 << 20
 	// maxUntaken is the size of each budget for unread answers (budget.go). One answer counts for at
 	// most maxCharge, so that a single large list delays no other call.
@@ -38,12 +37,11 @@ const (
 	maxCharge  = maxUntaken / 8
 	// maxOverdrawn is how far calls that cannot be repeated may fill a budget.
 	maxOverdrawn = 4 * maxUntaken
-	// streamQueue is what a stream may have waiting before its handler has to.
+	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames is how many frames may come one after the other, within idleTime, that bring
-	// nothing.
+	// maxIdleFrames limits the consecutive frames within idleTime that make no progress.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
-	// largestFrame bounds the frames that are sent, whatever the client takes.
+	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.
 	largestFrame = 64 << 10
 )

@@ -38,7 +38,8 @@ const (
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
-// budgetLocked returns the budget for an answer of size bytes, and whether the call has to wait for it.
+// budgetLocked returns the budget for an answer of size bytes, and whether the call has to wait for
+// it.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil: // No call runs a third time.
@@ -53,8 +54,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns for how much an answer of size bytes counts. It does so until its last byte is sent,
-// because one byte may keep all of its memory.
+// chargeOf returns the charge for an answer of size bytes. The charge stays until the last byte is
+// sent, because one byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked counts an answer against b, in place of the call's reservation.
@@ -63,7 +64,7 @@ func (s *Call) chargeLocked(b *budget, charge int32) {
 	s.budget, s.charge = b, charge
 }
 
-// dischargeLocked takes a call that has ended out of its budget.
+// dischargeLocked removes a finished call from its budget.
 func (c *conn) dischargeLocked(s *Call) {
 	b := s.budget
 	if s.postponed != nil {
@@ -75,8 +76,8 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked has a call wait for room in b. Its request counts as an incomplete message meanwhile.
-// It reports false if that is too much, and the call was reset.
+// postponeLocked makes a call wait for room in b. Meanwhile its request counts as an incomplete
+// message. If that exceeds maxUnfinished, it resets the call and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.keep()

@@ -19,79 +19,78 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// messagePrefix is what stands before each message: whether it is compressed, and its
-// length.
+// messagePrefix is the size of gRPC's message prefix: a compression flag and a length.
 const messagePrefix = 5
 
-// Call is a call of a client, and the stream of HTTP/2 that it came by. Small fields stand together: each
-// request allocates one.
+// Call is a gRPC call and its HTTP/2 stream. Each request allocates one, so small fields are kept
+// adjacent.
 type Call struct {
 	callContext
 	conn    *conn
 	request *request
 	id      uint32
 
-	// The fields up to mu's are for who reads the connection, until the call runs.
+	// The connection's reader owns the following fields until the call runs.
 
-	// body is what has come of a call with one message. It is the reader's memory, unless
-	// kept: then it is the call's own.
+	// body is the part of a unary request received so far. It aliases the read buffer unless kept
+	// is set.
 	kept bool
 	body []byte
-	// received counts the bytes of DATA, without padding; window is how many more may come.
+	// received counts the bytes of DATA without padding. window is the remaining receive window.
 	received, window int
-	// refusal answers the call instead of a method, once it can be answered.
+	// refusal, if set, is the answer, and no method is called.
 	refusal *status.Status
-	// incoming is where the messages of a stream go; nil of a call with one.
+	// incoming buffers the messages of a stream. It is nil for a unary call.
 	incoming *incoming
 	// compressor is for answers; nil if they are not compressed.
 	compressor encoding.Compressor
 
-	// conn.mu guards the fields from here on; until the call is in conn.calls they are the
-	// reader's.
+	// conn.mu guards the remaining fields. Until the call is in conn.calls, the reader owns them.
 
-	// complete says that the client has sent everything, over that nothing will be sent to it
-	// any more, running that a handler has the call, and expired that its deadline has passed.
+	// complete is set when the client has sent everything, over when nothing more will be sent to
+	// it, running while a handler has the call, and expired when the deadline has passed.
 	complete, over, running, expired bool
-	// lined says that the call stands in conn.line, large that it has a turn of conn.large.
+	// lined is set while the call is in conn.line, and large while it holds a turn of conn.large.
 	lined, large bool
-	// headerSent says that the answer has begun. status and trailer end it once everything in
-	// queue has been sent, if ending is set.
+	// headerSent is set once the answer has begun. If ending is set, status and trailer are sent as
+	// soon as queue is empty.
 	headerSent, ending bool
 	header, trailer    metadata.MD
 	status             *status.Status
-	// queue is what windows have not let through yet, queued how long that is.
+	// queue holds the data that waits for flow control, and queued is its size in bytes.
 	queue  []piece
 	queued int
-	// first is the queue's first memory, prefix that of what stands before the only message.
+	// first backs a short queue, and prefix holds the prefix of a unary answer. Both save
+	// allocations.
 	first  [2]piece
 	prefix [messagePrefix]byte
-	// repeated says that a first answer found no room, and was dropped.
+	// repeated is set if the first answer found no room and was dropped.
 	repeated bool
-	// budget is the one that the call has charge bytes of, or in which it waits for them at postponed.
+	// The call either holds charge bytes of budget, or waits for them as the element postponed.
 	budget    *budget
 	postponed *list.Element
 	charge    int32
-	// lineAt is the call's place in conn.line.
+	// lineAt is the call's index in conn.line.
 	lineAt int32
-	// sendWindow is how much the client takes.
+	// sendWindow is the stream's send window.
 	sendWindow int64
-	// sent is as conn.sent. moved is the tick at which the request or the queue last made progress.
+	// sent is the output offset at which the call's last frame ends. moved is the tick at which the
+	// request or the queue last made progress.
 	sent  int64
 	moved uint32
-	// held is the memory of a message that is not complete, and need how much more than its
-	// window the client has to send and was not told that it may. place is where the call waits
-	// for that in conn.large.
+	// held is the memory reserved for an incomplete request. need is the window that the client
+	// needs for it and has not been granted. place is the call's element in conn.large.waiting.
 	held  int32
 	need  int
 	place *list.Element
-	// drained is told when the queue has become shorter, or the call is over; it is for
-	// streams, and for long.
+	// drained is signaled when the queue shrinks or the call is over. Only streams and Longs have
+	// it.
 	drained *sync.Cond
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool
-	// long is the last message that is sent while it is made.
+	// long is the latest message begun with SendLong.
 	long *Long
-	// ended is what OnEnd has set, and is told once; late is when it is told at the latest.
+	// ended is the callback of OnEnd. It is called once, no later than late.
 	ended func(error)
 	late  time.Time
 }
@@ -103,7 +102,7 @@ func (s *Call) Method() string { return s.request.method.name }
 // the call.
 func (s *Call) Context() context.Context { return &s.callContext }
 
-// keep makes the body outlive the reader's memory.
+// keep copies the body out of the read buffer.
 func (s *Call) keep() {
 	if !s.kept {
 		s.body = bytes.Clone(s.body)
@@ -111,7 +110,7 @@ func (s *Call) keep() {
 	}
 }
 
-// checkBody says what is wrong with a body that should be one message.
+// checkBody returns an error status unless the body is exactly one message of at most most bytes.
 func (s *Call) checkBody(most int) *status.Status {
 	switch b := s.body; {
 	case len(b) == 0:
@@ -142,7 +141,7 @@ func tooLarge(n uint64, most int) *status.Status {
 	return status.Newf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", n, most)
 }
 
-// run has the registered service answer a call of one message.
+// run calls the registered handler of a unary call and sends its answer.
 func (s *Call) run() {
 	srv, m := s.conn.server, s.request.method
 	answer, err := m.unary.Handler(m.service, &s.callContext, s.decode, srv.cfg.Unary)
@@ -150,8 +149,7 @@ func (s *Call) run() {
 	s.conn.flushSoon()
 }
 
-// decode decodes the request.
-// REQUIRES: the body is the call's own.
+// decode decodes the request. REQUIRES: keep was called.
 func (s *Call) decode(v any) error {
 	srv := s.conn.server
 	if srv.cfg.Sharing != nil && s.body[0] == 0 && srv.cfg.Sharing(s.body[messagePrefix:], v) {
@@ -160,7 +158,7 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a call of one message, with another or an error, unless the call has to run again.
+// answer ends a unary call with a message or an error, unless the call has to run again.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)
@@ -216,8 +214,8 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	return again
 }
 
-// answerShort is answer for what can be encoded right behind what is to be sent. It returns false
-// if that is not so: then nothing was done.
+// answerShort is the fast path of answer: it encodes directly into the output buffer. If that is
+// not possible, it returns false and changes nothing.
 func (s *Call) answerShort(answer any) bool {
 	c := s.conn
 	c.mu.Lock()
@@ -246,9 +244,8 @@ func (s *Call) answerShort(answer any) bool {
 	return true
 }
 
-// sendLocked sends a message, or queues what windows do not let through. It frees data, and
-// prefix is its own.
-// REQUIRES: the call is not over.
+// sendLocked sends a message, and queues the part that flow control holds back. It takes ownership
+// of prefix and data. REQUIRES: the call is not over.
 func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 	s.sendHeaderLocked()
 	s.beginQueueLocked()
@@ -288,14 +285,14 @@ func (s *Call) sendHeaderLocked() {
 	}
 }
 
-// sendPageHeaderLocked begins an answer that is not gRPC's.
+// sendPageHeaderLocked begins a plain HTTP response.
 func (s *Call) sendPageHeaderLocked(status int, fields metadata.MD) {
 	s.headerSent = true
 	out := s.conn.outLocked()
 	out.b = s.conn.encoder.page(out.b, s.id, status, fields)
 }
 
-// endLocked ends the call once what is queued was sent. nil is success.
+// endLocked ends the call once its queue is sent. A nil status means success.
 func (s *Call) endLocked(st *status.Status) {
 	if s.over || s.ending {
 		return
@@ -306,7 +303,7 @@ func (s *Call) endLocked(st *status.Status) {
 	}
 }
 
-// finishLocked sends what ends a call.
+// finishLocked sends the last frame of a call and removes the call.
 func (s *Call) finishLocked() {
 	c := s.conn
 	if len(s.header) > 0 {

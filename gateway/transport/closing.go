@@ -5,24 +5,23 @@ import (
 	"time"
 )
 
-// A connection that is to end, and is in no hurry, ends in three steps, so that no call is
-// lost: the client is told to open no streams; once it has heard that, those that come all
-// the same are not served, of which it is told too; and when the others have been answered
-// the client closes the connection: were it closed here, with something of the client unread,
-// the last answers might not arrive.
+// A graceful close takes three steps, so that no call is lost. First, GOAWAY and a ping tell the
+// client to open no more streams. When the ping is answered, a second GOAWAY names the last stream
+// that is served. When all calls are answered, the server shuts down its side and lets the client
+// close: closing the socket with unread input could discard the last answers.
 
-// closingPing is what the client gives back when it has heard.
+// closingPing is the payload of the ping that follows the first GOAWAY.
 const closingPing = "draining"
 
-// closingPatience is for how long that is waited for.
+// closingPatience limits the wait for the answer to that ping.
 const closingPatience = 5 * time.Second
 
-// closing is how far a connection has got with that. conn.mu guards it.
+// closing is the state of a graceful close. conn.mu guards it.
 type closing struct {
 	step closingStep
-	// last is the last stream that was taken in.
+	// last is the last stream that was accepted.
 	last uint32
-	// since is the tick at which the client was told, or still had something to take.
+	// since is the tick at which the step began, or at which the client last had output to read.
 	since uint32
 }
 
@@ -39,7 +38,7 @@ var errDrained = errors.New("transport: the server has stopped, and all calls we
 
 func (cl *closing) refuses() bool { return cl.step >= stepRefusing }
 
-// drain begins to end the connection.
+// drain begins a graceful close.
 func (c *conn) drain() {
 	c.mu.Lock()
 	if c.closing.step == stepOpen {
@@ -52,7 +51,7 @@ func (c *conn) drain() {
 	c.flushBeside()
 }
 
-// refuseLocked takes no more streams.
+// refuseLocked stops accepting streams.
 func (cl *closing) refuseLocked(c *conn) {
 	if cl.step != stepTold {
 		return
@@ -73,14 +72,14 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 		return
 	}
 	if c.writing || c.unreached > 0 {
-		cl.since = now // conn.tick bounds that.
+		cl.since = now // conn.tick limits this wait.
 	}
-	if now-cl.since >= c.server.inTicks(2*lingerTime) { // The first tick may be near.
+	if now-cl.since >= c.server.inTicks(2*lingerTime) { // The first tick may come at once.
 		go c.close(errDrained)
 	}
 }
 
-// emptyLocked is told that there are no calls.
+// emptyLocked is called when the connection has no calls left.
 func (cl *closing) emptyLocked(c *conn) {
 	if cl.step != stepRefusing {
 		return

@@ -9,12 +9,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
-	_ "google.golang.org/grpc/encoding/gzip" // Clients may compress by it.
+	_ "google.golang.org/grpc/encoding/gzip" // Registers the compressor.
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 )
 
-// encode encodes a message, and what stands before it.
+// encode returns an encoded message and its prefix.
 func (s *Server) encode(m any, by encoding.Compressor) (data mem.BufferSlice, prefix [messagePrefix]byte, err error) {
 	data, err = s.cfg.Codec.Marshal(m)
 	if err != nil {
@@ -54,7 +54,7 @@ func compress(data mem.BufferSlice, by encoding.Compressor) (mem.BufferSlice, er
 	return mem.BufferSlice{mem.SliceBuffer(out.Bytes())}, nil
 }
 
-// decode decodes a message of a call with that request. m has nothing of data afterwards.
+// decode decodes a message of a call with the header r. m does not alias data.
 func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	switch compressed {
 	case 0:
@@ -75,7 +75,7 @@ func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	return nil
 }
 
-// decompress reads no more than it may: a few bytes can stand for very many.
+// decompress stops after most bytes, because a small input can expand enormously.
 func decompress(data []byte, by encoding.Compressor, most int) ([]byte, error) {
 	r, err := by.Decompress(bytes.NewReader(data))
 	if err == nil {
@@ -90,7 +90,7 @@ func decompress(data []byte, by encoding.Compressor, most int) ([]byte, error) {
 	return data, nil
 }
 
-// protobuf is the codec where there is no other.
+// protobuf is the default codec.
 type protobuf struct{ encoding.CodecV2 }
 
 func defaultCodec() encoding.CodecV2 {

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime bound what is read of a client that was told that the connection
-// ends: to close it before would take back what was sent.
+// lingerBytes and lingerTime limit the input that is discarded after GOAWAY. Closing a socket with
+// unread input would discard the GOAWAY too.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -26,58 +26,58 @@ const (
 type conn struct {
 	server *Server
 	nc     net.Conn
-	// base is the context of all calls; it has the peer.
+	// base is the parent context of all calls. It carries the peer.
 	base context.Context //nolint:containedctx // Calls are made of it.
-	// copies says that what is written is put into one piece: something lies between us and
-	// the socket that would write pieces one by one.
+	// copies is set if the output is copied into one buffer, because a layer such as TLS would
+	// write the pieces separately.
 	copies bool
-	// heard is when something came last, by the ticks of the server.
+	// heard is the tick of the last input.
 	heard atomic.Uint32
 
-	// The fields up to mu's are for who reads the connection (receive.go).
+	// The reader goroutine owns the fields from here to mu (receive.go).
 	in      input
 	decoder decoder
 	known   [knownRequests]*request
-	// settled says that the first SETTINGS have come.
+	// settled is set once the first SETTINGS have arrived.
 	settled bool
 	block   headerBlock
-	// lastID is the last stream that was opened, neverOpened the last that was reset before that.
+	// lastID is the last stream opened. neverOpened is the last stream that was reset without being
+	// opened.
 	lastID, neverOpened uint32
-	// window is how much more may come on all streams, received what has come since that was
-	// made larger.
+	// window is the connection's remaining receive window. received counts the bytes since the last
+	// WINDOW_UPDATE.
 	window, received int
-	// idle counts frames that bring nothing, one after the other, since the tick idleSince.
-	// resettable is how many calls the client has opened and not reset.
+	// idle counts the consecutive frames without progress since the tick idleSince. resettable is
+	// the number of calls that the client has opened and not reset.
 	idle, resettable int
 	idleSince        uint32
 	pings            pings
-	// opened are the calls that what was read last has opened, and ready those that can be
-	// started.
+	// opened holds the calls that the last read opened, and ready those that can be started.
 	opened, ready []*Call
-	// heardClosing says that the client has heard that the connection is to end.
+	// heardClosing is set when the client has answered closingPing.
 	heardClosing bool
 
-	// mu guards the fields below, and those of calls that say so. Nothing is taken after it.
+	// mu guards the fields below and some fields of Call. No other lock is taken while it is held.
 	mu    sync.Mutex
 	calls map[uint32]*Call
-	// err is why the connection has ended, nil as long as it has not.
+	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room is told when waitForRoom may go on.
+	// room is signaled when waitForRoom may proceed.
 	room sync.Cond
-	// orphans counts the calls that run though their clients have given them up.
+	// orphans counts the canceled calls that are still running.
 	orphans int
 	// pages counts the calls that Config.HTTP serves.
 	pages int
-	// unfinished is the memory of messages that are not complete, by calls of one message.
+	// unfinished is the memory held by incomplete unary requests.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pinged is the tick at which the client was asked whether it is there, 0 if it was not.
+	// pinged is the tick of the outstanding keepalive ping, or 0.
 	pinged uint32
-	// gathered is who has answers to send, the last that came.
+	// gathered is the last Answers that added an answer and has not flushed it.
 	gathered *Answers
 
 	sender
@@ -98,7 +98,7 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 	return c
 }
 
-// greet says what the client may do.
+// greet sends the server's SETTINGS and opens the connection's window.
 func (c *conn) greet() {
 	c.mu.Lock()
 	out := c.outLocked()
@@ -115,8 +115,8 @@ func (c *conn) greet() {
 	c.flush()
 }
 
-// serve reads the connection until it ends. ready is called once the client has said what
-// HTTP/2 wants it to say first.
+// serve reads the connection until it ends. It calls ready after the client's preface and first
+// SETTINGS.
 func (c *conn) serve(ready func()) {
 	c.greet()
 	err := c.read(ready)
@@ -134,12 +134,12 @@ func (c *conn) serve(ready func()) {
 	for _, s := range left {
 		c.abandon(s, context.Canceled)
 	}
-	c.flush() // which lets go of what was not sent
+	c.flush() // Frees the unsent output.
 	c.in.from = c.in.to
 	c.in.release()
 }
 
-// close ends the connection. Anybody may call it, and again.
+// close closes the connection. Any goroutine may call it, more than once.
 func (c *conn) close(err error) {
 	if err == nil {
 		err = io.EOF
@@ -157,7 +157,7 @@ func (c *conn) close(err error) {
 	_ = c.nc.Close()
 }
 
-// tellEnd tells the client why the connection ends, and gives it a moment to read that.
+// tellEnd sends GOAWAY and gives the client a moment to read it.
 func (c *conn) tellEnd(why *connError) {
 	c.mu.Lock()
 	out := c.outLocked()
@@ -166,8 +166,8 @@ func (c *conn) tellEnd(why *connError) {
 	c.linger()
 }
 
-// linger sends what is left, and closes the connection to the client's eyes before it is
-// closed.
+// linger flushes the output, shuts down the sending side, and discards input until the client
+// closes.
 func (c *conn) linger() {
 	_ = c.nc.SetDeadline(now().Add(lingerTime))
 	if c.endSending() {
@@ -175,13 +175,13 @@ func (c *conn) linger() {
 	}
 }
 
-// endSending sends what is left, and tells the client that nothing follows. It returns false if
-// that can not be said, or not any more.
+// endSending flushes the output and shuts down the sending side. It reports whether the shutdown
+// succeeded.
 func (c *conn) endSending() bool {
 	c.flushAll()
 	c.mu.Lock()
 	for c.writing && c.err == nil {
-		c.room.Wait() // Somebody else writes it.
+		c.room.Wait() // Another goroutine is writing.
 	}
 	c.ended = true
 	c.mu.Unlock()
@@ -189,7 +189,7 @@ func (c *conn) endSending() bool {
 	return ok && half.CloseWrite() == nil
 }
 
-// removeLocked takes a call from the connection: nothing will be sent of it any more.
+// removeLocked removes a call from the connection. Nothing more is sent for it.
 func (c *conn) removeLocked(s *Call) {
 	if s.over {
 		return
@@ -216,7 +216,7 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked notes that nothing of the call's message is left to come.
+// releaseLocked frees the memory quota and the upload turn of the call's request.
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.held)
 	s.held = 0
@@ -224,7 +224,7 @@ func (c *conn) releaseLocked(s *Call) {
 	c.large.endTurnLocked(c, s)
 }
 
-// returnedLocked notes that nobody has the call any more but the connection.
+// returnedLocked records that the call's handler has returned.
 func (c *conn) returnedLocked(s *Call) {
 	if !s.running {
 		return
@@ -238,7 +238,7 @@ func (c *conn) returnedLocked(s *Call) {
 	}
 }
 
-// abandon ends a call that nobody waits for any more.
+// abandon ends a call whose client no longer waits for it.
 func (c *conn) abandon(s *Call, err error) {
 	c.mu.Lock()
 	if s.over {
@@ -250,7 +250,7 @@ func (c *conn) abandon(s *Call, err error) {
 	s.giveUp(err)
 }
 
-// giveUp tells whoever has the call that its client does not want the answer any more.
+// giveUp cancels the call and notifies its handler.
 func (s *Call) giveUp(err error) {
 	s.end(err)
 	if s.incoming != nil {
@@ -259,8 +259,8 @@ func (s *Call) giveUp(err error) {
 	s.tellEnded(err)
 }
 
-// recentStreams are the streams that we have ended last: what still comes of them is no
-// mistake of the client.
+// recentStreams holds the streams that the server ended last. Late frames for them are not a
+// protocol error.
 type recentStreams struct {
 	ids  [64]uint32
 	next int

@@ -11,16 +11,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callContext is a call's context. It is a part of the Call, and makes nothing before it is
-// asked for: most calls end before anybody waits for their end. What ends it is the
-// connection, also at the deadline (deadline.go).
+// callContext is a call's context. It is embedded in Call and allocates lazily, because most calls
+// end before anything waits on Done. The connection cancels it, also at the deadline (deadline.go).
 type callContext struct {
 	// base has peer and metadata.
 	base     context.Context //nolint:containedctx // It is one.
 	deadline time.Time
 	call     *Call
 
-	// ended guards the fields below; nothing is taken after it.
+	// ended guards the fields below. No other lock is taken while it is held.
 	ended sync.Mutex
 	done  chan struct{}
 	err   error
@@ -54,8 +53,8 @@ func (x *callContext) Err() error {
 	return x.err
 }
 
-// Value implements context.Context. The key of the transport's stream is known to gRPC
-// alone.
+// Value implements context.Context. gRPC's key for the transport stream is private; see
+// findStreamKey.
 func (x *callContext) Value(key any) any {
 	if key == x.call.conn.server.streamKey {
 		return grpc.ServerTransportStream(transportStream{x.call})
@@ -63,8 +62,7 @@ func (x *callContext) Value(key any) any {
 	return x.base.Value(key)
 }
 
-// AfterFunc is what package context looks for, so that contexts made of this one need no
-// goroutine.
+// AfterFunc lets package context derive contexts from this one without a goroutine.
 func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	x.ended.Lock()
 	defer x.ended.Unlock()
@@ -89,7 +87,7 @@ func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	}
 }
 
-// end ends the context, unless it has ended.
+// end cancels the context. Only the first call has an effect.
 func (x *callContext) end(err error) {
 	x.ended.Lock()
 	if x.err != nil {
@@ -108,7 +106,7 @@ func (x *callContext) end(err error) {
 	}
 }
 
-// keyProbe finds out by which key gRPC looks for the transport's stream in a context.
+// keyProbe captures the private key under which gRPC looks up the transport stream in a context.
 type keyProbe struct {
 	context.Context //nolint:containedctx // It is one.
 	key             any
@@ -125,7 +123,7 @@ func findStreamKey() any {
 	return p.key
 }
 
-// transportStream is what grpc.SetHeader and its neighbours find in a call's context.
+// transportStream is the value that grpc.SetHeader and similar functions find in a call's context.
 type transportStream struct{ call *Call }
 
 var _ grpc.ServerTransportStream = transportStream{}
@@ -179,7 +177,7 @@ func (t transportStream) SetTrailer(md metadata.MD) error {
 	return t.call.joinLocked(&t.call.trailer, md)
 }
 
-// joinLocked adds md to the call's header or trailer, if the client takes that much.
+// joinLocked adds md to the call's header or trailer, unless that exceeds the client's limit.
 func (s *Call) joinLocked(to *metadata.MD, md metadata.MD) error {
 	md = metadata.Join(*to, md)
 	if s.headerRoomLocked(md) < 0 {

@@ -23,7 +23,7 @@ func (c *conn) takeWindowUpdate(stream uint32, p []byte) error {
 		if c.sendWindow += n; c.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.wrote = c.server.ticks.Load() // It has read something, whatever the socket tells.
+		c.wrote = c.server.ticks.Load() // The client is reading, whatever the socket reports.
 		c.pumpLocked()
 		return nil
 	}
@@ -92,13 +92,13 @@ func (c *conn) takeSettings(flags byte, p []byte) error {
 		return err
 	}
 	out := c.outLocked()
-	// NB: before anything that the settings have permitted.
+	// NB: the acknowledgement must precede any frame that depends on the settings.
 	out.b = appendFrame(out.b, 0, frameSettings, flagAck, 0)
 	c.pumpLocked()
 	return nil
 }
 
-// setInitialWindowLocked also changes the windows of the streams that there are.
+// setInitialWindowLocked also adjusts the windows of open streams.
 func (c *conn) setInitialWindowLocked(n int64) error {
 	grown := n - c.initialWindow
 	c.initialWindow = n
@@ -121,7 +121,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // It was given up before it was sent: each stream can be, once.
+	if stream > c.lastID { // A call was canceled before it was sent. That is allowed once per stream.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -131,17 +131,17 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.resettable > 0 { // It may give up each call once, and many at a time.
+	if c.resettable > 0 { // A client may cancel each call once, and many in a row.
 		c.resettable--
 		return nil
 	}
 	return c.countIdle()
 }
 
-// drop ends a call that the client, or we, have reset.
+// drop ends a call that either side has reset.
 func (c *conn) drop(s *Call) {
 	if c.isNew(s) {
-		s.over = true // Nobody else has heard of it.
+		s.over = true // Only the reader knows the call.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.releaseLocked(s)
@@ -162,7 +162,7 @@ func (c *conn) takePriority(stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// grant lets the client send n bytes more.
+// grant sends a WINDOW_UPDATE of n bytes.
 func (c *conn) grant(stream uint32, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -174,7 +174,7 @@ func (c *conn) grantLocked(stream uint32, n int) {
 	out.b = appendWindowUpdate(out.b, stream, n)
 }
 
-// reset ends a stream because its client has broken the protocol, or wants too much.
+// reset ends a stream whose client has broken the protocol or exceeded a limit.
 func (c *conn) reset(stream uint32, code errorCode) {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
@@ -190,7 +190,7 @@ func (c *conn) sendResetLocked(stream uint32, code errorCode) {
 	c.forgotten.add(stream)
 }
 
-// resetLocked is reset for who has mu. It gives that up for a moment.
+// resetLocked is reset for callers that hold mu. NB: it releases mu briefly.
 func (c *conn) resetLocked(stream uint32, code errorCode) {
 	c.mu.Unlock()
 	c.reset(stream, code)

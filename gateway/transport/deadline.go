@@ -7,20 +7,20 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// deadlines end a connection's calls in time. There is one timer, for the earliest: most
-// calls have ended long before theirs, so that it is hardly ever moved.
+// deadlines enforces the deadlines of a connection's calls with one timer, set to the earliest.
+// Most calls end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
 	next    time.Time // zero if there is none
-	rest    time.Time // until when the calls are not looked through again
+	rest    time.Time // the calls are not scanned again before this time
 	timer   *time.Timer
 	stopped bool
 }
 
-// now is the time by which contexts and sockets have their deadlines.
+// now returns the system time, which contexts and sockets use for deadlines.
 func now() time.Time { return time.Now() } //nolint:forbidigo // They know no other clock.
 
-// lookTime is for how long nobody looks at the calls again, for each that there is: some times what a
-// look takes, so that who answers a call finds the lock free, however many have deadlines.
+// lookTime is the pause between two scans, per call. It is several times the cost of scanning a
+// call, so the lock is mostly free however many calls have deadlines.
 const lookTime = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
@@ -46,7 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed, and tells whoever has others for too long.
+// expire ends the calls whose deadline has passed, and reports ErrLate to those past their OnEnd
+// time.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -65,7 +66,7 @@ func (c *conn) expire() {
 		case passed(s.deadline) && s.running:
 			s.expired = true
 			expired = append(expired, s)
-		case passed(s.deadline): // Nobody but the connection has it.
+		case passed(s.deadline): // No handler has the call.
 			s.expired = true
 			s.endLocked(status.FromContextError(context.DeadlineExceeded))
 		default:

@@ -5,11 +5,10 @@ import (
 	"time"
 )
 
-// Direct has handle take the calls of some methods that one read has brought, in place of a
-// goroutine for each. It is called by who reads the connection, or lets it go on, and may not
-// wait. Each call is answered later, once, by Answers, from anywhere, or given to the
-// registered service by Serve.
-// REQUIRES: Serve of the Server was not called yet.
+// Direct registers handle for the given methods. It receives all their calls from one read as a
+// batch, without a goroutine per call. handle usually runs on the connection's reader and must not
+// block. It must pass each call to Call.Serve, or have it answered exactly once through Answers,
+// which any goroutine may do later. REQUIRES: Server.Serve has not been called.
 func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
 	s.direct = handle
 	for _, name := range methods {
@@ -17,26 +16,26 @@ func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
 	}
 }
 
-// Message is the encoded request. Nobody writes to it, as long as somebody has a part of it.
-// REQUIRES: the Direct handler has not returned.
+// Message returns the encoded request. The bytes are never overwritten, so the caller may keep
+// them. REQUIRES: the Direct handler has not returned.
 func (s *Call) Message() []byte {
 	s.keep()
 	return s.body[messagePrefix:]
 }
 
-// Len is how long the encoded request is.
+// Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
 // Serve gives a call of a Direct handler to the registered service.
 // REQUIRES: it was not answered, and the handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
-// ErrLate says that a call has lasted until the time that OnEnd was given.
+// ErrLate reports that a call has outlasted the time passed to OnEnd.
 var ErrLate = errors.New("transport: the call takes too long")
 
-// OnEnd has ended called, once, when the client gives the call up or its deadline passes, with
-// the error of its context, also if that has been; or at that time, with ErrLate: then the
-// context goes on. It may be called while the call is being answered.
+// OnEnd arranges for ended to be called at most once. If the call is or has been canceled, or its
+// deadline passes, ended receives the context's error. If the time late comes first, it receives
+// ErrLate, and the context stays valid. ended may run while the call is being answered.
 func (s *Call) OnEnd(ended func(error), late time.Time) {
 	c := s.conn
 	c.mu.Lock()
@@ -52,7 +51,7 @@ func (s *Call) tellEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrLate && !s.late.IsZero() { //nolint:errorlint // It is our own.
 		s.conn.mu.Unlock()
-		return // OnEnd was called anew meanwhile, with another time.
+		return // OnEnd has been called again with another time.
 	}
 	ended := s.ended
 	s.ended = nil
@@ -62,15 +61,14 @@ func (s *Call) tellEnded(err error) {
 	}
 }
 
-// Flush sends what other calls of the connection were answered by Answers that were not sent
-// yet. It does not wait for the client.
+// Flush writes the answers that any Answers has added to the call's connection. It does not block.
 func (s *Call) Flush() { s.conn.flushBeside() }
 
-// Answers gathers answers to calls of Direct handlers, and writes those to one client at
-// once. It is for one goroutine.
+// Answers batches the answers to Direct calls, so that each connection needs one write. It is not
+// safe for concurrent use.
 type Answers struct{ conns []*conn }
 
-// Add answers a call. Of one that has ended nothing is sent.
+// Add answers a call. It sends nothing if the call has ended.
 func (a *Answers) Add(s *Call, answer any, err error) {
 	c := s.conn
 	s.answer(answer, err)
@@ -83,7 +81,7 @@ func (a *Answers) Add(s *Call, answer any, err error) {
 	}
 }
 
-// Send sends the answers. It does not wait for clients.
+// Send flushes the answers. It does not block.
 func (a *Answers) Send() {
 	for i, c := range a.conns {
 		c.mu.Lock()

@@ -1,17 +1,14 @@
-// Package transport serves gRPC by an HTTP/2 of our own. gateway has it behind the doors of
-// the clients' ports (gateway/door.go), with every service as it was generated: a [Server]
-// takes a grpc.ServiceDesc as grpc.Server does, and gives handlers the same contexts, streams,
-// interceptors and errors. --grpc-transport=grpc-go has grpc-go's server in its place.
-// Requests that are not gRPC's go to an http.Handler (http.go).
+// Package transport is a gRPC server with its own HTTP/2 implementation. Package gateway serves the client ports with
+// it, unless --grpc-transport=grpc-go is set. A [Server] registers generated services as grpc.Server does, and gives
+// handlers the same contexts, streams, interceptors and errors. Requests other than gRPC go to an http.Handler
+// (http.go).
 //
 // # Why
 //
-// Where a call is short, most of what it costs is what lies around it: goroutines that wake
-// each other, memory for each header, and writes to the socket. Here one goroutine reads a
-// connection. What one read has brought is one batch: all frames are taken first, then the
-// calls that are complete are started, and what is answered at once goes out in one write.
-// Header fields are looked at once, when they come into the table of the connection, and
-// calls whose fields are the same share all that was made of them (hpack.go, request.go).
+// Most of the cost of a short call is overhead: goroutine wake-ups, allocations for headers, and writes to the socket.
+// Here one goroutine reads a connection and treats each read as a batch. It parses all frames, starts the calls that
+// are complete, and sends the immediate answers in one write. A header field is parsed once, when it enters the
+// connection's HPACK table, and calls with the same fields share the result (hpack.go, request.go).
 //
 //	socket ── input ──> frames ──> calls ──> handlers
 //	                    receive.go   request.go  server.go, stream.go
@@ -20,47 +17,44 @@
 //
 // # Protocol
 //
-// HTTP/2 is RFC 9113, HPACK RFC 7541. What is easily got wrong:
+// HTTP/2 is RFC 9113, HPACK RFC 7541. These rules are easy to get wrong:
 //
-//  1. The acknowledgement of SETTINGS comes before anything that they have permitted.
+//  1. SETTINGS are acknowledged before any frame that depends on them is sent.
 //  2. A change of the initial window also changes the windows of open streams.
-//  3. What still comes of a stream that we have reset is no mistake. Its header block is
-//     decoded all the same: the table is one for the connection.
+//  3. Frames that arrive for a stream that we have reset are not an error. Its header blocks are still decoded, because
+//     all streams share the HPACK table.
 //  4. Header blocks are sent in the order in which they were encoded.
-//  5. An answer that ends before its request has come whole is followed by a reset without an
-//     error, so that the client may stop sending.
-//  6. Before a connection is closed the client has a moment to read why: to close it while
-//     something is unread takes back what was sent.
-//  7. A connection that is drained ends in three steps (closing.go), so that no call is lost.
-//  8. The window of the connection is opened again at once, whoever takes the messages; a
-//     stream's when its handler has taken them.
-//  9. A reset of a stream that was never opened is ignored, against RFC 9113: gRPC's core in C
-//     sends it for a call that is given up before it is sent.
+//  5. If an answer ends before its request is complete, RST_STREAM with NO_ERROR follows, so that the client can stop
+//     sending.
+//  6. The client gets a moment to read GOAWAY before the connection is closed. Closing a socket with unread input
+//     discards the output too.
+//  7. Draining a connection takes three steps (closing.go), so that no call is lost.
+//  8. The connection's window is reopened as soon as data arrives. A stream's window is reopened when its handler has
+//     consumed the data.
+//  9. A reset of a stream that was never opened is ignored, against RFC 9113. gRPC's C core sends one for a call that
+//     is canceled before it is sent.
 //  10. A header list is no larger than the client's SETTINGS_MAX_HEADER_LIST_SIZE: the text of a
 //     status is cut, and metadata is refused.
 //
 // # Bounds
 //
-// A client can have no more than this, which is in bounds.go:
+// These limits apply to each connection (bounds.go):
 //
-//  1. A header block: 64 KiB, in frames of which not too many are empty; the same for the
-//     fields that it stands for. One that is larger ends the connection, or the call.
-//  2. Calls at a time: Config.MaxStreams; more are refused. Calls that it has given up and that
-//     still run count up to 1,000: then it is not read from until they have ended.
-//  3. Messages on their way: a stream's window each, and 64 at a time that are larger; 128 MiB
-//     altogether, past which a call is reset.
-//  4. Unary answers that it has not taken: three budgets of 64 MiB (budget.go). Calls that have begun
-//     and cannot be repeated may fill theirs to 256 MiB; past that, a long answer is replaced by an
-//     error. A stream queues one message. Past 64 MiB for all streams, stalled ones are reset.
-//  5. What it does not read from the socket: 1 MiB, past which it is not read from either. If it
-//     has read nothing for Config.WriteTimeout the connection is closed. A client may be slow: what
-//     is left in the socket says whether it reads (keepalive.go).
-//  6. Frames that bring nothing: 1,000 in a minute, one after the other; to give up a call is
-//     none. Pings: two that come earlier than Config.KeepaliveMinTime after the last, unless
-//     something was sent in between.
+//  1. A header block: 64 KiB, both encoded and decoded. A larger one ends the connection or the call.
+//  2. Concurrent calls: Config.MaxStreams; more are refused. While 1,000 canceled calls are still running, the
+//     connection is not read.
+//  3. Incomplete messages: one stream window each, except for 64 larger uploads at a time. Past 128 MiB in total, a
+//     call is reset.
+//  4. Unread unary answers: three budgets of 64 MiB (budget.go). Calls that have begun and cannot be repeated may fill
+//     theirs to 256 MiB; past that, a long answer is replaced by an error. A stream queues one message. Past 64 MiB for
+//     all streams, stalled ones are reset.
+//  5. Unwritten output: 1 MiB, past which the connection is not read. The connection is closed if the client reads
+//     nothing for Config.WriteTimeout. A slow client stays, because the socket's send queue shows its progress
+//     (keepalive.go).
+//  6. Frames that make no progress: 1,000 in a row within a minute; canceling a call does not count. Pings: two that
+//     follow the previous one within Config.KeepaliveMinTime, unless the server sent something in between.
 //
-// Who is slow to read pays with its own connection: nobody who answers calls of others waits
-// for it.
+// A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
 //
 // # Waits
 //
@@ -73,9 +67,9 @@
 //     never reads, see 3. TestPostponedCallsResume.
 //  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts it again. If
 //     the client never reads, see 3. TestBurstOfReads.
-//  3. A queued answer waits for the windows and for its turn in the line. WINDOW_UPDATE, SETTINGS and the
-//     end of a write send it on. If the client never reads, it is reset: early if a call waits for its
-//     budget and its own window is shut, else late. TestStalledAnswers.
+//  3. A queued answer waits for the windows and for its turn to send. WINDOW_UPDATE, SETTINGS and the end of a write
+//     resume it. If the client never reads, it is reset: early if a call waits for its budget and its own window is
+//     shut, else late. TestStalledAnswers.
 //  4. SendMsg and a page's Write wait until the stream's queue is short. sentLocked wakes them. If the client
 //     never reads, the stream is reset early while all streams queue more than 64 MiB. Otherwise it
 //     stays, and nothing waits for it. TestUnreadStreams, TestHTTP.
@@ -94,17 +88,16 @@
 //     wakes it. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
-//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. That to
-//     grpc-go's window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
+//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. The answer to grpc-go's
+//     window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
 //     Ticks end the first and the last wait. TestClientStays, TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
 //  16. A message waits while a stream of its connection is corked. The last Uncork or a timer writes it.
 //     TestCorksEnd.
 //
-// # Who may call
+// # Concurrency
 //
-// All methods of a Server may be called concurrently, but services are registered before
-// Serve. A handler's stream is used as gRPC says: by one goroutine that sends and one that
-// receives.
+// All methods of a Server may be called concurrently, but services must be registered before Serve. As in grpc-go, one
+// goroutine may send on a stream while another receives.
 package transport

@@ -15,28 +15,27 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// encoder encodes the header blocks of answers. The two fields that nearly every answer has
-// go into the client's table, once, and everything else is spelled out. So the table never
-// changes after that, and blocks need no memory of what was sent.
+// encoder encodes the header blocks of answers. Only the two fields that nearly every answer has enter the client's
+// HPACK table; all others are sent as literals. So the table never changes again, and the encoder needs no copy of it.
 //
 // Blocks must be sent in the order in which they were encoded.
 type encoder struct {
-	// inserted counts the entries of the client's table; typeAt and okAt say which of them
-	// are the content type and the status of success, 0 for none.
+	// inserted counts the entries in the client's table. typeAt and okAt are the numbers of the entries for the content
+	// type and the OK status, or 0.
 	inserted, typeAt, okAt int
-	// plain says that the client has no room for them, and tell that it was not told yet that
-	// the table is empty from now on.
+	// plain is set if the client's table is too small for the entries. tell is set until the encoder has announced a
+	// table size of zero.
 	plain, tell bool
 }
 
-// setTableSize takes in how large the client lets the table be.
+// setTableSize applies the client's SETTINGS_HEADER_TABLE_SIZE.
 func (e *encoder) setTableSize(size uint32) {
 	if size < tableBytes && !e.plain {
 		e.plain, e.tell = true, true
 	}
 }
 
-// begin begins the block of a HEADERS frame.
+// begin starts a HEADERS frame.
 func (e *encoder) begin(b []byte, flags byte, stream uint32) []byte {
 	b = appendFrame(b, 0, frameHeaders, flags|flagEndHeaders, stream)
 	if e.tell {
@@ -46,8 +45,8 @@ func (e *encoder) begin(b []byte, flags byte, stream uint32) []byte {
 	return b
 }
 
-// endBlock ends the block of a HEADERS frame that begins at b[at]. What is longer than every
-// client takes in a frame is continued in others.
+// endBlock finishes the HEADERS frame that begins at b[at]. A block longer than minMaxFrame is split into CONTINUATION
+// frames.
 func endBlock(b []byte, at int) []byte {
 	if len(b)-at-frameHeader <= minMaxFrame {
 		setLength(b, at)
@@ -67,7 +66,7 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// common appends a field that is worth an entry; at is where that is noted.
+// common appends a field that is kept in the client's table. *at is the number of its entry.
 func (e *encoder) common(b []byte, at *int, name, value string) []byte {
 	if e.plain {
 		return appendField(b, name, value)
@@ -80,7 +79,7 @@ func (e *encoder) common(b []byte, at *int, name, value string) []byte {
 	return appendString(appendString(append(b, 0x40), name), value)
 }
 
-// status200 is the entry of the static table for it.
+// status200 is ":status: 200" in the static table.
 const status200 = 0x88
 
 // header appends the HEADERS frame with which an answer begins.
@@ -101,8 +100,7 @@ func (e *encoder) contentType(b []byte, value string) []byte {
 	return e.common(b, &e.typeAt, "content-type", baseContentType)
 }
 
-// trailer appends the HEADERS frame with which an answer ends; whole says that it is all of
-// the answer.
+// trailer appends the HEADERS frame that ends an answer. whole is set for a trailers-only answer.
 func (e *encoder) trailer(b []byte, s *Call, whole bool) []byte {
 	at := len(b)
 	b = e.begin(b, flagEndStream, s.id)
@@ -117,7 +115,7 @@ func (e *encoder) trailer(b []byte, s *Call, whole bool) []byte {
 	return endBlock(appendMetadata(b, s.trailer), at)
 }
 
-// page appends the HEADERS frame of an answer to what is not gRPC's.
+// page appends the HEADERS frame of a plain HTTP response.
 func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) []byte {
 	at := len(b)
 	b = appendField(e.begin(b, 0, stream), ":status", strconv.Itoa(status))
@@ -133,8 +131,8 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 // content type and message.
 const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many more bytes the client takes in a header list with md. Some clients
-// close the connection when they get more (RFC 9113, section 6.5.2).
+// headerRoomLocked returns how many more bytes the client accepts in a header list with md. Some clients close the
+// connection when they get more (RFC 9113, section 6.5.2).
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFields - len(s.request.contentType)
 	for name, values := range md {
@@ -149,7 +147,7 @@ func (s *Call) headerRoomLocked(md metadata.MD) int {
 	return room
 }
 
-// appendField appends a field that leaves the table alone.
+// appendField appends a literal field without indexing.
 func appendField(b []byte, name, value string) []byte {
 	return appendString(appendString(append(b, 0), name), value)
 }
@@ -183,7 +181,7 @@ func appendMetadata(b []byte, md metadata.MD) []byte {
 	return b
 }
 
-// isSent says whether a handler may choose that field.
+// isSent reports whether a handler may set the field.
 func isSent(name string) bool {
 	switch name {
 	case "content-type", "user-agent", "grpc-message-type", "grpc-encoding", "grpc-message", "grpc-status", headerTimeout, "te":
@@ -192,10 +190,10 @@ func isSent(name string) bool {
 	return !strings.HasPrefix(name, ":")
 }
 
-// detailsField has a status with its details.
+// detailsField carries a status with its details.
 const detailsField = "grpc-status-details-bin"
 
-// maxText is how much is sent of the text of a status, before it is encoded.
+// maxText limits the text of a status, before percent-encoding.
 const maxText = 4 << 10
 
 // appendStatus appends a status with as much of its text as fits in room, and its details if they fit too.
@@ -236,7 +234,7 @@ func encodeMessage(text string, room int) string {
 	return string(b)
 }
 
-// statusOf is what a handler's error is to a client; nil is success.
+// statusOf converts a handler's error to a status. nil means success.
 func statusOf(err error) *status.Status {
 	if err == nil {
 		return nil

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// fieldKind says what a header field is for.
+// fieldKind classifies a header field.
 type fieldKind uint8
 
 const (
-	// fieldMetadata is for handlers.
+	// fieldMetadata is passed to handlers.
 	fieldMetadata fieldKind = iota
 	fieldMethod
 	fieldPath
@@ -21,22 +21,22 @@ const (
 	fieldTimeout
 	fieldEncoding
 	fieldLength
-	// fieldReserved is for nobody: it belongs to gRPC or HTTP.
+	// fieldReserved belongs to gRPC or HTTP, and is ignored.
 	fieldReserved
-	// fieldBad may not be in a request.
+	// fieldBad makes a request malformed.
 	fieldBad
 )
 
-// headerTimeout names the field that says how long the client waits.
+// headerTimeout is the field that carries the client's timeout.
 const headerTimeout = "grpc-timeout"
 
-// field is one of a header list.
+// field is a parsed header field.
 type field struct {
 	name, value string
 	kind        fieldKind
-	// timeout is that of a fieldTimeout, less than 0 if it says nothing.
+	// timeout is the value of a fieldTimeout, negative if it is malformed.
 	timeout time.Duration
-	// raw is the value as it was encoded, if that is remembered.
+	// raw is the encoded value, for fields in decoder.recent.
 	raw string
 }
 
@@ -96,7 +96,7 @@ func kindOf(name, value string) fieldKind {
 	return fieldMetadata
 }
 
-// parseTimeout reads a number of up to eight digits and a unit. It returns less than 0 for
+// parseTimeout reads a number of up to eight digits and a unit. It returns a negative duration for
 // anything else.
 func parseTimeout(s string) time.Duration {
 	const most = 1<<63 - 1

@@ -8,10 +8,10 @@ import (
 // Frames of HTTP/2 (RFC 9113, sections 4 and 6). The numbers are part of the protocol, and
 // should not be changed.
 
-// preface is what a client says first.
+// preface is the first thing that a client sends.
 const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-// frameHeader is the length of what stands before a frame's payload.
+// frameHeader is the size of a frame's header.
 const frameHeader = 9
 
 // The types of frames.
@@ -48,9 +48,9 @@ const (
 )
 
 const (
-	// maxWindow is the most that a window may be.
+	// maxWindow is the largest valid window.
 	maxWindow = 1<<31 - 1
-	// defaultWindow is what windows are before anybody says something else.
+	// defaultWindow is the initial size of a window.
 	defaultWindow = 1<<16 - 1
 	maxStreamID   = 1<<31 - 1
 	// minMaxFrame and maxMaxFrame are the bounds of settingMaxFrame.
@@ -58,7 +58,7 @@ const (
 	maxMaxFrame = 1<<24 - 1
 )
 
-// errorCode says in a frame what was wrong (RFC 9113, section 7).
+// errorCode is the error code of RST_STREAM and GOAWAY (RFC 9113, section 7).
 type errorCode uint32
 
 // The error codes that are sent.
@@ -75,7 +75,7 @@ const (
 	codeCalm        errorCode = 0xb
 )
 
-// connError ends a connection: the client is told the code and the reason.
+// connError is a connection error. Its code and reason are sent in GOAWAY.
 type connError struct {
 	code   errorCode
 	reason string
@@ -85,7 +85,7 @@ func (e *connError) Error() string {
 	return fmt.Sprintf("transport: the client broke the protocol (code %d): %s", e.code, e.reason)
 }
 
-// The ways in which a client can break the protocol so that the connection can't go on.
+// The protocol violations that end a connection.
 var (
 	errPreface      = &connError{codeProtocol, "the connection does not begin with HTTP/2's preface"}
 	errNoSettings   = &connError{codeProtocol, "the first frame is not SETTINGS"}

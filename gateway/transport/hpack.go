@@ -6,35 +6,33 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// The decoder of header blocks (HPACK, RFC 7541). A client sends the same fields with
-// nearly every call, as numbers of entries in a table. So each entry is looked at once, when
-// it is put there: what kind of field it is, and whether it may be sent. A block is then a
-// list of pointers to entries, by which a request that was seen before is known again
-// (request.go).
+// This file decodes header blocks (HPACK, RFC 7541). A client sends the same fields with nearly
+// every call, as indexes into a table. So a field is classified and validated once, when it enters
+// the table. A decoded block is a list of pointers to entries, which makes a repeated request cheap
+// to recognize (request.go).
 
 const (
-	// staticEntries is how many entries everybody has.
+	// staticEntries is the length of the static table.
 	staticEntries = 61
-	// tableBytes is how large the table of a client's entries may be: the protocol's
-	// default. An entry takes 32 bytes at least, so that tableSlots have room for all.
+	// tableBytes is the maximum size of the dynamic table, the protocol's default. An entry counts
+	// at least 32 bytes, so tableSlots slots suffice.
 	tableBytes = 4096
 	tableSlots = 128
-	// entryOverhead is what an entry counts besides its name and value.
+	// entryOverhead is the size of an entry without its name and value.
 	entryOverhead = 32
 
-	// recentSlots and recentBytes bound the fields that are known again when their client
-	// sends them anew.
+	// recentSlots and recentBytes limit the cache of recent literal fields.
 	recentSlots = 32
 	recentBytes = 256
 )
 
 var (
 	errMalformedBlock = errors.New("transport: malformed header block")
-	// errLargeList leaves the table as the client has it.
+	// errLargeList leaves the table in sync with the client's.
 	errLargeList = errors.New("transport: the header list is too large")
 )
 
-// staticTable has the entries that everybody has, from 1 on.
+// staticTable is HPACK's static table, indexed from 1.
 var staticTable = func() (table [staticEntries + 1]*field) {
 	at := 1
 	d := hpack.NewDecoder(tableBytes, func(f hpack.HeaderField) {
@@ -49,18 +47,18 @@ var staticTable = func() (table [staticEntries + 1]*field) {
 	return table
 }()
 
-// decoder decodes a client's header blocks. It belongs to who reads the connection.
+// decoder decodes a client's header blocks. The connection's reader owns it.
 type decoder struct {
-	// table is a ring: table[newest] is the entry that came last, entries are how many there
-	// are, and size is what they take of max.
+	// table is the dynamic table, a ring whose latest entry is table[newest]. entries is its
+	// length, size its size in bytes, and max the limit of size.
 	table           [tableSlots]*field
 	newest, entries int
 	size, max       int
-	// recent are fields that came as literals, by what they look like.
+	// recent caches literal fields by a hash of their encoding.
 	recent [recentSlots]*field
 
-	// fields and timeout are the result: timeout is grpc-timeout, which differs from call to
-	// call and so does not stand with the others.
+	// fields and timeout are the result of decode. grpc-timeout is kept apart because it differs
+	// from call to call.
 	fields  []*field
 	timeout *field
 }
@@ -99,8 +97,8 @@ func (d *decoder) add(f *field) {
 	d.size += f.size()
 }
 
-// decode decodes a whole header block. After errMalformedBlock nobody knows what the client
-// has in its table.
+// decode decodes a whole header block. After errMalformedBlock the table is out of sync with the
+// client's.
 func (d *decoder) decode(b []byte, maxList int) error {
 	clear(d.fields)
 	d.fields, d.timeout = d.fields[:0], nil
@@ -109,7 +107,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 		var f *field
 		var err error
 		switch c := b[0]; {
-		case c&0x80 != 0: // an entry
+		case c&0x80 != 0: // an indexed field
 			var i uint64
 			if i, b, err = readNumber(b, 7); err != nil {
 				return err
@@ -117,7 +115,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 			if f = d.at(i); f == nil {
 				return errMalformedBlock
 			}
-		case c&0xe0 == 0x20: // the table's size, which stands before all fields
+		case c&0xe0 == 0x20: // a table size update, which must precede all fields
 			var size uint64
 			if size, b, err = readNumber(b, 5); err != nil || size > tableBytes || begun {
 				return errMalformedBlock
@@ -137,7 +135,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 		}
 		begun = true
 		if list += f.size(); list > maxList {
-			continue // What follows may change the table.
+			continue // Later fields may still change the table.
 		}
 		if f.kind == fieldTimeout {
 			d.timeout = f
@@ -151,7 +149,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 	return nil
 }
 
-// literal reads a field whose value is spelled out, and maybe its name.
+// literal reads a literal field, whose name may be indexed.
 func (d *decoder) literal(b []byte, bits uint) (f *field, rest []byte, err error) {
 	i, b, err := readNumber(b, bits)
 	if err != nil {
@@ -194,7 +192,7 @@ func (d *decoder) literal(b []byte, bits uint) (f *field, rest []byte, err error
 	return f, b, nil
 }
 
-// readNumber reads a number whose first bits are those of b[0] (RFC 7541, 5.1).
+// readNumber reads an integer that starts in the low bits of b[0] (RFC 7541, 5.1).
 func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
 	most := uint64(1)<<bits - 1
 	n = uint64(b[0]) & most
@@ -202,7 +200,7 @@ func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
 	if n < most {
 		return n, b, nil
 	}
-	const maxShift = 28 // No number has to be larger than a frame.
+	const maxShift = 28 // No valid number exceeds the size of a frame.
 	for shift := uint(0); len(b) > 0 && shift <= maxShift; shift += 7 {
 		c := b[0]
 		b = b[1:]
@@ -226,7 +224,7 @@ func readString(b []byte) (raw, rest []byte, err error) {
 	return b[:len(b)-len(rest)+int(n)], rest[n:], nil
 }
 
-// decodeString returns what readString has read. That is at most 8/5 as long.
+// decodeString decodes the result of readString. It grows by a factor of at most 8/5.
 func decodeString(raw []byte) (string, error) {
 	n, text, err := readNumber(raw, 7)
 	if err != nil || n != uint64(len(text)) {

@@ -19,7 +19,7 @@ import (
 
 func (s *Call) isPage() bool { return s.request != nil && s.request.http }
 
-// serveHTTP has Config.HTTP answer a request.
+// serveHTTP passes a request to Config.HTTP.
 func (s *Call) serveHTTP() {
 	w := &responseWriter{call: s, header: http.Header{}}
 	defer func() {
@@ -81,7 +81,7 @@ type responseWriter struct {
 	// status and fields are set by WriteHeader, and sent with the first bytes of the body.
 	status int
 	fields metadata.MD
-	// head says that the body is left out, sent that sendHeader was called.
+	// head is set if the body is omitted, and sent once sendHeader has run.
 	head, sent bool
 	// err is why the header could not be sent.
 	err error

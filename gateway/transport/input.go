@@ -6,24 +6,24 @@ import (
 )
 
 const (
-	// inputBytes is how much is read at a time. It holds a few of the largest frames.
+	// inputBytes is the size of the read buffer. It holds a few of the largest frames.
 	inputBytes = 64 << 10
-	// leastFirst and mostFirst bound how much is read first where nobody knows whether something
-	// has come, so that idle connections have no large buffers.
+	// leastFirst and mostFirst limit the size of input.first, so that idle connections hold no
+	// large buffer.
 	leastFirst, mostFirst = 512, 8 << 10
 )
 
 type inputBuffer = [inputBytes]byte
 
-// input is what has come from a client and was not taken yet.
+// input buffers the bytes that were read from a client and not parsed yet.
 type input struct {
 	nc     net.Conn
-	socket *socket // nil if nc is read
+	socket *socket // nil if reads go through nc
 	pool   *sync.Pool
-	// buffer has what has come in buffer[from:to]; it is nil while there is nothing.
+	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// first is for the first bytes where there is no socket. It grows with what comes at a time.
+	// first is the buffer for blocking reads from nc. It grows when a read fills it.
 	first []byte
 }
 
@@ -46,7 +46,7 @@ func (in *input) take() {
 	}
 }
 
-// release gives the buffer back if nothing is in it.
+// release returns the buffer to the pool if it is empty.
 func (in *input) release() {
 	if in.buffer != nil && in.from == in.to {
 		in.pool.Put(in.buffer)
@@ -54,7 +54,7 @@ func (in *input) release() {
 	}
 }
 
-// rest is what was not taken yet.
+// rest returns the unparsed input.
 func (in *input) rest() []byte {
 	if in.buffer == nil {
 		return nil
@@ -62,8 +62,8 @@ func (in *input) rest() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next waits for more: nobody knows whether that is there already, so that nothing may wait for
-// what comes next but what is a part of it. What was taken before is not valid any more.
+// next blocks until more input arrives, so the caller must first start all complete calls. It
+// invalidates the slices that rest has returned.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {
@@ -85,7 +85,7 @@ func (in *input) next() error {
 		if n == len(in.first) && n < mostFirst {
 			in.first = make([]byte, 2*n)
 		}
-		return nil // An error comes again.
+		return nil // The next read repeats any error.
 	}
 	n, err := in.nc.Read(in.buffer[in.to:])
 	in.to += n

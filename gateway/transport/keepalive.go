@@ -5,27 +5,26 @@ import (
 	"time"
 )
 
-// Pings tell living connections from dead ones. Clients may ask now and then, and are asked
-// when they have been silent for long.
+// Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have been silent
+// for long.
 
-// maxStrikes is how many pings may come too early, one after the other.
+// maxStrikes limits the pings that may come too early.
 const maxStrikes = 2
 
-// ackPatience is for how long the answer to a ping waits for something else to be sent:
-// clients measure their windows with a ping for nearly every answer, and a write of its own
-// would cost as much as a call.
+// ackPatience is how long the answer to a ping waits for other output. Clients ping after nearly every answer to size
+// their windows, and a separate write would cost as much as a call.
 const ackPatience = 2 * time.Millisecond
 
-// ackBytes is how long the answer to a ping is.
+// ackBytes is the size of the answer to a ping.
 const ackBytes = frameHeader + 8
 
-// pings is what a connection knows of its client's pings.
+// pings tracks the rate of a client's pings.
 type pings struct {
 	last    time.Time
 	strikes int
 }
 
-// take says whether a ping may come now. busy says that something was sent since the last.
+// take records a ping and reports whether it is allowed. busy is set if the server has sent data since the last ping.
 func (p *pings) take(now time.Time, busy bool, least time.Duration) bool {
 	early := now.Sub(p.last) < least
 	p.last = now
@@ -84,7 +83,7 @@ func (c *conn) answerProbeLocked() {
 	c.probed, c.probedAt = false, c.given+int64(out.len())
 }
 
-// flushBatch sends what the calls of a read have left to be sent.
+// flushBatch flushes the output that one read has caused. If it holds only answers to pings, the flush is delayed.
 func (c *conn) flushBatch() {
 	c.mu.Lock()
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes
@@ -97,11 +96,11 @@ func (c *conn) flushBatch() {
 	}
 	c.mu.Unlock()
 	if !wait {
-		c.flushBeside() // A client that does not read may still have something to say.
+		c.flushBeside() // A client that does not read may still be sending.
 	}
 }
 
-// tick looks whether the client is alive, and takes what is sent to it.
+// tick checks that the client is alive and reads its output.
 func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
@@ -109,7 +108,7 @@ func (c *conn) tick(now uint32) {
 	last := c.closing.step == stepEmpty && c.unreached > 0
 	if (c.writing || last) && now-c.wrote >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
-		go c.close(errStalled) // which may take long, and others have the same clock
+		go c.close(errStalled) // Closing may block, and all connections share this goroutine.
 		return
 	}
 	if c.probed {
@@ -135,9 +134,8 @@ func (c *conn) tick(now uint32) {
 	c.flushBeside()
 }
 
-// reachedLocked returns up to where what was written has reached the client, and notes when it
-// has reached it. A slow client may take minutes for what the sockets hold, and nothing can be
-// written meanwhile.
+// reachedLocked returns the output offset that the client has received, and records progress. A slow client may need
+// minutes to drain the socket buffers, during which no write completes.
 func (c *conn) reachedLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed

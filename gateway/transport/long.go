@@ -12,22 +12,21 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Long is an answer of one message that is sent while it is made. The call's handler has it, and
-// returns anything, which is not sent. An error that it returns ends the call after whatever was sent.
-// With Unavailable the client may make the call again by itself, so the call must have changed nothing.
-// A stream may send any of its messages so; it is reset if its handler returns within one.
-// A Long is for one goroutine, but for Wait.
+// Long is a message that is sent while it is being produced. The response that a unary handler
+// returns after SendLong is ignored. If the handler returns an error, the call ends after the parts
+// already sent. After Unavailable the client may retry by itself, so the call must have changed
+// nothing. A stream may send any of its messages this way; it is reset if its handler returns in
+// the middle of one. Only Wait may be called concurrently.
 type Long struct {
 	call *Call
-	// left is how much of the message is missing.
+	// left is the number of bytes still to be sent.
 	left int
 }
 
-// CanSendLong says whether the handler that has ctx may call SendLong.
+// CanSendLong reports whether the handler of ctx may call SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
-// longCall returns the call that ctx is of, if this package serves it, and it is not
-// compressed.
+// longCall returns the call of ctx, or nil if it is compressed or not served by this package.
 func longCall(ctx context.Context) *Call {
 	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
 	if !ok || t.call.compressor != nil {
@@ -36,8 +35,7 @@ func longCall(ctx context.Context) *Call {
 	return t.call
 }
 
-// SendLong begins an answer of so many bytes.
-// REQUIRES: CanSendLong.
+// SendLong begins an answer of size bytes. REQUIRES: CanSendLong.
 func SendLong(ctx context.Context, size int) (*Long, error) {
 	s := longCall(ctx)
 	if uint64(size) > math.MaxUint32 {
@@ -75,7 +73,7 @@ func (s *Call) sendPart(part mem.Buffer) error {
 		part.Free()
 		return s.endedErr()
 	}
-	if part.Len() == 0 { // It would wait for a frame of its own.
+	if part.Len() == 0 { // An empty part would wait in the queue for a frame of its own.
 		c.mu.Unlock()
 		part.Free()
 		return nil
@@ -86,8 +84,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready says whether the client has taken nearly everything. Who sends more all the same makes the
-// connection hold it.
+// Ready reports whether the client has read nearly everything. Parts sent before that are buffered
+// in memory.
 func (l *Long) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()
@@ -95,7 +93,7 @@ func (l *Long) Ready() bool {
 	return l.call.readyLocked()
 }
 
-// Wait returns when Ready says so, or nothing can be sent any more.
+// Wait blocks until Ready is true or the call has ended.
 func (l *Long) Wait() error {
 	l.call.waitReady()
 	return nil
@@ -109,13 +107,12 @@ func (s *Call) waitReady() {
 	}
 }
 
-// readyLocked says whether somebody who sends more need not wait; also where nothing can be sent any
-// more.
+// readyLocked reports whether a sender may proceed: the queue is short, or the call has ended.
 func (s *Call) readyLocked() bool {
 	return s.queued < streamQueue || s.over || s.ending || s.expired
 }
 
-// endedErr says why nothing can be sent any more.
+// endedErr returns the reason why the call has ended.
 func (s *Call) endedErr() error {
 	err := s.Err()
 	if err == nil {
@@ -130,11 +127,11 @@ func (s *Call) endLongLocked(err error) {
 		err = status.Error(codes.Internal, "transport: the message is shorter than was said")
 	}
 	if err != nil {
-		// What waits would be of no use.
+		// The queued parts are useless now.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// The client ends the call by itself, and knows why. What came before that it would take
-			// for a broken message.
+			// The client ends the call itself, with the right error. If our reset came first, it
+			// would report a broken message.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return
@@ -146,8 +143,9 @@ func (s *Call) endLongLocked(err error) {
 	s.endLocked(nil)
 }
 
-// resetCode returns the error code of HTTP/2 that a client takes for code, or the nearest. It ends a
-// call within a message: clients do not look at a status that comes there, and report a broken message.
+// resetCode returns the HTTP/2 error code that clients map to code, or the nearest. A call that
+// fails within a message needs a reset, because clients ignore a status there and report a broken
+// message.
 func resetCode(code codes.Code) errorCode {
 	switch code {
 	case codes.Unavailable:

@@ -2,24 +2,24 @@ package transport
 
 import "google.golang.org/grpc/mem"
 
-// What a connection sends is gathered, and written at once: the answers of a whole batch of
-// calls, or those that came while the last write was under way. Small things are copied
-// behind each other; larger ones stay where they are until they are written.
+// A connection buffers its output and writes it at once: the answers to a batch of calls, or all
+// that arrived during the previous write. Small pieces are copied into the buffer. Larger ones are
+// referenced until they are written.
 
 const (
-	// copiedBytes is up to what size a part of a message is copied.
+	// copiedBytes is the size up to which a piece is copied.
 	copiedBytes = 512
-	// keptOutput is how large a buffer may have grown that is used again: what is written at a
-	// time fits, where everything is copied.
+	// keptOutput is the largest capacity of a buffer that is reused. A full write fits, even if all
+	// pieces are copied.
 	keptOutput = 2 * maxOutput
 )
 
 // piece is a part of a message that is to be sent.
 type piece struct {
 	data []byte
-	// buffer is freed when the piece was written, or will not be; nil if there is none.
+	// buffer, if not nil, is freed when the piece has been written or dropped.
 	buffer mem.Buffer
-	// divided says that another part of the same buffer may still have to be written.
+	// divided is set if an earlier part of the same buffer may still be unwritten.
 	divided bool
 }
 
@@ -36,25 +36,25 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference is a piece that stands in an output without being copied.
+// reference is a piece that is part of an output without being copied.
 type reference struct {
 	piece
-	// at is how many of the output's own bytes come before it.
+	// at is the piece's position in output.b.
 	at int
 }
 
-// output is what is to be written next.
+// output holds the data of the next write.
 type output struct {
 	b          []byte
 	references []reference
-	// referenced is how long the references are.
+	// referenced is the total size of the references.
 	referenced int
 }
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add adds a piece, whose buffer it frees in time. copies says that everything is copied. A
-// piece without bytes is there to be freed when what stands before it was written.
+// add adds a piece and takes ownership of its buffer. If copies is set, it copies pieces of any
+// size. An empty piece only frees its buffer once the preceding data is written.
 func (o *output) add(p piece, copies bool) {
 	if len(p.data) > 0 && (copies || len(p.data) <= copiedBytes && !p.divided) {
 		o.b = append(o.b, p.data...)
@@ -65,7 +65,7 @@ func (o *output) add(p piece, copies bool) {
 	o.referenced += len(p.data)
 }
 
-// parts returns what is to be written, in order.
+// parts appends the slices to write, in order.
 func (o *output) parts(to [][]byte) [][]byte {
 	from := 0
 	for i := range o.references {
@@ -84,7 +84,7 @@ func (o *output) parts(to [][]byte) [][]byte {
 	return to
 }
 
-// release lets go of what was written, or will not be.
+// release frees the pieces and resets the output.
 func (o *output) release() {
 	for i := range o.references {
 		o.references[i].free()

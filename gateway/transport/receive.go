@@ -12,15 +12,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// headerBlock is one that comes in several frames.
+// headerBlock collects a header block that spans several frames.
 type headerBlock struct {
 	stream uint32 // 0 if there is none
 	flags  byte
 	b      []byte
 }
 
-// read takes in what the client sends until the connection ends. Calls that one read has
-// brought are started together, and what is answered at once is sent together.
+// read processes the client's input until the connection ends. The calls from one read are started
+// together, and their immediate answers are written together.
 func (c *conn) read(ready func()) error {
 	if err := c.readPreface(); err != nil {
 		return err
@@ -35,7 +35,7 @@ func (c *conn) read(ready func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // What it had sent before that was taken in.
+		if c.heardClosing { // All streams opened before the answer are registered now.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -52,8 +52,8 @@ func (c *conn) read(ready func()) error {
 	}
 }
 
-// readPreface reads no more than the preface: what lies between us and the socket may have
-// read that before.
+// readPreface reads exactly the preface through nc, which may have buffered it. Later reads may
+// bypass nc.
 func (c *conn) readPreface() error {
 	var b [len(preface)]byte
 	for n := 0; n < len(b); {
@@ -69,8 +69,8 @@ func (c *conn) readPreface() error {
 	return nil
 }
 
-// waitForRoom waits while the client does not take what is sent to it, or has given up too
-// many calls that still run.
+// waitForRoom blocks while too much output is unwritten, or too many canceled calls are still
+// running.
 func (c *conn) waitForRoom() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -80,7 +80,7 @@ func (c *conn) waitForRoom() error {
 	return c.err
 }
 
-// takeFrames takes the frames that have come whole.
+// takeFrames processes all complete frames in the input.
 func (c *conn) takeFrames() error {
 	for {
 		b := c.in.rest()
@@ -132,14 +132,14 @@ func (c *conn) takeFrame(kind, flags byte, stream uint32, p []byte) error {
 		case framePing:
 			return c.takePing(flags, p)
 		}
-		return c.countIdle() // Clients say GOAWAY when they leave.
+		return c.countIdle() // Clients send GOAWAY when they leave.
 	case framePushPromise:
 		return errPush
 	}
 	return c.countIdle()
 }
 
-// countIdle counts frames that bring nothing: who sends many, and nothing else, is sent away.
+// countIdle counts a frame that makes no progress. Too many in a row end the connection.
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
 	if c.idle == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
@@ -151,7 +151,7 @@ func (c *conn) countIdle() error {
 	return nil
 }
 
-// find returns a call; nil if the stream is closed.
+// find returns the call of a stream, or nil if the stream is closed.
 func (c *conn) find(stream uint32) *Call {
 	if n := len(c.opened); n > 0 && stream >= c.opened[0].id {
 		if last := c.opened[n-1]; last.id == stream {
@@ -168,7 +168,7 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew says whether only the reader knows the call yet.
+// isNew reports whether the call is known only to the reader.
 func (c *conn) isNew(s *Call) bool { return len(c.opened) > 0 && s.id >= c.opened[0].id }
 
 func living(s *Call) *Call {
@@ -225,7 +225,7 @@ func (c *conn) takeContinuation(stream uint32, flags byte, p []byte) error {
 	return c.takeBlock(stream, flags, b)
 }
 
-// takeBlock opens a stream, or ends one by the client's trailers.
+// takeBlock processes a header block, which opens a stream or holds the client's trailers.
 func (c *conn) takeBlock(stream uint32, flags byte, b []byte) error {
 	err := c.decoder.decode(b, maxHeaderList)
 	if errors.Is(err, errMalformedBlock) {
@@ -267,8 +267,7 @@ func (c *conn) wasForgotten(stream uint32) bool {
 	return c.forgotten.has(stream)
 }
 
-// open takes in a call. It is started when everything that was read has been taken
-// (startOpened).
+// open creates a call. startOpened starts it after all frames of the read are processed.
 func (c *conn) open(stream uint32, complete bool) {
 	r := c.requestOf()
 	if r.malformed || complete && r.length > 0 {
@@ -290,8 +289,7 @@ func (c *conn) open(stream uint32, complete bool) {
 	}
 }
 
-// admit looks whether a call may be started, as far as its header says. It returns what to
-// answer if not.
+// admit checks the header of a call. It returns the status that refuses the call, or nil.
 func (c *conn) admit(s *Call) *status.Status {
 	if t := c.decoder.timeout; t != nil {
 		switch {
@@ -322,10 +320,10 @@ func (c *conn) admit(s *Call) *status.Status {
 	return nil
 }
 
-// maxTimeout is a time that nobody waits for.
+// maxTimeout caps timeouts, so that deadlines do not overflow.
 const maxTimeout = 100 * 365 * 24 * time.Hour
 
-// completed takes in that the client has sent everything of a call.
+// completed records that the client has sent the whole request.
 func (c *conn) completed(s *Call) {
 	if s.request.length >= 0 && s.received != s.request.length {
 		c.reset(s.id, codeProtocol)
@@ -348,7 +346,8 @@ func (c *conn) completed(s *Call) {
 	c.ready = append(c.ready, s)
 }
 
-// startOpened starts the calls that were read last and are complete, and streams.
+// startOpened registers the calls of the last read, and starts the streams and the complete unary
+// calls.
 func (c *conn) startOpened() {
 	if len(c.opened) == 0 && len(c.ready) == 0 {
 		return
@@ -370,16 +369,16 @@ func (c *conn) startOpened() {
 	c.opened, c.ready = c.opened[:0], c.ready[:0]
 }
 
-// registerLocked notes a call that was opened, unless there are too many.
+// registerLocked adds a new call to the connection, or refuses it if there are too many.
 func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Behind everything that was said about both until now.
+	s.sendWindow += c.initialWindow // Added late, so that all SETTINGS of this read count.
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():
-		s.over = true // The client was told that nothing comes of it.
+		s.over = true // GOAWAY has told the client that the call is not served.
 		c.releaseLocked(s)
 		return
 	case most > 0 && len(c.calls) >= int(most), s.isPage() && c.pages == maxPages:
@@ -405,10 +404,10 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked says whether a call is to be started now.
+// beginLocked reports whether a call may start now. Otherwise it refuses or postpones the call.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
-	case s.over, s.ending: // It was refused before it had come whole.
+	case s.over, s.ending: // It was refused before it was complete.
 		return false
 	case s.refusal != nil || s.request.httpStatus != 0:
 		s.refuseLocked()
@@ -421,7 +420,7 @@ func (c *conn) beginLocked(s *Call) bool {
 	return true
 }
 
-// runLocked notes that a handler is about to get the call.
+// runLocked records that a handler is about to receive the call.
 func (c *conn) runLocked(s *Call) {
 	c.releaseLocked(s)
 	s.running = true

@@ -14,44 +14,42 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// baseContentType is gRPC's; a subtype may follow behind a + or a semicolon.
+// baseContentType is gRPC's content type. A subtype may follow after "+" or ";".
 const baseContentType = "application/grpc"
 
-// request is what all calls have in common whose header fields are the same. Nobody changes
-// it once it is made.
+// request is a parsed header list. It is immutable, and calls with the same fields share it.
 type request struct {
 	fields []*field
 	method *method
 	tap    tap.Info
 	// base has the client's peer and the metadata.
 	base context.Context //nolint:containedctx // Calls are made of it.
-	// contentType is that of the answer, encoding how messages may be compressed.
+	// contentType is the content type of the answer. encoding names the compression of messages.
 	contentType, encoding string
-	// length is how long the client says that the messages are; -1 if it does not.
+	// length is the content-length, or -1 if there is none.
 	length int
 
-	// malformed says that the fields are none of a request, httpStatus that it is not gRPC's,
-	// and refusal what answers it else, if there is no method to call.
+	// malformed is set if the fields are not a valid request. If there is no method to call, the
+	// answer is httpStatus for a request other than gRPC, and refusal otherwise.
 	malformed  bool
 	httpStatus int
 	refusal    *status.Status
-	// http says that Config.HTTP answers the request.
+	// http is set if Config.HTTP serves the request.
 	http bool
 }
 
-// knownRequests is how many requests a connection remembers, and knownBytes how large a
-// header list it remembers.
+// A connection caches up to knownRequests requests, each with a header list of at most knownBytes.
 const (
 	knownRequests = 8
 	knownBytes    = 4 << 10
 )
 
-// requestOf returns what the fields that were decoded last ask for.
+// requestOf returns the request for the fields that were decoded last.
 func (c *conn) requestOf() *request {
 	fields := c.decoder.fields
 	for i := range c.known {
 		if r := c.known[i]; r != nil && slices.Equal(r.fields, fields) {
-			if i > 0 { // The one that was seen last comes first.
+			if i > 0 { // Frequent requests move to the front.
 				c.known[i], c.known[i-1] = c.known[i-1], r
 			}
 			return r
@@ -77,7 +75,7 @@ func (c *conn) newRequest(fields []*field) *request {
 		case fieldBad:
 			r.malformed = true
 		case fieldMethod, fieldPath, fieldScheme, fieldAuthority:
-			// They come first, and once.
+			// Pseudo-headers come first, and only once.
 			if seen[f.kind] != nil || seen[fieldMetadata] != nil {
 				r.malformed = true
 			}
@@ -137,8 +135,8 @@ func (c *conn) newRequest(fields []*field) *request {
 	return r
 }
 
-// answerType returns the content type of the answer to a request with that one; false if
-// it is not gRPC's.
+// answerType returns the answer's content type for a request's. It returns false if the request is
+// not gRPC.
 func answerType(f *field) (string, bool) {
 	if f == nil {
 		return "", false
@@ -153,7 +151,7 @@ func answerType(f *field) (string, bool) {
 	return baseContentType + "+" + subtype[1:], true
 }
 
-// find returns the method with that path, or what answers a call of one that there is not.
+// find returns the method with the given path, or the status for an unknown method.
 func (s *Server) find(path string) (*method, *status.Status) {
 	if m := s.methods[path]; m != nil {
 		return m, nil

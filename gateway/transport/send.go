@@ -6,59 +6,57 @@ import (
 )
 
 const (
-	// maxOutput is about how much is written at a time.
+	// maxOutput is the approximate size of one write.
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it takes turns with others.
 	firstFrames = 4
-	// mostRounds is how often somebody writes who has other things to do, while others add to
-	// what is to be written.
+	// mostRounds limits the consecutive writes of a goroutine that has other work, when others keep adding output.
 	mostRounds = 4
 )
 
-// sender is the part of a connection that sends. conn.mu guards its fields but those of the
-// one who writes.
+// sender is the sending half of a connection. conn.mu guards its fields, except for parts.
 type sender struct {
 	encoder encoder
-	// out is what is to be written next; nil if that is nothing. writing says that somebody
-	// writes, and will write what comes meanwhile; promised that somebody is about to.
+	// out is the pending output, or nil. writing is set while a goroutine writes; it also writes any output added
+	// meanwhile. promised is set while a goroutine is about to write.
 	out               *output
 	writing, promised bool
-	// ended says that the client was told that nothing follows. To write all the same would fail,
-	// and close the connection before it has read everything.
+	// ended is set once the sending side is shut down. A further write would fail, and close the connection before the
+	// client has read everything.
 	ended bool
-	// wrote is the tick at which something was written last, while writing, or has reached the
-	// client; backlog tells what has not, and unreached is what it told last.
+	// wrote is the last tick at which output made progress. backlog measures the socket's send queue, and unreached is
+	// its last result.
 	wrote     uint32
 	backlog   backlog
 	unreached int64
-	// given is how many bytes there were in all outputs that somebody has begun to write, and
-	// flushed how many of them are written. sent is where the last frame of a call ends, counted
-	// so, and moved the tick at which it was sent.
+	// given counts the bytes handed to writers, and flushed those that are written. sent is the output offset at which
+	// the last DATA frame ends, and moved the tick at which that frame was added.
 	given, flushed, sent int64
 	moved                uint32
-	// acks is how many answers to pings are in out. If there is nothing else they wait for
-	// later. busy says that something of a call was sent since the last ping.
+	// acks counts the answers to pings in out. If out holds nothing else, the timer later flushes them. busy is set if
+	// a call has sent anything since the last ping.
 	acks  int
 	later *time.Timer
 	busy  bool
-	// probed is set while the answer to a windowProbe is put off; probedAt is given as it was after the last.
+	// probed is set while the answer to a windowProbe is delayed. probedAt is the output offset after the last such
+	// answer.
 	probed   bool
 	probedAt int64
 	corks    corks
 
-	// sendWindow is how much the client takes on all streams, initialWindow how much on one
-	// that is opened, and maxFrame how long a frame may be.
+	// sendWindow is the connection's send window, initialWindow that of a new stream, and maxFrame the largest frame to
+	// send.
 	sendWindow, initialWindow int64
 	maxFrame                  int
-	// headerList is the size of the largest header list that the client takes.
+	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line are the calls that could send if the connection could, and turn is whose turn it
-	// is. queued is how much all calls have to send.
+	// line holds the calls that wait only for the connection. They send in round-robin order, and turn is the index of
+	// the next. queued is the total size of all calls' queues.
 	line   []*Call
 	turn   int
 	queued int
 
-	// parts is scratch of who writes.
+	// parts is scratch space of the writing goroutine.
 	parts [][]byte
 }
 
@@ -76,7 +74,7 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// sendQueueLocked sends what a call has queued, as far as it can.
+// sendQueueLocked sends the first frames of a call's queue, and puts the call in line for the rest.
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.lined {
 		return
@@ -89,7 +87,7 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.lineUpLocked(s)
 }
 
-// lineUpLocked has a call wait for its turn, if it could send something.
+// lineUpLocked puts a call in line if it has data and its own window is open.
 func (c *conn) lineUpLocked(s *Call) {
 	if len(s.queue) > 0 && !s.lined && s.sendWindow > 0 {
 		s.lined, s.lineAt = true, int32(len(c.line))
@@ -97,8 +95,7 @@ func (c *conn) lineUpLocked(s *Call) {
 	}
 }
 
-// sendFrameLocked sends a frame of DATA. It returns false if windows do not let anything
-// through.
+// sendFrameLocked sends one DATA frame. It returns false if flow control allows none.
 func (c *conn) sendFrameLocked(s *Call) bool {
 	n := int(min(int64(s.queued), s.sendWindow, c.sendWindow, int64(c.maxFrame)))
 	if n <= 0 {
@@ -132,7 +129,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	return true
 }
 
-// pumpLocked lets those that stand in line send, a frame each in turn.
+// pumpLocked lets the calls in line send, one frame each in turn.
 func (c *conn) pumpLocked() {
 	for len(c.line) > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
 		if c.turn >= len(c.line) {
@@ -148,7 +145,7 @@ func (c *conn) pumpLocked() {
 	}
 }
 
-// leaveLineLocked takes out who stands at a place.
+// leaveLineLocked removes the call at an index of the line.
 func (c *conn) leaveLineLocked(at int) {
 	last := len(c.line) - 1
 	c.line[at].lined, c.line[last].lineAt = false, int32(at)
@@ -156,7 +153,7 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked goes on with a call of which something was sent.
+// sentLocked wakes a call's sender if the queue is short, and finishes an ending call if it is empty.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -166,15 +163,15 @@ func (c *conn) sentLocked(s *Call) {
 	}
 }
 
-// dropQueueLocked lets go of what will not be sent.
+// dropQueueLocked discards a call's queue.
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
 		if p := &s.queue[0]; p.divided && !c.copies && (c.writing || c.out != nil) {
-			// What was sent of it may still have to be written: it is freed behind that.
+			// An earlier part of the buffer may still be in the output, so free it after that.
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
-		go freeAll(s.queue) // Who gets it back may need the lock.
+		go freeAll(s.queue) // The buffers' pool may need the lock.
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
@@ -183,8 +180,8 @@ func (c *conn) dropQueueLocked(s *Call) {
 	}
 }
 
-// flushSoon is flush for a handler's goroutine. The first to come lets the others run before
-// it writes, and they leave it to that one.
+// flushSoon is flush for a handler's goroutine. The first caller yields before it writes, so that other handlers can
+// add their answers to the same write.
 func (c *conn) flushSoon() {
 	c.mu.Lock()
 	if c.promised || c.writing {
@@ -200,14 +197,14 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes what is to be sent, unless somebody writes: then that one will. It does not
-// wait for a client that does not read, but where there is no socket for what is small.
+// flush writes the pending output, or leaves it to the goroutine that is already writing. It does not block, except for
+// small writes to a connection without direct access to its socket.
 func (c *conn) flush() { c.write(false) }
 
-// flushAll is flush that waits.
+// flushAll is like flush, but blocks if the client does not read.
 func (c *conn) flushAll() { c.write(true) }
 
-// flushBeside is flush for who may not wait in any case.
+// flushBeside is like flush, but never blocks.
 func (c *conn) flushBeside() {
 	if c.in.socket != nil {
 		c.write(false)
@@ -234,10 +231,9 @@ func (c *conn) write(wait bool) {
 	c.writeLocked(wait)
 }
 
-// writeLocked writes until there is nothing left. It gives up mu. Unless wait is set it leaves
-// what takes long to another goroutine: who reads the connection, or serves a stream, could else
-// be kept by what others send.
-// REQUIRES: the caller has set writing.
+// writeLocked writes until no output is left, and releases mu. Unless wait is set, it hands long writes to a new
+// goroutine, so that the output of other calls cannot hold up the reader or a handler. REQUIRES: the caller has set
+// writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
 		if !wait && (rounds == mostRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
@@ -274,7 +270,7 @@ func (c *conn) writeLocked(wait bool) {
 	c.mu.Unlock()
 }
 
-// dropOutLocked lets go of what will not be written.
+// dropOutLocked discards the pending output.
 func (c *conn) dropOutLocked() {
 	if c.out != nil && len(c.out.references) > 0 {
 		go c.out.release() // as in dropQueueLocked
@@ -282,10 +278,10 @@ func (c *conn) dropOutLocked() {
 	c.out = nil
 }
 
-// writeOut writes an output, or what goes without waiting.
+// writeOut writes an output. Unless wait is set, it returns the parts that would block.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
-		_, err := c.nc.Write(out.b) // Everything was copied there.
+		_, err := c.nc.Write(out.b) // out has no references.
 		return nil, err
 	}
 	c.parts = out.parts(c.parts[:0])
@@ -296,10 +292,10 @@ func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	return left, err
 }
 
-// written takes in that an output was written, or that this has failed. It returns with mu.
+// written cleans up after a write, successful or not. It returns with mu held.
 func (c *conn) written(out *output, err error) {
 	out.release()
-	clear(c.parts) // which would keep what was sent
+	clear(c.parts) // They would pin the sent buffers.
 	c.server.outputs.Put(out)
 	if err != nil {
 		c.close(err)

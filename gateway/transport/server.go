@@ -20,53 +20,49 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Config of a Server. What is zero has the default that it names.
+// Config configures a Server. Zero values select the defaults.
 type Config struct {
-	// Credentials make connections ready; nil takes them as they are. A connection that they
-	// return is read and written by its socket if it implements syscall.Conn, once what HTTP/2
-	// begins with has been read from it.
+	// Credentials perform the handshake; nil means none. If the connection that they return
+	// implements syscall.Conn, the server uses its socket directly after the preface.
 	Credentials credentials.TransportCredentials
-	// HandshakeTimeout bounds the time until a client has said what HTTP/2 begins with: two
+	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
 	HandshakeTimeout time.Duration
-	// Codec encodes messages: protobuf's.
+	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing decodes a request without a copy: it may keep parts of the message, to which
-	// nobody writes again. It returns false, and leaves the request empty, where Codec should do
-	// it. nil has none.
+	// Sharing, if set, decodes a request without copying. The request may alias the message, which
+	// is never overwritten. To fall back to Codec, it returns false and leaves the request empty.
 	Sharing func(message []byte, request any) bool
-	// Short appends the encoding of an answer, or returns false where Codec should do it: it is
-	// called while the connection waits, and is for what takes no more than MaxShort. nil has
-	// none.
+	// Short, if set, appends an encoded answer of at most MaxShort bytes, or returns false to fall
+	// back to Codec. It runs with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
-	// Tap sees each call when its header has come, on the goroutine that reads the connection:
-	// it may not wait. Unary and Stream are around the handlers.
+	// Tap sees the header of each call. It runs on the connection's reader and must not block.
+	// Unary and Stream wrap the handlers.
 	Tap    tap.ServerInHandle
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
 	// Repeatable reports whether the unary call with this answer has changed nothing. If the answer
 	// finds no room, it is dropped and the call runs once more later. nil repeats no call.
 	Repeatable func(answer any) bool
-	// Stalled is told of each call that is reset because its client neither reads nor sends. It may
-	// not wait, and may be nil.
+	// Stalled, if set, is called for each call that is reset because its client neither reads nor
+	// sends. It must not block.
 	Stalled func(method string)
-	// HTTP serves the requests that are not gRPC's. nil refuses them.
+	// HTTP serves requests other than gRPC. If it is nil, they are refused.
 	HTTP http.Handler
-	// MaxMessageBytes bounds what clients send: 4 MiB.
+	// MaxMessageBytes limits the size of a received message. The default is 4 MiB.
 	MaxMessageBytes int
-	// MaxStreams bounds the calls of a connection: 0 is no bound.
+	// MaxStreams limits the concurrent calls of a connection. Zero means no limit.
 	MaxStreams uint32
-	// KeepaliveMinTime is the least time between pings of a client: five minutes. Who has
-	// been silent for KeepaliveInterval, two hours, is asked, and has KeepaliveTimeout, 20
-	// seconds, to answer.
+	// KeepaliveMinTime (default five minutes) is the minimum time between a client's pings. A
+	// client that is silent for KeepaliveInterval (two hours) is pinged, and must answer within
+	// KeepaliveTimeout (20 seconds).
 	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
-	// WriteTimeout is for how long a client may take nothing of what is sent to it, or leave a
-	// request incomplete: a minute.
+	// WriteTimeout is how long a client may stop reading, or leave a request incomplete. The
+	// default is a minute.
 	WriteTimeout time.Duration
-	// Workers is how many goroutines stay to serve calls; more are started as they are
-	// needed.
+	// Workers is the number of long-lived goroutines that serve calls. More are started on demand.
 	Workers int
-	// Clock is for pings and time-outs of connections: the system's.
+	// Clock drives pings and connection timeouts. The default is the system clock.
 	Clock clock.Clock
 }
 
@@ -102,34 +98,36 @@ type Server struct {
 	corkPatience time.Duration
 
 	cfg Config
-	// services and methods are what was registered. They do not change once Serve was called.
+	// services and methods do not change after Serve is called.
 	services map[string]*service
 	methods  map[string]*method
 	// direct takes calls of some methods; see Direct.
 	direct func([]*Call)
 	// streamKey is gRPC's key for the transport's stream in a context.
 	streamKey any
-	// work is taken by who stays to serve calls.
+	// work passes calls to idle workers.
 	work chan *Call
-	// ticks counts the time in tickLength, from 1 on.
+	// ticks is a coarse clock in units of tickLength. It starts at 1.
 	ticks      atomic.Uint32
 	tickLength time.Duration
 
 	inputs, outputs sync.Pool
 
-	// handlers are running, accepting are the goroutines that may make connections.
+	// handlers counts the running handlers, and accepting the goroutines that may still add
+	// connections.
 	handlers, accepting sync.WaitGroup
 	// stopping is closed when the server begins to stop, stopped when it has.
 	stopping, stopped chan struct{}
 	stopOnce          sync.Once
 	begin             sync.Once
 
-	// mu guards the fields below; nothing is taken after it.
+	// mu guards the fields below. No other lock is taken while it is held.
 	mu        sync.Mutex
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
-	gone      sync.Cond // told when a connection has ended
-	// cut says that connections are not waited for, ended that there are none any more.
+	gone      sync.Cond // signaled when a connection ends
+	// cut is set by Stop, which does not wait for calls. ended is set once all connections are
+	// gone.
 	cut, ended bool
 }
 
@@ -142,7 +140,7 @@ type method struct {
 	service any
 	unary   *grpc.MethodDesc
 	stream  *grpc.StreamDesc
-	// direct says that Server.direct takes its calls.
+	// direct is set if the method's calls go to Server.direct.
 	direct bool
 }
 
@@ -162,7 +160,7 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// inTicks returns how many ticks a time takes.
+// inTicks converts a duration to ticks, rounding up.
 func (s *Server) inTicks(d time.Duration) uint32 {
 	return uint32(min((d-1)/s.tickLength+1, math.MaxInt32))
 }
@@ -198,7 +196,7 @@ func (s *Server) add(desc *grpc.ServiceDesc, impl any, name string, unary *grpc.
 	s.methods[full] = &method{name: full, service: impl, unary: unary, stream: stream}
 }
 
-// GetServiceInfo returns what was registered, by the names of the services.
+// GetServiceInfo returns the registered services by name.
 func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo {
 	all := make(map[string]grpc.ServiceInfo, len(s.services))
 	for name, service := range s.services {
@@ -207,8 +205,8 @@ func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo {
 	return all
 }
 
-// Serve serves the connections of a listener, and closes it at the end. It returns nil once
-// the server has stopped, and grpc.ErrServerStopped if it had before.
+// Serve serves the connections of a listener, and closes it at the end. It returns nil once the
+// server has stopped, and grpc.ErrServerStopped if it was already stopped.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.isStopping() {
@@ -247,7 +245,7 @@ func (s *Server) isStopping() bool {
 	}
 }
 
-// accept takes connections until the listener fails for good.
+// accept accepts connections until the listener fails permanently.
 func (s *Server) accept(l net.Listener) error {
 	const first, most = 5 * time.Millisecond, time.Second
 	pause := first
@@ -274,8 +272,8 @@ func (s *Server) accept(l net.Listener) error {
 	}
 }
 
-// serveConn makes a connection ready and serves it.
-// REQUIRES: it is counted as accepting.
+// serveConn performs the handshake and serves the connection. REQUIRES: the caller has added it to
+// s.accepting.
 func (s *Server) serveConn(raw net.Conn) {
 	accepted := sync.OnceFunc(s.accepting.Done)
 	defer accepted()
@@ -312,7 +310,7 @@ func (s *Server) serveConn(raw net.Conn) {
 	s.mu.Unlock()
 }
 
-// start has calls served.
+// start dispatches calls to their handlers.
 func (c *conn) start(ready []*Call) {
 	direct := ready[:0]
 	for _, s := range ready {
@@ -332,7 +330,7 @@ func (c *conn) start(ready []*Call) {
 	}
 }
 
-// assign has a goroutine serve a call of one message.
+// assign runs a unary call on an idle worker or a new goroutine.
 func (s *Server) assign(call *Call) {
 	call.keep()
 	select {
@@ -342,8 +340,8 @@ func (s *Server) assign(call *Call) {
 	}
 }
 
-// stackLife is how many calls a worker serves before another takes its place: its stack is
-// as large as the largest of them needed.
+// stackLife is the number of calls after which a worker is replaced, to free a stack that has
+// grown.
 const stackLife = 1 << 16
 
 func (s *Server) serveWork() {
@@ -358,7 +356,7 @@ func (s *Server) serveWork() {
 	go s.serveWork()
 }
 
-// tick counts the time, and has all connections look at it.
+// tick advances the coarse clock and runs the periodic checks of all connections.
 func (s *Server) tick() {
 	ticker := s.cfg.Clock.NewTicker(s.tickLength)
 	defer ticker.Stop()
@@ -386,8 +384,8 @@ func (s *Server) tick() {
 // Stop ends all connections, and returns when they have ended. Handlers may still run.
 func (s *Server) Stop() { s.stop(false) }
 
-// GracefulStop takes no more connections and calls, and returns when all that there are have
-// been answered. Stop may end that.
+// GracefulStop refuses new connections and calls, and returns when all running calls are answered.
+// Stop interrupts it.
 func (s *Server) GracefulStop() { s.stop(true) }
 
 func (s *Server) stop(graceful bool) {
@@ -429,6 +427,6 @@ func (s *Server) closeAll() {
 	}
 	s.mu.Unlock()
 	for _, c := range conns {
-		go c.close(io.ErrClosedPipe) // That can take long where the client reads nothing.
+		go c.close(io.ErrClosedPipe) // Closing may block if the client does not read.
 	}
 }

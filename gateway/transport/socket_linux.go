@@ -11,29 +11,26 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// socket reads and writes a connection's socket itself, where nothing lies between: so that
-// nobody waits who may not, and memory is taken only for what has come. One goroutine may
-// read, and another write.
+// socket reads and writes a connection's file descriptor directly. This allows writes that do not block, and reads that
+// take a buffer only when data has arrived. One goroutine may read while another writes.
 type socket struct {
 	raw syscall.RawConn
 
-	// The reader's: into returns where to read to, or takes back that it was asked.
+	// The reader's state. into returns the buffer to read into, and back releases it if there was no data.
 	into     func() []byte
 	back     func()
 	readFunc func(fd uintptr) bool
 	read     int
 	readErr  error
 
-	// The writer's: parts are left to be written, and wait says whether to wait until they
-	// are.
+	// The writer's state. parts remain to be written, and wait is set if the write may block.
 	parts     [][]byte
 	wait      bool
 	writeFunc func(fd uintptr) bool
 	writeErr  error
 }
 
-// newSocket returns the socket of a connection; nil if what is read and written is not what
-// the socket has.
+// newSocket returns the socket of a connection, or nil if a layer such as TLS is in between.
 func newSocket(nc net.Conn) *socket {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -48,7 +45,7 @@ func newSocket(nc net.Conn) *socket {
 	return s
 }
 
-// receive waits until something has come and reads it.
+// receive blocks until data arrives, and reads it.
 func (s *socket) receive() (int, error) {
 	s.read, s.readErr = 0, nil
 	if err := s.raw.Read(s.readFunc); err != nil {
@@ -78,7 +75,7 @@ func (s *socket) tryRead(fd uintptr) bool {
 	}
 }
 
-// backlog tells how much of what was written to a connection has not reached the client.
+// backlog measures the bytes that were written to a socket and have not reached the client.
 type backlog struct{ raw syscall.RawConn }
 
 // newBacklog finds the socket of a connection, also below TLS.
@@ -97,7 +94,7 @@ func newBacklog(nc net.Conn) backlog {
 	}
 }
 
-// bytes returns 0 where that is not known.
+// bytes returns the size of the socket's send queue, or 0 if it is unknown.
 func (b backlog) bytes() (n int64) {
 	if b.raw == nil {
 		return 0
@@ -110,10 +107,10 @@ func (b backlog) bytes() (n int64) {
 	return n
 }
 
-// maxParts is how many parts the kernel takes at once.
+// maxParts is the kernel's IOV_MAX.
 const maxParts = 1024
 
-// send writes parts, and returns what is left of them: something only if wait is not set.
+// send writes parts. Unless wait is set, it returns those that would block.
 func (s *socket) send(parts [][]byte, wait bool) (left [][]byte, err error) {
 	s.parts, s.wait, s.writeErr = parts, wait, nil
 	err = s.raw.Write(s.writeFunc)

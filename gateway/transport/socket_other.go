@@ -4,7 +4,7 @@ package transport
 
 import "net"
 
-// socket is for Linux; elsewhere connections are read and written as they are.
+// socket is implemented only on Linux. Elsewhere all I/O goes through net.Conn.
 type socket struct {
 	into func() []byte
 	back func()

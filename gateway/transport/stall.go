@@ -2,8 +2,7 @@ package transport
 
 import "context"
 
-// crowdedShare is by how much Config.WriteTimeout is divided for a stalled call that holds memory
-// which others need.
+// crowdedShare divides Config.WriteTimeout for a stalled call that holds memory which others need.
 const crowdedShare = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
@@ -11,7 +10,7 @@ const crowdedShare = 12
 func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/crowdedShare, turnTicks)
-	streamed := 0 // of the streams that are not read
+	streamed := 0 // bytes queued on unread streams
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, reached, now) >= short {
 			streamed += s.streamedLocked()
@@ -43,7 +42,7 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 	return stalled
 }
 
-// streamedLocked returns for how much the queue of a stream or a Long counts.
+// streamedLocked returns the bytes that the queue of a stream or a Long counts for.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0
@@ -51,8 +50,9 @@ func (s *Call) streamedLocked() int {
 	return min(s.queued, maxCharge)
 }
 
-// unreadForLocked returns for how many ticks the client has taken nothing of a call that has something
-// to send. The client cannot open its window before it has received all that was sent.
+// unreadForLocked returns the number of ticks for which the client has read nothing of a call with
+// queued data. Time with data in flight does not count, because the client cannot open its window
+// before it has received that data.
 func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	sent, moved := s.sent, s.moved
 	if s.lined { // The connection's window is shut, or others have their turn.
@@ -65,7 +65,7 @@ func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	return now - moved
 }
 
-// tellStalled ends the handlers of calls that resetStalledLocked has reset.
+// tellStalled cancels the calls that resetStalledLocked has reset, and reports them.
 func (c *conn) tellStalled(stalled []*Call) {
 	for _, s := range stalled {
 		s.giveUp(context.Canceled)

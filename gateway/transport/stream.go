@@ -13,23 +13,24 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// incoming is what a stream's client has sent and its handler has not taken. It is bounded
-// by the stream's window, and by one message.
+// incoming buffers the data of a stream until its handler reads it. It holds at most the stream's
+// window plus one message.
 type incoming struct {
 	call *Call
 
-	// taken is the handler's: what it has taken from come, of which taken[at:] is left.
+	// taken holds the data moved out of come, and taken[at:] is unread. The handler owns both.
 	taken []byte
 	at    int
 
-	// mu guards the fields below; conn.mu may be taken after it.
+	// mu guards the fields below; conn.mu may be taken while it is held.
 	mu   sync.Mutex
 	news sync.Cond
 	come []byte
 	err  error
-	// told is called when something has come, or nothing will any more; see Arrivals.
+	// told is called when data arrives or the stream ends; see Arrivals.
 	told func()
-	// window is how much more may come, owed what was taken and the client was not told of.
+	// window is the remaining receive window. owed counts the consumed bytes that have not been
+	// granted again.
 	window, owed int
 }
 
@@ -40,8 +41,8 @@ func (s *Call) openStream() {
 	s.drained = sync.NewCond(&s.conn.mu)
 }
 
-// put takes what has come; length is that with padding. It returns false if the client was
-// not allowed to send that much.
+// put buffers the payload of a DATA frame, whose length includes padding. It returns false if the
+// client has exceeded its window.
 func (in *incoming) put(p []byte, length int) bool {
 	in.mu.Lock()
 	in.window -= length
@@ -63,7 +64,7 @@ func (in *incoming) tellAndUnlock() {
 	}
 }
 
-// end says that the client has sent everything, close that there is an error.
+// end records that the client has sent everything.
 func (in *incoming) end() { in.close(io.EOF) }
 
 func (in *incoming) close(err error) {
@@ -74,7 +75,7 @@ func (in *incoming) close(err error) {
 	in.tellAndUnlock()
 }
 
-// errNothing says that nothing has come of which there is something to take.
+// errNothing reports that a non-blocking read found no complete message.
 var errNothing = errors.New("transport: no message has come")
 
 // next returns the next message, which is valid until the next call, and whether it is
@@ -97,7 +98,7 @@ func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, 
 	}
 }
 
-// take waits for more, if it may, and takes it.
+// take moves the newly arrived data to taken. If wait is set, it blocks until there is some.
 func (in *incoming) take(wait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -135,12 +136,12 @@ func (in *incoming) take(wait bool) error {
 		in.window += in.owed
 		in.call.conn.grant(in.call.id, in.owed)
 		in.owed = 0
-		go in.call.conn.flush() // The lock is needed by who reads.
+		go in.call.conn.flush() // A write here would hold the lock, which the reader needs.
 	}
 	return nil
 }
 
-// serveStream has the registered service serve a stream.
+// serveStream runs the registered handler of a stream.
 func (s *Call) serveStream() {
 	srv, m := s.conn.server, s.request.method
 	ss := &serverStream{call: s}
@@ -155,7 +156,7 @@ func (s *Call) serveStream() {
 	s.endStream(err, s.long != nil && s.long.left != 0)
 }
 
-// endStream ends a stream whose handler has returned. broken says that the handler stopped within a
+// endStream ends a stream whose handler has returned. broken is set if the handler stopped within a
 // message, where clients do not look for a status.
 func (s *Call) endStream(err error, broken bool) {
 	c := s.conn
@@ -166,19 +167,19 @@ func (s *Call) endStream(err error, broken bool) {
 		c.removeLocked(s)
 	}
 	s.endLocked(statusOf(err))
-	s.drained.Broadcast() // Who still sends shall not.
+	s.drained.Broadcast() // Wake blocked senders,
 	c.mu.Unlock()
 	s.end(context.Canceled)
-	s.incoming.close(status.FromContextError(context.Canceled).Err()) // Nor shall who still receives wait.
+	s.incoming.close(status.FromContextError(context.Canceled).Err()) // and blocked receivers.
 	c.flushSoon()
 }
 
-// serverStream is a stream as handlers have it.
+// serverStream is a handler's view of a stream.
 type serverStream struct {
 	call *Call
-	// received says that the only message of a client that sends no stream has come.
+	// received is set once the request of a server-streaming call has been read.
 	received bool
-	// behind says that the last message has filled the queue. It is the sender's.
+	// behind is set if the last message filled the queue. The sending goroutine owns it.
 	behind    bool
 	usesCorks bool
 }
@@ -207,7 +208,7 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
 	if ss.behind {
-		s.waitReady() // An encoded message would take memory meanwhile.
+		s.waitReady() // Wait before encoding, to hold less memory.
 	}
 	data, prefix, err := s.conn.server.encode(m, s.compressor)
 	if err != nil {
@@ -230,16 +231,17 @@ func (ss *serverStream) SendMsg(m any) error {
 	c.mu.Unlock()
 	switch {
 	case large, ss.usesCorks && !held:
-		c.flush() // Others have little to add.
+		c.flush() // Batching would gain little.
 	case !held:
 		c.flushSoon()
 	}
 	return nil
 }
 
-// Readier is what a Server's streams can do, so that nobody prepares for a wait where there is none.
+// Readier is implemented by a Server's streams. It lets a handler skip the preparations for a
+// blocking send.
 type Readier interface {
-	// Ready says whether SendMsg would not wait for the client.
+	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool
 }
 
@@ -285,14 +287,14 @@ func (ss *serverStream) receive(m any, wait bool) error {
 	return nil
 }
 
-// Arrivals are what a Server's streams can do, so that a handler that has other things to do needs no
-// goroutine that waits for its client.
+// Arrivals is implemented by a Server's streams. It lets a handler receive messages without a
+// goroutine that blocks in RecvMsg.
 type Arrivals interface {
-	// OnArrival has told called whenever TryRecvMsg may return something else. It is called from
-	// anywhere, may not wait, and may be called after the handler has returned.
+	// OnArrival registers told, which is called whenever TryRecvMsg may have a new result. told
+	// must not block. It may run on any goroutine, even after the handler has returned.
 	OnArrival(told func())
-	// TryRecvMsg is RecvMsg that returns false where that would wait.
-	// REQUIRES: the client sends a stream.
+	// TryRecvMsg is like RecvMsg, but returns false instead of blocking. REQUIRES: the method is
+	// client-streaming.
 	TryRecvMsg(m any) (bool, error)
 }
 

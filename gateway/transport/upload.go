@@ -13,8 +13,8 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 		return errIdleStream
 	}
 	length, end := len(p), flags&flagEndStream != 0
-	// The window of the connection is opened again at once: a stream whose messages nobody
-	// takes shall not stop the others. It has its own.
+	// The connection's window is reopened at once, so that an unread stream does not block the
+	// others. Its own window limits it.
 	if c.window -= length; c.window < 0 {
 		return errOverrun
 	}
@@ -53,7 +53,7 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 			return nil
 		}
 	case s.refusal != nil || s.request.httpStatus != 0:
-		// Nobody wants it.
+		// The call is refused: discard the data.
 		if length > 0 && !end {
 			c.grant(stream, length)
 		}
@@ -74,8 +74,7 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 	return nil
 }
 
-// collect takes a part of a call's one message. It returns false if the call has ended by
-// that.
+// collect buffers a part of a unary request. It returns false if the call has ended.
 func (c *conn) collect(s *Call, p []byte) bool {
 	most := c.server.cfg.MaxMessageBytes
 	length := lengthOf(s.body, p)
@@ -99,7 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.kept = append(s.body, p...), true
-	// One byte more than the message lets a second message show, which would else wait for ever.
+	// Grant one byte more than the message needs. Otherwise a second message would wait forever,
+	// undetected.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.window {
 		return true
@@ -107,7 +107,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.over {
-		return false // at its deadline
+		return false // The deadline has passed.
 	}
 	if progress {
 		s.moved = c.server.ticks.Load()
@@ -116,14 +116,15 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.need += need - s.window
 		s.window = need
 	}
-	// A client that has not used the window that it has takes no place in the line.
+	// A client queues for a turn only after it has used half of its window.
 	if s.need > 0 && (s.large || c.large.coming < maxUploads || s.window-s.need <= streamWindow/2) {
 		c.large.askLocked(c, s)
 	}
 	return true
 }
 
-// lengthOf returns how long the message is that begins with b and p, as far as they say it.
+// lengthOf returns the length of the message that begins with b and p, or 0 if the prefix is
+// incomplete.
 func lengthOf(b, p []byte) int {
 	var prefix [messagePrefix]byte
 	if n := copy(prefix[:], b); n+copy(prefix[n:], p) < messagePrefix {
@@ -132,24 +133,24 @@ func lengthOf(b, p []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// ahead is how many times more memory a message is given than has come of it: a client may say
-// that it is long, and never send it.
+// ahead limits a message's buffer to this multiple of the bytes received. A client may announce a
+// long message and never send it.
 const ahead = 8
 
-// makeRoom makes room for n bytes of a message that has whole as far as is known. It returns false
-// if the call has ended.
+// makeRoom grows the buffer to hold n bytes of a message of size whole. It returns false if the
+// call has ended.
 func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	c.mu.Lock()
 	if s.over {
 		c.mu.Unlock()
-		return false // at its deadline
+		return false // The deadline has passed.
 	}
-	if s.window < s.need { // It sends what it was not permitted yet.
+	if s.window < s.need { // The client has exceeded the granted window.
 		c.resetLocked(s.id, codeFlowControl)
 		c.mu.Unlock()
 		return false
 	}
-	// Who was not told to go on has no memory for what it may not send yet.
+	// Allocate nothing beyond the granted window.
 	room := max(n, min(whole, ahead*n, n+s.window-s.need))
 	grown := room - int(s.held)
 	most := maxUnfinished
@@ -168,14 +169,14 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	return true
 }
 
-// uploads are messages that are larger than a stream's window. Only a few of them may come
-// at a time, so that a connection does not hold as many as it has streams.
+// uploads limits the concurrent requests that are larger than a stream's window, so that a
+// connection does not buffer one for each stream.
 type uploads struct {
 	coming  int
 	waiting list.List // of *Call
 }
 
-// askLocked lets the client send the rest of a message when it is its turn.
+// askLocked grants the window for the rest of a request, or queues the call for a turn.
 func (u *uploads) askLocked(c *conn, s *Call) {
 	if !s.large {
 		if u.coming >= maxUploads {
@@ -191,7 +192,7 @@ func (u *uploads) askLocked(c *conn, s *Call) {
 	s.need = 0
 }
 
-// leaveLocked takes out a call that does not wait any more.
+// leaveLocked removes a call from the queue.
 func (u *uploads) leaveLocked(s *Call) {
 	if s.place != nil {
 		u.waiting.Remove(s.place)
