@@ -13,19 +13,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// One revision may delete any number of keys at once. Their events are not published, but the
-// spans in which the keys lay. They are read from the store for those watchers that want them,
-// while all others go on:
+// One revision may delete any number of keys. Such a bulk delete is published as the spans of the
+// deleted keys, without events. The events are read from the store only for the watchers that want
+// them, while the others proceed:
 //
-//  1. The publisher fixes a view of the revision's changes, if there are watchers. No compaction
-//     can take that away. The revision has a segment of the window for itself.
-//  2. The hub's pass ends the spans of watchers that touch those of the keys. These watchers are
-//     behind then. If there are any, the events are loaded from the view,
-//     on a goroutine of their own; if not, the view is given back.
-//  3. A watcher that has come to the segment, and wants its events, waits until they are loaded.
-//     Its stream goes on with the others. All share the events, until the segment leaves the window.
-//  4. Where they take more than Config.MaxRevisionBytes they are not kept. Each watcher reads its own
-//     from the store (large.go).
+//  1. If there are watchers, the publisher pins a view of the revision's changes, which compaction
+//     cannot affect. The revision gets its own segment of the window.
+//  2. The hub ends the watched spans that overlap the deleted ones, so their watchers are behind.
+//     If there are any, a goroutine loads the events from the view. Otherwise the view is released.
+//  3. A watcher that reaches the segment and wants its events waits until they are loaded, while
+//     its stream serves other watchers. All watchers share the events until the segment leaves the
+//     window.
+//  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads its
+//     own from the store (large.go).
 
 // view is a view of the changes of one revision; see Source.ChangesAt.
 type view struct {
@@ -41,29 +41,29 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 	return &view{each, done}, nil
 }
 
-// bulk is a revision that has deleted many keys, which lay in spans.
+// bulk is a revision with a bulk delete. spans cover the deleted keys.
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
-	// ready is set when events and err are.
+	// ready is set once events and err are final.
 	ready  atomic.Bool
 	events keyedEvents
 	err    error
-	// large says that they are too many to be in memory.
+	// large is set if the events are too large to keep in memory.
 	large bool
-	// touched says that the hub has ended spans because of it. Hub.mu guards it.
+	// touched is set if the hub has ended spans because of this revision. Hub.mu guards it.
 	touched bool
 
-	// mu guards the fields below. Nothing is taken after it.
+	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view is not nil until somebody loads the events, or nobody wants them.
+	// view is held until the events are loaded or known to be unwanted.
 	view    *view
 	loading bool
 	// waiting are woken when ready is set.
 	waiting []*Stream
 }
 
-// touches says whether a watch of key and end may want the events.
+// touches reports whether a watch of key and end may want the events.
 func (b *bulk) touches(key, end []byte) bool {
 	for _, s := range b.spans {
 		if len(end) == 0 {
@@ -77,12 +77,12 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is Publish of a revision that has deleted many keys of spans, too, whose events
-// are not among events. The Source has them all.
+// PublishBulk is like Publish for a revision with a bulk delete in spans. events omits those
+// deletions; the hub reads them from the Source.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Where it fails the events are read later, as those of any revision.
+		// If this fails, the events are read later, like those of any revision.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.undecidedMu.Lock()
@@ -91,7 +91,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.mustDecide.Store(true)
 	select {
 	case <-h.stop:
-		b.letGo() // Close may have looked through the list already.
+		b.letGo() // Close may have emptied the list already.
 	default:
 	}
 	h.publishMu.Lock()
@@ -103,7 +103,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.rouse()
 }
 
-// endBulkLocked ends the spans that touch those of b: their watchers want what is not there yet.
+// endBulkLocked ends the spans that overlap b, because their watchers need events that are not
+// loaded yet.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
@@ -123,13 +124,13 @@ func (h *Hub) endBulkLocked(b *bulk) {
 	}
 }
 
-// decide has the events loaded that somebody wants, of what the hub has passed, and lets go of
-// the other views.
+// decide handles the bulk deletes that the hub has passed. It loads the events that watchers want,
+// and releases the other views.
 func (h *Hub) decide() {
 	if !h.mustDecide.Load() {
 		return
 	}
-	h.mustDecide.Store(false) // before the list
+	h.mustDecide.Store(false) // Before reading the list, so that no addition is missed.
 	h.undecidedMu.Lock()
 	all := h.undecided
 	h.undecided = nil
@@ -169,7 +170,8 @@ func (b *bulk) letGoLocked() {
 	}
 }
 
-// load has the events of b loaded, unless they are or will be, and wakes s then, if it is not nil.
+// load starts loading the events of b, unless that has begun. If s is not nil, it is woken when
+// they are loaded.
 func (h *Hub) load(b *bulk, s *Stream) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -239,7 +241,7 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the revision that has deleted many keys, if these batches are that.
+// bulkOf returns the bulk delete that the batches of seg consist of, or nil.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	if len(batches) == 0 {
 		return nil
@@ -247,8 +249,8 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 	return seg.bulk
 }
 
-// readBulk gives w what it wants of a revision that has deleted many keys. ok is false if that
-// has to wait: for the next chunk, or until it is loaded.
+// readBulk adds the events of b that w wants to the chunk. ok is false if w must wait for the next
+// chunk, or for the events to be loaded.
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):
@@ -276,7 +278,7 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	return true, nil
 }
 
-// isWaiting says whether w has to wait until events are loaded.
+// isWaiting reports whether w is waiting for events to be loaded.
 func (w *Watcher) isWaiting() bool {
 	if w.waits != nil && w.waits.ready.Load() {
 		w.waits = nil

@@ -8,13 +8,13 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// catchUp reads the next chunk for a watcher that is behind, and lets it join
-// its span if that was all. It returns the revision up to which the watcher has
-// been given everything, or the compacted revision that ended the watch.
+// catchUp reads the next chunk for a watcher that is behind, and lets it join its span if it has
+// caught up. It returns the revision up to which the watcher has received everything, or the
+// compacted revision that ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
-	// A watch that begins below the compacted revision is refused, as in etcd,
-	// even if the window could still serve it. One that has begun goes on.
+	// A watch that begins below the compacted revision is refused, as in etcd, even if the window
+	// could still serve it. A watch that has begun continues.
 	if !w.begun {
 		if compacted = h.source.Compacted(); w.next < compacted {
 			s.Remove(w)
@@ -49,8 +49,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.caughtUp(w), 0, nil
 }
 
-// failed ends w if what it wants was compacted before it was read, or meanwhile, and the stream
-// if not.
+// failed handles a failed read. If w's next revision is compacted, it ends only w. Otherwise it
+// returns err, which ends the stream.
 func (s *Stream) failed(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -60,8 +60,8 @@ func (s *Stream) failed(ctx context.Context, w *Watcher, err error) (revision, c
 	return 0, 0, err
 }
 
-// caughtUp ends a step of w: it joins its span, or goes on later. It returns the
-// revision up to which w has been given everything.
+// caughtUp finishes a catch-up step: w joins its span, or is queued for another step. It returns
+// the revision up to which w has received everything.
 func (s *Stream) caughtUp(w *Watcher) (revision int64) {
 	revision = w.next - 1
 	if !s.maybeJoin(w) {
@@ -79,8 +79,8 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt says whether an event of revision belongs to the next chunk; last is
-// the revision of the event before it.
+// fullAt reports whether an event at revision belongs to the next chunk. last is the revision of
+// the preceding event.
 func (s *Stream) fullAt(revision, last int64) bool {
 	return revision != last && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
@@ -98,17 +98,17 @@ func (s *Stream) give(w *Watcher, e *Event) bool {
 	return true
 }
 
-// herd is from how many watchers that are behind on it pays to sort the events
-// of a segment by key, so that each need not look at all of them.
+// herd is the number of lagging watchers at which it pays to sort a segment's events by key, so
+// that each watcher need not scan them all.
 const herd = 16
 
-// readWindow takes what is left of a chunk from the window.
+// readWindow fills the rest of the chunk from the window.
 func (s *Stream) readWindow(w *Watcher, p position) error {
 	sorted := s.hub.behind.Load() >= herd
 	next := w.next
 	var last, visited int64
 	for {
-		following := p.seg.next.Load() // before n, which then is the last
+		following := p.seg.next.Load() // Load before n: once next is set, n is final.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
 			if ok, err := s.readBulk(w, b); !ok || err != nil {
@@ -161,9 +161,8 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readHistory takes a chunk from the history of the resource that all of w's keys
-// are of. It returns false, and has done nothing, if there is none that reaches back
-// so far.
+// readHistory fills the chunk from the history of the resource that contains all of w's keys. If no
+// such history reaches back far enough, it does nothing and returns false.
 func (s *Stream) readHistory(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)
@@ -174,7 +173,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 	most := 4 * h.cfg.ChunkEvents
 	events, ok := r.history.read(w.next, most, s.recent[:0])
 	if ok && len(events) == most {
-		// The last revision may go on.
+		// The last revision may be incomplete.
 		next = events[most-1].revision
 		ok = events[0].revision < next
 	}
@@ -203,7 +202,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 // errChunkFull stops a read of the store.
 var errChunkFull = errors.New("watchcache: chunk is full")
 
-// readStore takes a chunk from the store.
+// readStore fills the chunk from the store.
 func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	h := s.hub
 	select {
@@ -221,7 +220,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	}
 	next := to + 1
 	var last int64
-	var events, bytes int // before the last revision
+	var events, bytes int // the size of the chunk before the last revision
 	err := h.source.Changes(ctx, w.key, w.end, w.next, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
 		if s.fullAt(rev, last) {

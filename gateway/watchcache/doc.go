@@ -15,8 +15,8 @@
 //	                         │ watchers that are behind read on their stream's goroutine:
 //	                       window, else a history, else the store
 //
-// Nothing is copied for a watcher. It is a cursor in the log of its span, and all watchers share an
-// [Event]. So a slow reader costs no more than what Next returned last.
+// Events are not copied per watcher. A watcher is a cursor into the log of its span, and all
+// watchers share an [Event]. So a slow reader holds no more memory than the last result of Next.
 //
 // A watcher is in one of three states:
 //
@@ -29,7 +29,8 @@
 // # Invariants
 //
 //  1. The window holds every event with a revision above its start, up to published. Batches hold
-//     whole revisions. Of one that has deleted many keys it may hold only where they lay (bulk.go).
+//     whole revisions. For a bulk delete, the window may hold only the spans of the deleted keys
+//     (bulk.go).
 //  2. A span's log holds, from its base on, every event of the span with a revision up to
 //     Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
@@ -38,8 +39,8 @@
 //  4. Hub.fanned is raised to R after all watchers with events at or below R are queued. So if
 //     fanned is loaded first, and a watcher is then neither queued nor behind, the watcher has
 //     received everything up to fanned.
-//  5. Next returns a progress notification with revision R after all events at or below R of the
-//     watchers that it is about. R is not below any revision that the stream has shown.
+//  5. Next returns a progress notification with revision R only after all events at or below R of
+//     the watchers concerned. R is not below any revision that the stream has shown.
 //  6. Publish waits only for short look-ups in the window or in a history, and for updates of
 //     objects.
 //  7. A history holds every event of its resource above its start, up to published, in order. An
@@ -48,7 +49,7 @@
 //
 // # Concurrency
 //
-// Publish, Restored and Start may be called concurrently, but Publish only in the order of
-// revisions. A [Stream] is for one goroutine, except for Poke. Anybody may read what a Stream
-// returned, and nobody may change it.
+// Publish, Restored and Start may be called concurrently, but calls of Publish must be in revision
+// order. A [Stream] belongs to one goroutine, except for Poke. The events that it returns are
+// shared and read-only.
 package watchcache

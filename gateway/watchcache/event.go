@@ -9,32 +9,30 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
-// eventOverhead is what an event costs in memory besides its key and value.
+// eventOverhead is the memory of an event without its key and value.
 const eventOverhead = 200
 
-// Event is one change of one key, shared by all watchers. It is immutable but
-// for what is filled in lazily.
+// Event is one change of one key, shared by all watchers. It is immutable, except for the previous
+// value, which is attached lazily.
 type Event struct {
 	plain    plainEvent
 	revision int64
-	// wire is the event as it is sent, without PrevKv; plain lies in it.
+	// wire is the encoded event without PrevKv. plain aliases it.
 	wire []byte
-	// bytes is what the event costs in memory, roughly.
+	// bytes is the approximate memory of the event.
 	bytes int
-	// single says that one watcher alone has the event.
+	// single is set if the event belongs to one watcher.
 	single bool
 
-	// prev is the key before the event while somebody knows it, and nobody has wanted
-	// full.
+	// prev is the key's previous version, if it is known and full has not been built.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// full is the variant with PrevKv, as it is sent, while it is kept for others who
-	// want it: wire if there was no key before.
+	// full caches the encoded event with PrevKv. It is wire if the key did not exist before.
 	full atomic.Pointer[[]byte]
-	// attached is what attachments counts for prev and full, under its lock.
+	// attached is the size that attachments counts for prev and full. attachments.mu guards it.
 	attached int64
 }
 
-// plainEvent is what an mvccpb.Event says, without PrevKv.
+// plainEvent is an mvccpb.Event without PrevKv.
 type plainEvent struct {
 	Type mvccpb.Event_EventType
 	Kv   *mvccpb.KeyValue
@@ -43,8 +41,8 @@ type plainEvent struct {
 // noPrevious stands for a key that did not exist.
 var noPrevious = &mvccpb.KeyValue{}
 
-// newEvent encodes an event, once for all who get it. Key and value are copied: what
-// they came in, an entry of many changes, need not live as long as they do.
+// newEvent encodes an event, once for all watchers. It copies the key and the value, so that the
+// event does not pin the log entry that they came in.
 func newEvent(ev *mvccpb.Event) *Event {
 	encoded, kv := pbencode.Event(ev)
 	e := &Event{
@@ -56,28 +54,28 @@ func newEvent(ev *mvccpb.Event) *Event {
 	return e
 }
 
-// Wire returns the event without PrevKv as it is sent: an encoded mvccpb.Event,
-// without tag and length. It must not be changed.
+// Wire returns the event as an encoded mvccpb.Event without PrevKv, and without tag and length. The
+// caller must not modify it.
 func (e *Event) Wire() []byte { return e.wire }
 
 // Revision returns the event's main revision.
 func (e *Event) Revision() int64 { return e.revision }
 
-// creates says whether the key did not exist before.
+// creates reports whether the event created its key.
 func (e *Event) creates() bool {
 	return e.plain.Type == mvccpb.Event_PUT && e.plain.Kv.CreateRevision == e.plain.Kv.ModRevision
 }
 
-// previousLocks bounds how many previous values are read at the same time, and
-// lets those who want the same one wait for it.
+// previousLocks limits the concurrent reads of previous values. Watchers that want the same value
+// wait for one read.
 const previousLocks = 64
 
 // WithPrevious returns the event as Wire does, and with PrevKv if the key existed
 // before and its previous value has not been compacted. The previous value is read
 // from the store once for all watchers, if the hub does not remember it.
 func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
-	// NB: also if we still know it: what a client is told must not depend on
-	// what happens to be in memory.
+	// NB: check for compaction even if the value is cached. The answer must not depend on the state
+	// of the cache.
 	if e.creates() || e.revision-1 < h.source.Compacted() {
 		return e.wire, nil
 	}
@@ -108,8 +106,8 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	return full, nil
 }
 
-// readPrevious asks the store. As in etcd, a value that has been compacted in
-// the meantime is as good as none.
+// readPrevious reads the previous value from the store. As in etcd, a compacted value counts as
+// absent.
 func (h *Hub) readPrevious(e *Event) (*mvccpb.KeyValue, error) {
 	h.previousRead.Add(1)
 	prev, err := h.source.Previous(e.plain.Kv.Key, e.revision)

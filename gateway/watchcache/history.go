@@ -6,27 +6,27 @@ import (
 	"sync/atomic"
 )
 
-// history are the recent events of one resource, in order. It outlasts the window
-// where other resources have storms of events.
+// history holds the recent events of one resource, in order. It outlasts the window when other
+// resources flood that with events.
 type history struct {
 	maxEvents int
 	// total counts the bytes of all resources, and allEvents those of their events.
 	total, allEvents *atomic.Int64
 
-	// mu guards the fields below, of which end and bytes may be loaded without it.
-	// Nothing is taken after it, and it is held for moments only.
+	// mu guards the fields below; end and bytes may also be loaded without it. It is held only
+	// briefly, and no other lock is taken meanwhile.
 	mu sync.Mutex
 	// events[head:] are numbered first, first+1 and so on.
 	events []*Event
 	head   int
 	first  int64
-	// start: every event with a revision above it is there.
+	// Invariant: the history has every event with a revision above start.
 	start int64
-	// end is the number of the next event; bytes is what the events take.
+	// end is the number of the next event. bytes is the memory of the events.
 	end, bytes atomic.Int64
 }
 
-// add appends events, and drops old ones if there are too many. For the publisher.
+// add appends events, and drops old ones if there are too many. Only the publisher calls it.
 func (h *history) add(events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -36,7 +36,7 @@ func (h *history) add(events []*Event) {
 	h.dropLocked(len(h.events) - h.head - h.maxEvents)
 }
 
-// shrink drops the older half of the events, and says whether there were any.
+// shrink drops the older half of the events, and reports whether there were any.
 func (h *history) shrink() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -84,8 +84,8 @@ func (h *history) reset(revision int64) {
 	h.start = revision
 }
 
-// prepend puts events, which are all above base up to to, before the others, unless
-// some of those behind to are gone already.
+// prepend inserts the events of the revisions (base, to] at the front. It does nothing if events
+// above to have been dropped already.
 func (h *history) prepend(base, to int64, events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -101,8 +101,8 @@ func (h *history) prepend(base, to int64, events []*Event) {
 	h.growLocked(bytesOf(events))
 }
 
-// fromLocked returns a place in events from which on all have revisions of at least
-// revision; ok is false if there were some that are gone.
+// fromLocked returns the index in events of the first event at or above revision. ok is false if
+// such events have been dropped.
 func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	if revision <= h.start {
 		return 0, false
@@ -122,7 +122,7 @@ func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok 
 	return append(to, h.events[at:min(at+n, len(h.events))]...), true
 }
 
-// since appends the events from a number on; ok is false if some of them are gone.
+// since appends the events from number on. ok is false if some of them have been dropped.
 func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -132,8 +132,8 @@ func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
 	return append(to, h.events[h.head+int(number-h.first):]...), true
 }
 
-// numberAfter returns the number of the first event above revision; ok is false if
-// it may be gone.
+// numberAfter returns the number of the first event above revision. ok is false if it may have been
+// dropped.
 func (h *history) numberAfter(revision int64) (number int64, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -141,7 +141,7 @@ func (h *history) numberAfter(revision int64) (number int64, ok bool) {
 	return h.first + int64(at-h.head), ok
 }
 
-// oldest returns the number of the oldest event that is there.
+// oldest returns the number of the oldest retained event.
 func (h *history) oldest() int64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -10,75 +10,70 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Source is what the hub asks of the store. All methods may be called
-// concurrently.
+// Source is the store as the hub sees it. All methods may be called concurrently.
 type Source interface {
-	// Revision is the greatest revision that may be shown; Closed is the greatest
-	// up to which every change can be read; Compacted is the compacted one, 0 if
-	// there never was a compaction.
+	// Revision returns the greatest revision that may be shown, and Closed the greatest up to which
+	// every change can be read. Compacted returns the compacted revision, or 0.
 	Revision() int64
 	Closed() int64
 	Compacted() int64
-	// Bytes is how large all keys and their history are.
+	// Bytes returns the size of all keys with their history.
 	Bytes() int64
-	// Changes calls fn with every change of [key, end) from revision from to
-	// revision to, both included, in order and without PrevKv, until fn returns
-	// an error, which it returns. What it read is one view of the store; if from
-	// is below the compacted revision it fails instead. The events are fn's.
+	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order and
+	// without PrevKv. It stops at fn's first error and returns it. It reads one consistent view,
+	// and fails if from is below the compacted revision. fn may keep the events.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
-	// Previous returns a key as it was just before revision rev, nil if it did
-	// not exist. It may fail if rev-1 is compacted.
+	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
+	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt fixes a view of the changes of a revision; it fails if that is compacted. each
-	// calls fn with each of them, in order, until it returns an error, which it returns. The
-	// events are fn's. done gives the view back.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. each
+	// iterates over them as Changes does, and done releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
-// Config of a Hub. A field that is zero has the default that it names.
+// Config configures a Hub. Zero values select the defaults.
 type Config struct {
-	// Registerer takes the metrics; nil for none.
+	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
-	// WindowBytes and WindowEvents bound the window: 64 MiB and 100,000. Of a small store it
-	// keeps less: see recent.
+	// WindowBytes and WindowEvents limit the window. The defaults are 64 MiB and 100,000. A small
+	// store keeps less; see recent.
 	WindowBytes, WindowEvents int64
-	// PreloadRevisions is how much of the past Start reads into the window, so
-	// that watchers which come back after a restart need not each read it from
-	// the store: 10,000; negative for none. It takes an eighth of WindowBytes at
-	// most.
+	// PreloadRevisions is the number of past revisions that Start reads into the window, up to an
+	// eighth of WindowBytes. It saves watchers that reconnect after a restart from each reading the
+	// store. The default is 10,000; a negative value disables it.
 	PreloadRevisions int64
-	// PreviousBytes bounds the recent events whose values are remembered as the
-	// PrevKv of the next: 16 MiB, or less as for WindowBytes. They are the window's own
-	// for the most part.
+	// PreviousBytes limits the recent events that are remembered as the PrevKv of their key's next
+	// event. Most of them are in the window anyway. The default is 16 MiB; a small store keeps
+	// less.
 	PreviousBytes int
-	// Resources says which keys belong together. Each resource has a history of its
-	// own, and its objects are kept while they are listed; nil is for no resources.
+	// Resources, if set, groups keys into resources. Each resource has its own history, and its
+	// objects are cached if it is listed repeatedly.
 	Resources Resources
-	// HistoryEvents bounds the recent events of a resource: 10,000; negative keeps
-	// nothing of any. HistorySizes does so for those that it names by their paths; 0
-	// keeps nothing of one.
+	// HistoryEvents limits the history of a resource. The default is 10,000; a negative value
+	// disables the cache of resources. HistorySizes overrides it by resource path, where 0 disables
+	// the cache.
 	HistoryEvents int
 	HistorySizes  map[string]int
-	// MaxBytes bounds all histories and objects together, and the previous values that
-	// events have with them, which take a quarter of it at most: 256 MiB. Histories and
-	// previous values are bounded as the window is, too.
+	// MaxBytes limits all histories, objects and attached previous values together. Previous values
+	// take at most a quarter. The default is 256 MiB; a small store keeps fewer events and previous
+	// values.
 	MaxBytes int64
-	// MaxPendingEvents bounds the log of a span, in events: 1024. It does not
-	// bound a revision: one that is larger is read from the window.
+	// MaxPendingEvents limits the log of a span. A revision with more events is read from the
+	// window. The default is 1024.
 	MaxPendingEvents int
-	// MaxWatchers bounds the watchers of all streams: 1,000,000.
+	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
-	// MaxStoreReads bounds how many streams read history from the store at the
-	// same time: 4.
+	// MaxStoreReads limits the streams that read events from the store concurrently. The default is
+	// 4.
 	MaxStoreReads int
-	// ChunkEvents and ChunkBytes bound what Next returns for a watcher, except
-	// that a revision is never split: 1000 and 1 MiB.
+	// ChunkEvents and ChunkBytes limit one result of Next, except that a revision is never split.
+	// The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions bounds how far a watcher that is behind reads before it is
-	// another's turn: 10,000.
+	// ChunkRevisions limits how far a watcher that is behind reads in one turn. The default is
+	// 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes bounds the events of a revision that are read from the store at once:
-	// 16 MiB. A watcher is given those of a larger one by Stream.Each.
+	// MaxRevisionBytes limits the events of one revision that are loaded from the store at once.
+	// Stream.Each delivers a larger revision in parts. The default is 16 MiB.
 	MaxRevisionBytes int
 }
 
@@ -117,93 +112,88 @@ var (
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
-// passEvents is how many events the hub takes in one pass, if they do not come
-// in larger batches.
+// passEvents is the number of events after which a pass ends, at the next batch boundary.
 const passEvents = 512
 
-// Hub brings events to watchers. Publish works before Start; everything else
-// comes after it.
+// Hub delivers events to watchers. Publish may be called before Start; watchers may be added only
+// after it.
 type Hub struct {
 	cfg    Config
 	source Source // set by Start
 	window window
 	recent recent
-	// resources are what outlasts the window.
+	// resources holds the histories and objects, which outlast the window.
 	resources resources
 
-	// fanned: invariant 4. It is stored under mu.
+	// fanned is the revision up to which watchers have been queued (invariant 4). It is stored
+	// under mu.
 	fanned atomic.Int64
-	// asleep says that the hub's goroutine waits for wake, which has room for
-	// one.
+	// asleep is set while the hub's goroutine waits on wake, which has a buffer of one.
 	asleep atomic.Bool
 	wake   chan struct{}
 	stop   chan struct{}
 	done   chan struct{} // closed when the goroutine has ended
 	close  sync.Once
 
-	// reads has room for Config.MaxStoreReads.
+	// reads is a semaphore of size Config.MaxStoreReads.
 	reads chan struct{}
-	// attachments are what WithPrevious has found.
+	// attachments accounts for the previous values attached to events.
 	attachments attachments
-	// previousMu is locked, by revision, by who reads a previous value.
+	// previousMu serializes the reads of previous values, striped by revision.
 	previousMu [previousLocks]sync.Mutex
 
 	counts
 
-	// undecided are the revisions that have deleted many keys, and of which the hub has not
-	// decided whether somebody wants the events. undecidedMu guards it; nothing is taken after
-	// it. mustDecide is set after something was added.
+	// undecided holds the bulk deletes that decide has not handled yet. undecidedMu guards it, and
+	// no other lock is taken while it is held. mustDecide is set after each addition.
 	undecidedMu sync.Mutex
 	undecided   []*bulk
 	mustDecide  atomic.Bool
 
-	// publishMu makes the callers of Publish one publisher. Only the window's
-	// lock is taken after it.
+	// publishMu serializes publishers. The locks of the window and of the resources may be taken
+	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. The hub's goroutine holds it while it appends
-	// to the logs, not while it wakes streams. Locks of spans and of the window
-	// are taken after it.
+	// mu guards the fields below. The hub's goroutine holds it while it appends to the logs, not
+	// while it wakes streams. Locks of spans and of the window may be taken while it is held.
 	mu sync.Mutex
-	// at is the hub's place in the window; what lies before it, up to revision
-	// appended, has been appended to the spans.
+	// at is the hub's position in the window. All earlier events, up to revision appended, have
+	// been appended to the spans.
 	at       position
 	appended int64
 	index    index
-	// passing is set from when a pass has changed the spans until all streams
-	// have been told.
+	// passing is set from the moment a pass has changed the spans until it has woken all streams.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv, and previous is kept
 	// while there are any.
 	previousWanted int
 	previous       previousValues
-	// logs[logsAt:] are the spans whose logs may hold events, for dropping what
-	// the window has dropped. Each is there once.
+	// logs[logsAt:] lists, once each, the spans whose logs may hold events. dropOldLocked visits
+	// them.
 	logs   []*span
 	logsAt int
 
-	// touched, found and calls are scratch of the hub's goroutine.
+	// touched, found and calls are scratch space of the hub's goroutine.
 	touched, found []*span
 	calls          []call
 
-	// waitMu guards waiting: the streams to wake once fanned reaches a revision.
-	// Nothing is taken after it.
+	// waitMu guards waiting: the streams to wake once fanned reaches a revision. No other lock is
+	// taken while it is held.
 	waitMu  sync.Mutex
 	waiting map[*Stream]int64
-	// waitingCount is len(waiting), for a look without the lock.
+	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
 }
 
-// call is a wake-up that a pass owes: the watchers that were idle in a span and
-// the revision of the first event for them.
+// call is a pending wake-up for the idle watchers of a span. from is the revision of their first
+// new event.
 type call struct {
 	sp   *span
 	idle []*Watcher
 	from int64
 }
 
-// NewHub returns a hub that takes events; Start lets watchers in. It panics if
-// its metrics are registered already.
+// NewHub returns a hub that accepts events. It panics if its metrics are already registered.
 func NewHub(cfg Config) *Hub {
 	cfg = cfg.withDefaults()
 	h := &Hub{
@@ -228,13 +218,12 @@ func NewHub(cfg Config) *Hub {
 	return h
 }
 
-// Publish tells the hub of events, in revision order and with whole revisions,
-// and of the store's revision with them; there may be a revision and no events.
-// It never waits for watchers. The events belong to the hub from then on, and
-// nobody may change them or their bytes.
+// Publish passes events to the hub, in whole revisions and in revision order. revision is the
+// store's revision after them; events may be empty. Publish never waits for watchers. The hub takes
+// ownership of the events, and the caller must not modify them.
 //
-// REQUIRES: what the events changed can be read from the Source, and each time
-// that Source.Closed grows, Publish follows.
+// REQUIRES: the changes can be read from the Source, and Publish follows every increase of
+// Source.Closed.
 func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	h.publishMu.Lock()
 	if h.window.last == nil {
@@ -246,17 +235,16 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// NB: the batch is stored before watchers is loaded, and Add does it the
-	// other way round: one of them sees the other. With nobody there the hub moves
-	// on all the same, now and then: its place keeps alive what follows it.
+	// NB: Publish stores the batch and then loads watchers, and Add does the reverse, so one of
+	// them sees the other. Even without watchers the hub must advance now and then, because its
+	// position pins all later segments.
 	if extended || h.watchers.Load() > 0 {
 		h.rouse()
 	}
 }
 
-// Restored tells the hub that the store has jumped to revision without the
-// events in between being published, as it does when a member is given a
-// snapshot. Watchers read them from the store.
+// Restored tells the hub that the store has jumped to revision without publishing the events in
+// between, as it does after a snapshot. Watchers read those events from the store.
 func (h *Hub) Restored(revision int64) {
 	h.publishMu.Lock()
 	h.resetLocked(max(revision, h.window.published.Load()))
@@ -270,16 +258,16 @@ func (h *Hub) rouse() {
 	}
 }
 
-// Start lets watchers in. revision is the store's; it may be greater than what
-// was published. Start may be called once.
+// Start lets the hub serve watchers. revision is the store's revision, which may be above the
+// published one. Start must be called only once.
 func (h *Hub) Start(source Source, revision int64) {
 	h.bind(source, revision)
 	h.preload()
 	go h.run()
 }
 
-// preload puts the store's last events before those that were published: an eighth of
-// what the window may hold, at most. If it can not it leaves the window as it is.
+// preload prepends the store's latest events to the window, up to an eighth of its limit. On
+// failure it leaves the window unchanged.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
 	from := max(to-h.cfg.PreloadRevisions+1, h.source.Compacted(), 1)
@@ -289,8 +277,8 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// The newest first, a few at a time: nobody knows how large they are, and what
-	// does not fit should not be read.
+	// Read backwards in small steps. The sizes are unknown, and events that do not fit should not
+	// be read.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
@@ -324,11 +312,11 @@ func (h *Hub) preload() {
 	}
 }
 
-// errMuch says that events take more memory than they may.
+// errMuch reports that events exceed their memory limit.
 var errMuch = errors.New("watchcache: the events are too large")
 
-// changes reads the events of [from, to] from the store, and says how large they are: errMuch if
-// that is more than most.
+// changes reads the events of [from, to] from the store and returns them with their size. It
+// returns errMuch if the size exceeds most.
 func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, err error) {
 	err = h.source.Changes(context.Background(), []byte{0}, []byte{0}, from, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
@@ -422,9 +410,8 @@ func (h *Hub) behindWindow() bool {
 	return h.at.more() || h.at.seg.evicted.Load()
 }
 
-// skipToTailLocked moves to the end of the window without a look at what lies in
-// between.
-// REQUIRES: nobody is in the index.
+// skipToTailLocked moves to the end of the window without reading the events in between. REQUIRES:
+// the index is empty.
 func (h *Hub) skipToTailLocked() {
 	at, appended := h.window.tail()
 	if appended != h.appended {
@@ -436,8 +423,8 @@ func (h *Hub) skipToTailLocked() {
 	}
 }
 
-// pass brings the next events to the spans and wakes those who wait for them. It
-// says whether there are more. For the hub's goroutine.
+// pass appends the next events to the spans and wakes their watchers. It reports whether more
+// events are waiting. It runs on the hub's goroutine.
 func (h *Hub) pass() (more bool) {
 	h.recent.follow(h.source.Bytes())
 	more = h.advance()
@@ -446,8 +433,7 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance is the first half of a pass, up to the wake-ups, which it leaves in
-// calls.
+// advance is the first half of a pass. It appends events and collects the wake-ups in calls.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -477,7 +463,7 @@ func (h *Hub) tell() {
 
 	h.mu.Lock()
 	h.passing = false
-	// Whoever moved appended in the meantime found the index empty.
+	// If another goroutine has moved appended meanwhile, the index was empty.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -486,10 +472,10 @@ func (h *Hub) tell() {
 	}
 }
 
-// minFanOut is the number of woken watchers from which on it pays to gather their responses.
+// minFanOut is the number of woken watchers at which it pays to batch their responses.
 const minFanOut = 8
 
-// announce calls the functions of Stream.OnFanOut.
+// announce calls the callbacks of Stream.OnFanOut.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.calls {
@@ -507,7 +493,7 @@ func (h *Hub) announce() {
 	}
 }
 
-// appendLocked takes about passEvents from the window.
+// appendLocked appends about passEvents events from the window to the spans.
 func (h *Hub) appendLocked() {
 	remember := h.previousWanted > 0
 	for n := 0; n < passEvents; {
@@ -515,7 +501,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				break // what comes before must be in the logs of the spans
+				break // Earlier events must reach the spans' logs first.
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}
@@ -557,9 +543,8 @@ func (h *Hub) appendLocked() {
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked looks at up to n logs for events that the window has dropped.
-// Each pass looks at more logs than it filled, so that all have their turn and
-// what logs keep alive is, but for a delay, what the window keeps alive.
+// dropOldLocked removes the events that the window has dropped from up to n logs. Each pass visits
+// more logs than it filled, so every log gets its turn, and logs pin dropped events only briefly.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -577,8 +562,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked gives up on what the window has dropped before the hub took it:
-// the spans end where they are, and their watchers catch up by themselves.
+// overrunLocked handles events that the window dropped before the hub read them. It ends all spans,
+// and their watchers catch up by themselves.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {
@@ -595,12 +580,11 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	h.passing = true // fanned must wait for the calls
+	h.passing = true // fanned must not rise before the wake-ups
 	h.skipToTailLocked()
 }
 
-// notify queues watchers that were idle: there are events for them, none below
-// revision from.
+// notify queues idle watchers that have new events, the first at or above revision from.
 func notify(idle []*Watcher, from int64) {
 	var s *Stream
 	for _, w := range idle {
@@ -621,7 +605,8 @@ func notify(idle []*Watcher, from int64) {
 	}
 }
 
-// await has s woken once fanned has reached revision, or a lower one that s waits for already.
+// await arranges for s to be woken when fanned reaches revision. If s already waits for a lower
+// revision, that one stays.
 func (h *Hub) await(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
@@ -644,15 +629,15 @@ func (h *Hub) wakeWaiting(fanned int64) {
 	for s, revision := range h.waiting {
 		if revision <= fanned {
 			delete(h.waiting, s)
-			// NB: whether or not s sleeps: it may be about to.
+			// NB: poke s even if it is awake, because it may be about to sleep.
 			s.Poke()
 		}
 	}
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 
-// join makes w live, if the hub has appended nothing that w still wants. It is
-// then idle.
+// join adds w to its span as an idle watcher. It returns false if the hub has already appended
+// revisions that w needs.
 func (h *Hub) join(w *Watcher) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -672,8 +657,7 @@ func (h *Hub) join(w *Watcher) bool {
 	return true
 }
 
-// leave takes live watchers out of their spans. It gives up the lock now and
-// then.
+// leave removes live watchers from their spans. It releases the lock between batches.
 func (h *Hub) leave(watchers ...*Watcher) {
 	const atOnce = 256
 	for len(watchers) > 0 {
@@ -702,8 +686,8 @@ func (h *Hub) leaveLocked(w *Watcher) {
 	}
 }
 
-// countPrevious notes that a watcher that wants PrevKv came (1) or went (-1).
-// While there was none, the hub has not remembered values.
+// countPrevious adds delta to the number of watchers that want PrevKv. The hub remembers values
+// only while there are any.
 func (h *Hub) countPrevious(delta int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

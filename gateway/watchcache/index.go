@@ -16,9 +16,8 @@ type index struct {
 
 type rangeKey struct{ key, end string }
 
-// node is a node of a treap: a search tree by (key, end) that is a heap by
-// priority. Each node knows the greatest end below it, so that stab need not
-// enter subtrees that end before a key.
+// node is a node of a treap: a search tree by (key, end) that is a heap by priority. Each node
+// knows the greatest end below it, so that stab can skip subtrees that end before a key.
 type node struct {
 	span        *span
 	maxEnd      []byte // nil is infinity
@@ -26,7 +25,7 @@ type node struct {
 	left, right *node
 }
 
-// toInfinity says whether end is etcd's form for every key from the first on.
+// toInfinity reports whether end is etcd's range end for "all keys from key on".
 func toInfinity(end []byte) bool { return len(end) == 1 && end[0] == 0 }
 
 func (x *index) empty() bool { return len(x.exact) == 0 && x.tree == nil }
@@ -61,7 +60,6 @@ func (x *index) get(key, end []byte, maxEvents int) *span {
 	return sp
 }
 
-// remove takes sp out.
 func (x *index) remove(sp *span) {
 	if len(sp.end) == 0 {
 		delete(x.exact, string(sp.key))
@@ -83,7 +81,7 @@ func (n *node) stab(key []byte, found []*span) []*span {
 	for n != nil && (n.maxEnd == nil || bytes.Compare(key, n.maxEnd) < 0) {
 		found = n.left.stab(key, found)
 		if bytes.Compare(key, n.span.key) < 0 {
-			return found // nor in what lies right of it
+			return found // nor is key in the right subtree
 		}
 		if upper := n.span.upper(); upper == nil || bytes.Compare(key, upper) < 0 {
 			found = append(found, n.span)
@@ -113,7 +111,7 @@ func (n *node) update() {
 	}
 }
 
-// split parts n into what is less than sp and the rest.
+// split divides n into the nodes less than sp and the rest.
 func split(n *node, sp *span) (left, right *node) {
 	if n == nil {
 		return nil, nil

@@ -7,11 +7,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// One revision may have more events than should be in memory: ten million keys that one request
-// deletes are several gigabytes of them. A watcher is told of such a revision by a Delivery
-// without events, and reads them from the store, some at a time.
+// A revision may be too large for memory: deleting ten million keys makes several gigabytes of
+// events. The watcher then gets a Delivery without events, and reads them from the store in chunks.
 
-// giveLarge gives w its next revision, which is large.
+// giveLarge delivers w's next revision as a large one.
 func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.shown = max(s.shown, w.large)
@@ -19,9 +18,9 @@ func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 	s.again = append(s.again, w)
 }
 
-// Each calls fn for the events of a Delivery that is Large, some after another in their order, until
-// it returns an error, which Each returns. fn may keep the events, and not the slice. If they were
-// compacted before the first call the watcher has been removed, and compacted is not 0.
+// Each calls fn with the events of a Large delivery, in order and in chunks. It stops at fn's first
+// error and returns it. fn may keep the events but not the slice. If the revision was compacted
+// before the first call, Each removes the watcher and returns the compacted revision.
 func (s *Stream) Each(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.Preview(ctx, d, func(events []*Event) error {
 		s.hub.sent.Add(int64(len(events)))

@@ -7,8 +7,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// counts are the numbers behind the metrics, which are read when somebody asks,
-// so that counting costs no more than an addition.
+// counts holds the values of the metrics. They are read at scrape time, so counting costs only an
+// addition.
 type counts struct {
 	watchers, streams, behind                      atomic.Int64
 	pending, sent                                  atomic.Int64
@@ -19,7 +19,7 @@ type counts struct {
 
 func (h *Hub) register(reg prometheus.Registerer) {
 	auto := promauto.With(reg)
-	// etcd's own, with its names, some of which are not what a linter likes.
+	// etcd's metrics keep their names, although the linter objects to some.
 	gauge := func(name, help string, value *atomic.Int64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "etcd_debugging", Subsystem: "mvcc", Name: name, Help: help,
@@ -67,15 +67,15 @@ func (h *Hub) register(reg prometheus.Registerer) {
 	reg.MustRegister(&resourceMetrics{&h.resources})
 }
 
-// resourceMetrics tells, when asked, of each resource.
+// resourceMetrics collects the metrics of each resource.
 type resourceMetrics struct{ of *resources }
 
 func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// The resources whose metrics are told one by one are bounded: what an operator
-// pays for a time series is more than what a resource costs here.
+// maxTold limits the resources that have their own metrics. A time series costs an operator more
+// than a resource costs the cache.
 const maxTold = 200
 
 var (
@@ -118,7 +118,7 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// lag is how far the hub's goroutine is behind, if it is needed at all.
+// lag returns how many revisions the hub's goroutine is behind, or 0 without watchers.
 func (h *Hub) lag() int64 {
 	if h.watchers.Load() == 0 {
 		return 0

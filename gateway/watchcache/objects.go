@@ -15,37 +15,37 @@ import (
 )
 
 const (
-	// objectOverhead is what a key costs in memory besides itself and its value.
+	// objectOverhead is the memory of a cached object without its key and value.
 	objectOverhead = 150
-	// maxUndo is how many changes a view may lie back; more are read from the store.
+	// maxUndo limits how many changes a view may lie in the past. Older views are read from the
+	// store.
 	maxUndo = 1024
-	// stepsPerCheck is how many keys a walk passes between looks at its context.
+	// stepsPerCheck is the number of keys between two checks of a scan's context.
 	stepsPerCheck = 1024
 )
 
-// objects are the keys of one resource as they are behind the last event that was
-// taken in, and what those events have replaced, so that there is a view at every
-// revision since.
+// objects caches the keys of one resource as of the last applied event. It also keeps the versions
+// that recent events replaced, so it can serve recent revisions too.
 type objects struct {
 	history *history
 	// total counts the bytes of all resources.
 	total *atomic.Int64
-	// maxBytes is the most that the keys may grow to.
+	// maxBytes limits bytes.
 	maxBytes int64
 
-	// mu guards the fields below. The history's lock is taken after it.
+	// mu guards the fields below. The history's lock may be taken while it is held.
 	mu sync.Mutex
-	// tree has the keys; nil if they are not here. A copy of it costs nothing, and
-	// nodes are copied when one of the two changes. full says that it is there.
+	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached. full mirrors
+	// tree != nil.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
 	full atomic.Bool
-	// next is the number of the next event to take in. old[i] is what the event of
-	// number oldest+i has replaced, nil for nothing.
+	// next is the number of the next event to apply. old[i] is the version that event oldest+i
+	// replaced, or nil.
 	next, oldest int64
 	old          []*mvccpb.KeyValue
-	// bytes is what the tree takes, and old.
+	// bytes is the memory of tree and old.
 	bytes int64
-	// fresh is scratch.
+	// fresh is scratch space.
 	fresh []*Event
 }
 
@@ -62,8 +62,7 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill takes over a tree that was read at a revision; ok is false if events behind it
-// are gone.
+// fill installs a tree that was read at revision. ok is false if later events have been dropped.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -78,7 +77,7 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	return true
 }
 
-// follow takes in all events, so that older ones are not needed.
+// follow applies all events, so that the history may drop them.
 func (o *objects) follow() {
 	if !o.isFull() {
 		return
@@ -88,7 +87,7 @@ func (o *objects) follow() {
 	o.takeInLocked()
 }
 
-// empty lets go of the keys.
+// empty drops the cached keys.
 func (o *objects) empty() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -106,11 +105,10 @@ func (o *objects) growLocked(delta int64) {
 	o.total.Add(delta)
 }
 
-// isFull says whether the keys are here.
+// isFull reports whether the keys are cached.
 func (o *objects) isFull() bool { return o.full.Load() }
 
-// count returns how many keys are here, their bytes, and how many events are still
-// to be taken in.
+// count returns the number of cached keys, their size, and the number of events not applied yet.
 func (o *objects) count() (keys, size, lag int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -120,8 +118,8 @@ func (o *objects) count() (keys, size, lag int64) {
 	return int64(o.tree.Len()), o.bytes, o.history.end.Load() - o.next
 }
 
-// takeInLocked brings the tree to the end of the history; ok is false if there is
-// none, or its events are gone.
+// takeInLocked applies the history's new events to the tree. ok is false if there is no tree, or if
+// it had to be dropped.
 func (o *objects) takeInLocked() (ok bool) {
 	if o.tree == nil {
 		return false
@@ -149,7 +147,7 @@ func (o *objects) takeInLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// What lies further back than anybody may look is let go, now and then.
+	// Drop versions beyond maxUndo, in batches.
 	if n := len(o.old) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -163,7 +161,7 @@ func (o *objects) takeInLocked() (ok bool) {
 	return true
 }
 
-// forgetLocked lets go of what the n oldest events have replaced.
+// forgetLocked drops the versions that the n oldest events replaced.
 func (o *objects) forgetLocked(n int) {
 	for _, was := range o.old[:n] {
 		o.growLocked(-objectBytes(was))
@@ -172,9 +170,8 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// undoLocked returns what the keys that have changed after revision were then, in
-// the order of the changes; ok is false if that is not known.
-// REQUIRES: takeInLocked.
+// undoLocked returns the events after revision, in order, and the version that each replaced. ok is
+// false if those are not all known. REQUIRES: takeInLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.history.numberAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
@@ -187,13 +184,12 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 	if !ok {
 		return nil, nil, false
 	}
-	changed = changed[:o.next-number] // others have come meanwhile
+	changed = changed[:o.next-number] // later events are not applied yet
 	return changed, o.old[number-o.oldest:], true
 }
 
-// get returns a key as it was at revision, nil if it was not there; ok is false if
-// that is not known.
-// REQUIRES: revision is published.
+// get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot
+// tell. REQUIRES: revision is published.
 func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool) {
 	if !o.isFull() {
 		return nil, false
@@ -219,8 +215,8 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	return kv, true
 }
 
-// scan returns a view of a span at revision; ok is false if there is none.
-// REQUIRES: revision is published, and the span lies in the resource.
+// scan returns a view of a span at revision; ok is false if the cache cannot serve it. REQUIRES:
+// revision is published, and the span lies in the resource.
 func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur *cursor, ok bool) {
 	if !o.isFull() {
 		return nil, false
@@ -237,7 +233,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// The first change of a key after the revision has replaced what it was then.
+		// A key's first change after revision replaced the version that the view needs.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undone{key, old[i]})
@@ -248,24 +244,24 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	return cur, true
 }
 
-// undone is a key that the tree has otherwise than a view: kv is nil if it is not in
-// the view.
+// undone is a key whose version in a view differs from the tree's. kv is nil if the view lacks the
+// key.
 type undone struct {
 	key []byte
 	kv  *mvccpb.KeyValue
 }
 
-// cursor walks a view: the keys of the tree, with some of them as they were. It
-// implements mvcc.Cursor.
+// cursor iterates over a view: the tree, with recent changes undone. It implements mvcc.Cursor.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // The caller's, who has the cursor.
 	err  error
 	span mvcc.Span
-	// steps counts keys between looks at ctx.
+	// steps counts the keys between checks of ctx.
 	steps int
 	tree  btree.IterG[*mvccpb.KeyValue]
 	undo  []undone
-	// begun says that the tree's iterator stands on head, nil at the end.
+	// begun is set once the tree's iterator is positioned. head is its current item, or nil at the
+	// end.
 	begun   bool
 	head    *mvccpb.KeyValue
 	current *mvccpb.KeyValue

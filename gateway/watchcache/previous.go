@@ -7,17 +7,15 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// previousValues remembers the newest version of recently changed keys, so that
-// the PrevKv of the next change need not be read from the store. It is for the
-// hub's goroutine, which shows it every event without a gap; after a gap it must
-// be cleared.
+// previousValues remembers the newest version of recently changed keys, so that the PrevKv of the
+// next change need not be read from the store. The hub's goroutine owns it and passes it every
+// event. After a gap it must be cleared.
 //
 // It has two generations: a key that has not changed while a whole generation
 // filled up is forgotten.
 type previousValues struct {
-	// maxBytes bounds the events that the two generations have seen. It counts
-	// events and not what is still held of them, because a value may keep alive
-	// the whole entry that it came in.
+	// maxBytes bounds the events that the two generations have seen. It counts replaced versions
+	// too, because a value may pin the whole entry that it came in.
 	maxBytes int64
 	recent   *recent
 	bytes    int64
@@ -32,8 +30,8 @@ func (p *previousValues) clear() {
 	p.young, p.old, p.bytes = nil, nil, 0
 }
 
-// note remembers e as the newest version of its key, and returns the one before it, nil
-// if that is not known.
+// note records e as the newest version of its key. It returns the previous version, or nil if that
+// is unknown.
 func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
 	if p.bytes += int64(e.bytes); p.bytes > p.recent.limit(p.maxBytes)/2 {
 		p.old, p.young, p.bytes = p.young, nil, int64(e.bytes)
@@ -54,37 +52,37 @@ func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// One of the same revision is not the one that PrevKv means, which is the key before
-	// the transaction. Where there is none, the store has to say whether there was.
+	// PrevKv is the key before the transaction, so a version of the same revision does not count.
+	// If no version is remembered, only the store can tell whether one existed.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
 	return previous
 }
 
-// attachments are the previous values that events have with them, so that all who want
-// one share it. They are bounded: those that have been there for the longest time are
-// let go, and who still wants one reads it from the store.
+// attachments limits the memory of the previous values that are attached to events for all watchers
+// to share. The oldest are dropped first, and are read from the store again if needed.
 type attachments struct {
 	maxBytes int64
 	recent   *recent
-	// bytes is what they take, the events among them, which may be kept by nobody else.
-	// total counts the bytes of everything that is in memory besides the window.
+	// bytes is their memory, including the events that they pin. total counts all memory outside
+	// the window.
 	bytes atomic.Int64
 	total *atomic.Int64
-	// dropped counts those that were let go.
+	// dropped counts the evicted attachments.
 	dropped atomic.Int64
 
-	// mu guards the fields below, and what the events have. Nothing is taken after it.
+	// mu guards the fields below and the attachments of events. No other lock is taken while it is
+	// held.
 	mu sync.Mutex
-	// events[head:] have something, in the order in which they got it.
+	// events[head:] are the events with attachments, oldest first.
 	events []*Event
 	head   int
 }
 
 func (a *attachments) limit() int64 { return a.recent.limit(a.maxBytes) }
 
-// setPrevious gives e the key before it, unless it has that.
+// setPrevious attaches the previous version to e, unless e has it.
 func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -95,7 +93,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull gives e its encoding with the key before it, which then has no other use.
+// setFull attaches the encoding with PrevKv to e. It replaces the previous version.
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -104,7 +102,7 @@ func (a *attachments) setFull(e *Event, full []byte) {
 	a.countLocked(e, int64(len(full)))
 }
 
-// countLocked notes that e has n bytes now, and lets go of others if that is too much.
+// countLocked records that e's attachment has n bytes, and evicts older ones over the limit.
 func (a *attachments) countLocked(e *Event, n int64) {
 	if e.attached == 0 {
 		a.events = append(a.events, e)
@@ -112,7 +110,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// The last one stays: it is wanted now.
+	// Keep the last one, which is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

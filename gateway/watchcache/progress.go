@@ -1,22 +1,18 @@
 package watchcache
 
-// Progress of a stream at revision R says that all its watchers have been given
-// everything up to R. A client takes it as the place from which it may resume,
-// so it must be true (R is not above what a watcher has missed) and must not
-// go back behind what the client has seen (R is not below Stream.shown).
+// Progress at revision R tells a client that all watchers of the stream have received everything up
+// to R. The client may resume from R. So R must not be above an event that a watcher still lacks,
+// nor below a revision that the client has seen (Stream.shown).
 //
-// Between two events there is mostly a moment at which every watcher is idle,
-// and R is what the hub has fanned out. Under a load without such moments there
-// might never be an R between the two bounds: one watcher has been given
-// revision 15 while another has 11 waiting, and when that is given the first has
-// 17. So a request that can not be answered raises a barrier at 15: no watcher is
-// given anything above it until all have reached it, which is soon, as long as
-// none of them is behind.
+// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load no R
+// may ever satisfy both bounds: one watcher has received revision 15 while another has 11 waiting,
+// and when that is delivered the first has 17. So a request that cannot be answered sets a barrier
+// at 15. No watcher receives anything above it until all have reached it, which is quick unless one
+// is behind.
 
-// RequestProgress asks for a Delivery of progress at the present revision or a
-// later one. Several requests that wait are answered as one. As in etcd one is
-// dropped if the stream has no watchers, or has one whose start is still to
-// come.
+// RequestProgress asks for a progress Delivery at or above the current revision. Pending requests
+// share one answer. As in etcd, the request is dropped if the stream has no watchers, or if one
+// starts in the future.
 func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
@@ -26,11 +22,10 @@ func (s *Stream) RequestProgress() {
 	}
 }
 
-// allBegun says whether the stream has watchers, and none with a start above
-// revision.
+// allBegun reports whether the stream has watchers, and none with a start above revision.
 func (s *Stream) allBegun(revision int64) bool {
 	if s.latestStart > revision {
-		s.latestStart = 0 // of one that is gone, perhaps
+		s.latestStart = 0 // It may belong to a removed watcher.
 		for _, w := range s.watchers {
 			s.latestStart = max(s.latestStart, w.start)
 		}
@@ -38,8 +33,8 @@ func (s *Stream) allBegun(revision int64) bool {
 	return len(s.watchers) > 0 && s.latestStart <= revision
 }
 
-// Synced says whether w has been given everything up to a revision, which may be
-// shown. As in etcd it is not if its start is still to come.
+// Synced reports whether w is up to date, and returns the revision to report as its progress. As in
+// etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	fanned := s.hub.fanned.Load() // first: invariant 4
 	s.mu.Lock()
@@ -53,9 +48,9 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is Synced for a revision of at least need. If it reports false, either Next has more to give to
-// w, or Wake receives once the hub has got that far.
-// REQUIRES: need is not below the start of w.
+// Reached is like Synced, but requires a revision of at least need. If it returns false, either
+// Next has more events for w, or Wake fires once the hub reaches need. REQUIRES: need is not below
+// the start of w.
 func (s *Stream) Reached(w *Watcher, need int64) (revision int64, ok bool) {
 	if s.hub.fanned.Load() < need {
 		if s.hub.await(s, need); s.hub.fanned.Load() < need {
@@ -96,7 +91,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	}
 	s.need, s.barrier = 0, 0
 	if !s.allBegun(reached) {
-		return false // others have come since the request
+		return false // Watchers were added since the request.
 	}
 	s.shown = reached
 	*d = Delivery{Revision: reached}

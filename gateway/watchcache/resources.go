@@ -13,78 +13,76 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources says which keys belong together; a route.Prefix does.
+// Resources maps keys to resources. route.Prefix implements it.
 type Resources interface {
-	// ResourcePath returns the first bytes of key that all keys of its resource have
-	// and no others, nil if it belongs to none.
+	// ResourcePath returns the prefix that identifies the resource of key, or nil if it has none.
 	ResourcePath(key []byte) []byte
-	// ResourceName returns how operators call the resource of a path.
+	// ResourceName returns the name by which operators know the resource of a path.
 	ResourceName(path string) string
 }
 
 const (
-	// maxResources bounds the resources that have a place of their own. What comes
-	// later, or belongs to no resource, is read from the store.
+	// maxResources limits the cached resources. Further resources, and keys outside any, are read
+	// from the store.
 	maxResources = 4096
-	// loadAfter is how many lists of a resource are read from the store before its
-	// objects are kept: one may be the only one.
+	// loadAfter is the number of lists from the store after which a resource's objects are cached.
+	// A single list may never be repeated.
 	loadAfter = 2
-	// retryAfter is how many more it takes if they did not fit.
+	// retryAfter is the number of lists before another attempt, if the objects did not fit.
 	retryAfter = 100
-	// objectsShare of the memory for all resources is the most that the objects of one take when they
-	// are loaded, as a divisor; they may grow to twice that. Larger lists are read from the store, whose
-	// cache has the same keys and values for less: to keep them here, too, would save a third of a
-	// list's CPU and cost more memory than all the rest of a small store.
+	// The objects of one resource are loaded only if they fit in 1/objectsShare of the memory for
+	// all, and may then grow to twice that. Larger lists are read from the store, whose block cache
+	// holds the same data more compactly. Caching them here would save a third of a list's CPU, but
+	// cost more memory than all the rest of a small store.
 	objectsShare = 8
-	// restful is how many reads there have been since the last of those objects that
-	// may make room for others.
+	// restful is the number of reads of other resources after which unread objects may be evicted
+	// for a load.
 	restful = 100
 )
 
-// resource is what is in memory of one resource: its recent events, and its objects
-// if they are listed and there is room for them.
+// resource is the cache of one resource: its recent events, and its objects if it is listed
+// repeatedly and they fit.
 type resource struct {
 	path, name string
 	history    history
 	objects    objects
 
-	// hits and misses count reads; lists those that missed since the objects were
-	// last asked for, below 0 if they are to be left alone for a while.
+	// hits and misses count reads. lists counts the missed lists since the last load, and is
+	// negative after a load has failed.
 	hits, misses, lists atomic.Int64
-	// used is when it was read last, by resources.clock.
+	// used is the time of the last read, by resources.clock.
 	used    atomic.Int64
 	loading atomic.Bool
 }
 
-// resources are all resources. Their bytes together are bounded.
+// resources holds the caches of all resources, and limits their total memory.
 type resources struct {
 	of       Resources // nil if there are none
 	maxBytes int64
 	recent   *recent
-	// events is how many each history holds, if sizes does not say otherwise by
-	// path; 0 is for nothing.
+	// events is the default size of a history, which sizes overrides by path. Zero disables the
+	// cache.
 	events int
 	sizes  map[string]int
 
-	// store is what is read where memory does not know. Through sets it.
+	// store serves the reads that miss. Through sets it.
 	store evaluate.Reader
 	// published is the window's.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is what the histories take of it.
+	// eventBytes is the histories' part of bytes.
 	eventBytes atomic.Int64
 	clock      atomic.Int64
-	evicted    atomic.Int64 // objects that made room for others
+	evicted    atomic.Int64 // counts evictions of a resource's objects
 
-	// byPath is replaced, never changed. mu is held by who replaces it; the
-	// publisher does so, and Restored.
+	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin: a resource without a history has had no events above it.
+	// Invariant: a resource without a history has no events above origin.
 	origin int64
 
-	// loads ends with the hub. loadsMu is held by who begins one, loadMu by the one
-	// that runs: what it reads counts only when it is done.
+	// ctx ends with the hub, and loads tracks its goroutines. loadsMu is held to start one. loadMu
+	// lets one load run at a time, because its memory is counted only when it finishes.
 	ctx             context.Context //nolint:containedctx // The hub's life.
 	cancel          context.CancelFunc
 	loads           sync.WaitGroup
@@ -108,8 +106,8 @@ func (rs *resources) close() {
 // get returns the resource of a path, nil if there is none yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// at returns the resource of a path, a new one if there is none yet; nil if nothing
-// is to be kept of it, or the path is nil.
+// at returns the resource of a path, creating it if needed. It returns nil if the path is nil or is
+// not cached.
 func (rs *resources) at(path []byte) *resource {
 	if path == nil {
 		return nil
@@ -153,7 +151,7 @@ func (rs *resources) ofSpan(span mvcc.Span) *resource {
 	return rs.at(path)
 }
 
-// ofWatch returns the resource that all keys of a watch are of, nil if there is none.
+// ofWatch returns the resource that contains all keys of a watch, or nil.
 func (rs *resources) ofWatch(w *Watcher) *resource {
 	if rs.of == nil {
 		return nil
@@ -164,14 +162,13 @@ func (rs *resources) ofWatch(w *Watcher) *resource {
 	return rs.at(rs.of.ResourcePath(w.key))
 }
 
-// isEndOf says whether end is the first key behind those that begin with path,
-// which ends with a slash.
+// isEndOf reports whether end is the range end of the prefix path, which ends with a slash.
 func isEndOf(end, path []byte) bool {
 	n := len(path) - 1
 	return len(end) == len(path) && end[n] == path[n]+1 && bytes.Equal(end[:n], path[:n])
 }
 
-// keep takes in events that are about to be published. For the publisher.
+// keep adds events to their histories before they are published. Only the publisher calls it.
 func (rs *resources) keep(events []*Event) {
 	if rs.of == nil {
 		return
@@ -191,12 +188,12 @@ func (rs *resources) keep(events []*Event) {
 	}
 }
 
-// forget forgets the events and objects of resources of which a revision has deleted many keys,
-// whose events are not kept. For the publisher.
+// forget drops the events and objects of the resources that a bulk delete touches, because its
+// events are not kept. Only the publisher calls it.
 func (rs *resources) forget(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// Of those that have no place yet nobody knows whether they had such keys.
+	// The delete may also have touched resources that have no cache yet.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -208,16 +205,15 @@ func (rs *resources) forget(b *bulk) {
 	}
 }
 
-// shrinkHistories drops the older events of resources that have more than others, if the histories
-// take more than recent events may.
+// shrinkHistories halves the largest histories until all fit the limit for recent events.
 func (rs *resources) shrinkHistories() {
 	for {
 		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)
 		if size <= limit {
 			return
 		}
-		// Those with more than a fair half of the limit have at least the other half together: so
-		// this frees a quarter of the limit, and is seldom due.
+		// The histories above half of a fair share together hold at least half of the limit. So a
+		// round frees a quarter of the limit, and is rarely needed.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -228,8 +224,8 @@ func (rs *resources) shrinkHistories() {
 	}
 }
 
-// makeRoom lets go of something if there is too much: of objects that nobody has
-// listed for the longest time, then of events of r.
+// makeRoom enforces maxBytes. It evicts the least recently read objects first, and then events of
+// r.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.oldest(nil); oldest != nil {
@@ -248,8 +244,7 @@ func (rs *resources) evict(r *resource) {
 	r.objects.empty()
 }
 
-// oldest returns the resource with objects that was read least recently, except
-// one.
+// oldest returns the least recently read resource with objects, other than except.
 func (rs *resources) oldest(except *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != except && r.objects.isFull() && (oldest == nil || r.used.Load() < oldest.used.Load()) {
@@ -259,8 +254,7 @@ func (rs *resources) oldest(except *resource) (oldest *resource) {
 	return oldest
 }
 
-// reset forgets everything up to revision, which was not published. For the
-// publisher.
+// reset drops everything up to revision, which was not published. Only the publisher calls it.
 func (rs *resources) reset(revision int64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -271,8 +265,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend puts the store's last revisions before what was published: everything
-// above base up to to. For the publisher, once.
+// prepend inserts the revisions (base, to] before the published events. The publisher calls it
+// once.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
 	if rs.of == nil {
 		return
@@ -296,14 +290,13 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 	}
 }
 
-// hit notes that a resource was read from memory.
+// hit records a read from memory.
 func (rs *resources) hit(r *resource) {
 	r.used.Store(rs.clock.Add(1))
 	r.hits.Add(1)
 }
 
-// missed notes that a list was read from the store, and has the objects loaded if
-// that happens again and again.
+// missed records a list from the store, and loads the objects after repeated misses.
 func (rs *resources) missed(r *resource) {
 	r.misses.Add(1)
 	if r.lists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {
@@ -319,7 +312,7 @@ func (rs *resources) missed(r *resource) {
 	})
 }
 
-// begin runs something that ends with the hub, and says whether it did.
+// begin runs load on a goroutine that ends with the hub. It returns false if the hub is closed.
 func (rs *resources) begin(load func(context.Context)) bool {
 	rs.loadsMu.Lock()
 	defer rs.loadsMu.Unlock()
@@ -330,7 +323,8 @@ func (rs *resources) begin(load func(context.Context)) bool {
 	return true
 }
 
-// mayFit says whether the objects of a span are not too large, without reading their values.
+// mayFit reports whether the objects of a span might fit in the cache, without reading their
+// values.
 func (rs *resources) mayFit(span mvcc.Span, revision int64) bool {
 	cur, err := rs.store.Scan(rs.ctx, span, revision)
 	if err != nil {
@@ -344,8 +338,8 @@ func (rs *resources) mayFit(span mvcc.Span, revision int64) bool {
 	return size <= rs.maxBytes/objectsShare
 }
 
-// load reads the objects of a resource from the store, at what is published, and
-// says whether they are here then.
+// load reads the objects of a resource from the store at the published revision. It reports whether
+// they are now cached.
 func (rs *resources) load(r *resource) bool {
 	rs.loadMu.Lock()
 	defer rs.loadMu.Unlock()
@@ -372,7 +366,7 @@ func (rs *resources) load(r *resource) bool {
 			return false
 		}
 		for rs.bytes.Load()+size > rs.maxBytes {
-			// Room is made by objects that were read less recently.
+			// Evict objects that have not been read recently.
 			oldest := rs.oldest(r)
 			if oldest == nil || rs.clock.Load()-oldest.used.Load() < restful {
 				return false
@@ -383,14 +377,14 @@ func (rs *resources) load(r *resource) bool {
 	return cur.Err() == nil && r.objects.fill(tree, size, revision)
 }
 
-// through reads what is in memory from there, and the rest from the store.
+// through is a Reader that tries the cache before the store.
 type through struct {
 	evaluate.Reader
 	rs *resources
 }
 
-// Through returns store with the hub in front of it: the same, faster. It must be
-// called before Start.
+// Through returns a Reader that gives the same answers as store, from the cache where possible. It
+// must be called before Start.
 func (h *Hub) Through(store evaluate.Reader) evaluate.Reader {
 	h.resources.store = store
 	if h.resources.of == nil {
@@ -399,7 +393,7 @@ func (h *Hub) Through(store evaluate.Reader) evaluate.Reader {
 	return through{store, &h.resources}
 }
 
-// knows says whether memory may be asked about a revision.
+// knows reports whether the cache may serve a revision.
 func (t through) knows(revision int64) bool {
 	return revision <= t.rs.published.Load() && revision >= t.Compacted()
 }

@@ -12,15 +12,15 @@ type span struct {
 	key, end  []byte // end is empty, "\x00" or an end, as in etcd
 	maxEvents int
 
-	// fresh are the events of the hub's current pass, listed says whether the
-	// span is in Hub.logs. Hub.mu guards them.
+	// fresh holds the events of the hub's current pass. listed is set while the span is in
+	// Hub.logs. Hub.mu guards both.
 	fresh  []*Event
 	listed bool
-	// spare is an empty slice for idle to use. For the hub's goroutine.
+	// spare is an empty slice that idle reuses. The hub's goroutine owns it.
 	spare []*Watcher
 
-	// mu guards the fields below, and the place in idle of each watcher. It may
-	// be taken after Hub.mu; nothing is taken after it.
+	// mu guards the fields below, and each watcher's place in idle. It may be taken while Hub.mu is
+	// held. No other lock is taken while it is held.
 	mu sync.Mutex
 	// log[head:] are the events numbered base, base+1 and so on.
 	log  []*Event
@@ -30,10 +30,10 @@ type span struct {
 	// of times that it was emptied at once.
 	idle  []*Watcher
 	round uint64
-	// watchers counts those that have joined and not left.
+	// watchers counts the span's watchers.
 	watchers int
-	// ended says that the span has left the index although it has watchers, which
-	// must catch up by themselves: whoever was idle from above endedAt.
+	// ended is set if the span has left the index while it had watchers. Its log was complete up to
+	// endedAt, and the watchers must catch up by themselves.
 	ended   bool
 	endedAt int64
 }
@@ -42,8 +42,8 @@ func newSpan(key, end []byte, maxEvents int) *span {
 	return &span{key: key, end: end, maxEvents: maxEvents}
 }
 
-// upper returns the first key behind the span, nil if there is none.
-// REQUIRES: the span is not a single key.
+// upper returns the exclusive end of the span, or nil if it is unbounded. REQUIRES: the span is not
+// a single key.
 func (sp *span) upper() []byte {
 	if toInfinity(sp.end) {
 		return nil
@@ -51,7 +51,7 @@ func (sp *span) upper() []byte {
 	return sp.end
 }
 
-// contains says whether key is in the span of start and end.
+// contains reports whether key is in the span of start and end.
 func contains(start, end, key []byte) bool {
 	if len(end) == 0 {
 		return bytes.Equal(start, key)
@@ -61,8 +61,8 @@ func contains(start, end, key []byte) bool {
 
 func (sp *span) endLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
-// flush moves the pass's events to the log, and returns the watchers that were
-// idle until now. For the hub's goroutine, under Hub.mu.
+// flush moves the pass's events to the log, and returns the watchers that were idle until now. The
+// hub's goroutine calls it with Hub.mu held.
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -85,8 +85,8 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span, which was complete up to a revision. Its watchers will
-// notice. For the hub's goroutine, under Hub.mu.
+// finish ends the span, whose log was complete up to revision at, and returns its idle watchers.
+// The hub's goroutine calls it with Hub.mu held.
 func (sp *span) finish(at int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -95,8 +95,7 @@ func (sp *span) finish(at int64) (idle []*Watcher) {
 	return sp.takeIdleLocked()
 }
 
-// dropUpTo drops the events with revisions up to rev and says whether any are
-// left.
+// dropUpTo drops the events with revisions up to rev and reports whether any are left.
 func (sp *span) dropUpTo(rev int64) bool {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -130,8 +129,8 @@ func (sp *span) dropLocked(n int) {
 	}
 }
 
-// parkLocked makes w idle. If nobody else is reading, the log can go.
-// REQUIRES: w has read the whole log.
+// parkLocked makes w idle, and clears the log if all watchers are idle. REQUIRES: w has read the
+// whole log.
 func (sp *span) parkLocked(w *Watcher) {
 	w.cursor = sp.endLocked()
 	w.round, w.place = sp.round, len(sp.idle)
@@ -145,7 +144,7 @@ func (sp *span) maybeClearLocked() {
 	}
 }
 
-// leaveLocked takes w out of the span.
+// leaveLocked removes w from the span.
 func (sp *span) leaveLocked(w *Watcher, idle bool) {
 	if idle && w.round == sp.round {
 		last := len(sp.idle) - 1

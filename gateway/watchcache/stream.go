@@ -11,19 +11,18 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// Watch says what a watcher wants.
+// Watch describes the events that a watcher wants.
 type Watch struct {
-	// Key and End have etcd's forms: End is empty for the one key, "\x00" for
-	// every key from Key on, else the first key behind the range. They must not
-	// be changed afterwards.
+	// Key and End have etcd's forms: End is empty for a single key, "\x00" for all keys from Key on, and otherwise the
+	// exclusive end of the range. The caller must not modify them afterwards.
 	Key, End []byte
-	// Start is the first revision; 0 is the one after the present.
+	// Start is the first revision. Zero means the revision after the current one.
 	Start int64
 	// NoPut and NoDelete leave out events of one type.
 	NoPut, NoDelete bool
-	// Previous says that WithPrevious will be asked for the events.
+	// Previous is set if the caller will call WithPrevious for the events.
 	Previous bool
-	// Owner is the caller's; Watcher.Owner returns it.
+	// Owner is opaque to the hub. Watcher.Owner returns it.
 	Owner any
 }
 
@@ -31,42 +30,40 @@ type Watch struct {
 type Watcher struct {
 	stream            *Stream
 	key, end          []byte
-	start             int64 // 0 if it began with the present
+	start             int64 // 0 if it began at the current revision
 	noPut, noDelete   bool
 	previous, removed bool
 	owner             any
-	at                int // in stream.watchers
+	at                int // index in stream.watchers
 
-	// next is the first revision that has not been given to the watcher; it
-	// wants none below.
+	// next is the first revision that the watcher has not received.
 	next int64
-	// given is the revision of the last delivery; it is for check.
+	// given is the revision of the last delivery. Only check uses it.
 	given int64
-	// span is nil for one that is behind; begun says that it has been live or
-	// caught up some way.
+	// span is nil while the watcher is behind. begun is set once it has been live or has started to catch up.
 	span  *span
 	begun bool
-	// idle: it has read its span's log, unless queued.
+	// idle is set if the watcher has read its span's log. queued overrides it.
 	idle bool
-	// waits is a revision whose events are to be loaded first, nil for none.
+	// waits is the bulk delete whose events must be loaded first, or nil.
 	waits *bulk
-	// large is the next revision, if it has too many events to be in memory; 0 if not.
+	// large is the next revision if that is too large for memory, or 0.
 	large int64
 
 	// cursor numbers the next event in the span's log. While the watcher is
 	// idle the span's lock guards cursor, round and place.
 	cursor int64
-	// place is its place in span.idle, in the round of this number.
+	// place is the watcher's index in span.idle. It is valid while round equals the span's.
 	round uint64
 	place int
 
-	// queued says that the hub has put the watcher into the inbox, with events
-	// none of which is below queuedFrom. The stream's lock guards them.
+	// queued is set while the watcher is in the stream's inbox. Its new events are at or above queuedFrom. The stream's
+	// lock guards both.
 	queued     bool
 	queuedFrom int64
 }
 
-// Owner returns what Watch named.
+// Owner returns Watch.Owner.
 func (w *Watcher) Owner() any { return w.owner }
 
 func (w *Watcher) wants(e *Event) bool {
@@ -76,58 +73,54 @@ func (w *Watcher) wants(e *Event) bool {
 	return !w.noPut
 }
 
-// Delivery is what Next returns: events of a watcher, its end, or progress of
-// the stream.
+// Delivery is a result of Next: events for a watcher, the end of a watcher, or progress of the stream.
 type Delivery struct {
-	// Watcher is nil for progress: all watchers of the stream have been given
-	// everything up to Revision.
+	// Watcher is nil for progress: all watchers of the stream have received everything up to Revision.
 	Watcher *Watcher
 	// Events are whole revisions in order. The slice is valid until the next
 	// call of Next.
 	Events []*Event
-	// Large says that Revision has too many events to be in memory. Stream.Each has to be called
-	// for them, before the next call of Next.
+	// Large is set if Revision has too many events for memory. The caller must read them with Stream.Each before it
+	// calls Next again.
 	Large bool
-	// Revision: the watcher has been given everything up to it.
+	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
-	// Compacted is set, and Events is not, if what the watcher wants next lies
-	// below this compacted revision. It has been removed.
+	// Compacted, if not 0, is the compacted revision that has overtaken the watcher. Events is then empty, and the
+	// watcher has been removed.
 	Compacted int64
 }
 
-// Status says what Next did.
+// Status is the outcome of Next.
 type Status int
 
 const (
-	// Idle means that there is nothing to give before Wake or RequestProgress.
+	// Idle means that there is nothing to deliver until Wake fires or progress is requested.
 	Idle Status = iota
 	// Ready means that the Delivery has been filled in.
 	Ready
-	// More means that there may be something to give, but the caller should look
-	// at other things first.
+	// More means that Next should be called again, after the caller has attended to other work.
 	More
 )
 
-// maxSteps is how many live watchers Next looks at before it returns More; one
-// that is behind counts for several.
+// maxSteps is the number of live watchers that Next visits before it returns More. A watcher that is behind counts as
+// several.
 const maxSteps = 64
 
-// Stream is a set of watchers that one goroutine serves: it calls Next and, when
-// that is Idle, waits for Wake. All methods but Poke are for that goroutine.
+// Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
+// Idle. Other goroutines may call only Poke.
 //
-// Watchers that have something are served in cycles, each once in a cycle, so
-// that none starves beside a busy one.
+// Watchers with events are served once per cycle, so that a busy one cannot starve the others.
 type Stream struct {
 	hub  *Hub
 	wake chan struct{}
-	// announce is the argument of OnFanOut; nil for none.
+	// announce is the callback of OnFanOut, or nil.
 	announce func()
 
 	watchers []*Watcher
 	// behind counts the watchers that are in no span.
 	behind int
-	// work[workAt:] is what is left of this cycle; again is for the next one.
-	// Together with inbox they hold every watcher that is not idle, once.
+	// work[workAt:] is the rest of this cycle, and again is the next cycle. Together with inbox they hold every watcher
+	// that is not idle, once.
 	work   []*Watcher
 	workAt int
 	again  []*Watcher
@@ -135,31 +128,29 @@ type Stream struct {
 	// shown is the greatest revision that the stream has shown; latestStart is
 	// not below the start of any watcher.
 	shown, latestStart int64
-	// need is the revision of a request for progress that is not yet answered,
-	// 0 for none; asked says that nobody has looked yet whether it can be.
+	// need is the revision of a pending progress request, or 0. asked is set until Next has first tried to answer it.
 	need  int64
 	asked bool
 	// barrier, if not 0, is the revision at which watchers wait for each other
 	// so that progress can be shown: see progress.go.
 	barrier int64
-	// waits says that a watcher may wait until events are loaded (bulk.go).
+	// waits is set if a watcher may be waiting for events to be loaded (bulk.go).
 	waits bool
 
-	// events is the slice of the last Delivery, bytes what they take, roughly;
-	// given of them count as pending.
+	// events backs the last Delivery, and bytes is its approximate size. given is the number of its events that count
+	// as pending.
 	events []*Event
 	bytes  int
 	given  int64
-	// hits and recent are scratch.
+	// hits and recent are scratch space.
 	hits   []keyed
 	recent []*Event
 
-	// mu guards the fields below and those of the watchers that say so. Nothing
-	// is taken after it.
+	// mu guards the fields below, and queued and queuedFrom of the watchers. No other lock is taken while it is held.
 	mu sync.Mutex
 	// inbox holds watchers that were idle until the hub had events for them.
 	inbox []*Watcher
-	// sleeping says that Next was Idle and wake has not been sent since.
+	// sleeping is set from the time Next returns Idle until wake is signaled.
 	sleeping bool
 	closed   bool
 }
@@ -170,27 +161,26 @@ func (h *Hub) NewStream() *Stream {
 	return &Stream{hub: h, wake: make(chan struct{}, 1)}
 }
 
-// OnFanOut has announce called when events are about to wake this stream and many others, before the first
-// of them wakes. It must not block, and may be called after Close.
-// REQUIRES: the stream has had no watcher yet.
+// OnFanOut registers announce, which is called when events are about to wake this stream and many others, before the
+// first of them wakes. announce must not block, and may be called after Close. REQUIRES: the stream has had no watcher
+// yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
 // InCycle reports whether Next has more live watchers to serve at once.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
-// Wake receives when Next may no longer be Idle, and after Poke.
+// Wake returns a channel that fires when Next may have work, and after Poke.
 func (s *Stream) Wake() <-chan struct{} { return s.wake }
 
-// Poke wakes the stream's goroutine, now or when it next waits. Anybody may call
-// it at any time.
+// Poke wakes the stream's goroutine, now or when it next waits. Any goroutine may call it at any time.
 func (s *Stream) Poke() {
 	select {
 	case s.wake <- struct{}{}:
-	default: // it has not yet taken the last one
+	default: // a wake-up is already pending
 	}
 }
 
-// unlockAndWake ends a section under mu after which Next has something to do.
+// unlockAndWake releases mu, and wakes the stream if it sleeps.
 func (s *Stream) unlockAndWake() {
 	sleeping := s.sleeping
 	s.sleeping = false
@@ -200,11 +190,10 @@ func (s *Stream) unlockAndWake() {
 	}
 }
 
-// Add begins a watch. The revision is the present one: a watch without a Start
-// is given everything above it.
+// Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
-	// NB: counted before the present is looked up; see Publish.
+	// NB: count the watcher before loading the current revision; see Publish.
 	if n := h.watchers.Add(1); n > h.cfg.MaxWatchers {
 		h.watchers.Add(-1)
 		return nil, 0, ErrTooManyWatchers
@@ -254,8 +243,7 @@ func (s *Stream) Remove(w *Watcher) {
 	s.watchers = s.watchers[:last]
 }
 
-// forget does what the end of a watch and of a stream have in common. Where w is
-// queued it is skipped later.
+// forget is the common part of Remove and Close. If w is queued, Next skips it later.
 func (s *Stream) forget(w *Watcher) {
 	w.removed = true
 	s.hub.watchers.Add(-1)
@@ -286,8 +274,8 @@ func (s *Stream) Close() {
 	s.watchers, s.work, s.again, s.events = nil, nil, nil, nil
 }
 
-// Next gives the next events, end of a watch, or progress. It may read from the
-// store and wait for its turn to do so. An error ends the stream.
+// Next delivers the next events, end of a watch, or progress. It may block to read from the store. An error ends the
+// stream.
 func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 	s.settle()
 	select {
@@ -345,7 +333,7 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 	return More, nil
 }
 
-// check panics unless d follows what w was given before, in whole revisions.
+// check panics unless d continues w's earlier deliveries, in whole revisions.
 func (w *Watcher) check(d *Delivery) {
 	last := w.given
 	for _, e := range d.Events {
@@ -360,7 +348,7 @@ func (w *Watcher) check(d *Delivery) {
 	w.given = max(last, d.Revision)
 }
 
-// settle takes back what the last Next gave.
+// settle releases the last Delivery.
 func (s *Stream) settle() {
 	if s.given > 0 {
 		s.hub.pending.Add(-s.given)
@@ -369,7 +357,7 @@ func (s *Stream) settle() {
 	}
 	s.dropEvents()
 	if cap(s.events) > 2*s.hub.cfg.ChunkEvents {
-		s.events = nil // of a very large revision
+		s.events = nil // It grew for a very large revision.
 	}
 }
 
@@ -389,8 +377,7 @@ func (s *Stream) collectLocked() {
 	s.inbox = s.inbox[:0]
 }
 
-// beginCycle says whether there is something to do. If not, the hub will wake
-// the stream.
+// beginCycle starts the next cycle and reports whether it has work. If not, the hub will wake the stream.
 func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -398,8 +385,7 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.again, s.workAt = s.again, s.work[:0], 0
 	if s.barrier != 0 || s.waits {
 		s.waits = false
-		// Those who have reached the barrier wait for the others, in again; and those whose
-		// events are being loaded.
+		// Hold back the watchers that have reached the barrier, or whose events are being loaded.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.waits = s.waits || waits
@@ -414,8 +400,7 @@ func (s *Stream) beginCycle() bool {
 	return len(s.work) > 0
 }
 
-// read takes what the log of w's span has for it. It returns the revision of the
-// last event taken.
+// read fills the chunk from the log of w's span. It returns the revision of the last event added.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
 	fanned := s.hub.fanned.Load() // before the log: invariant 4
@@ -432,7 +417,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	for ; at < len(sp.log); at++ {
 		e := sp.log[at]
 		if e.revision < w.next {
-			continue // from before its start
+			continue // before the watcher's start
 		}
 		if s.fullAt(e.revision, last) || s.barrier != 0 && e.revision > s.barrier {
 			more = true
@@ -463,7 +448,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	return revision
 }
 
-// fallBehind lets w catch up by itself.
+// fallBehind marks w as behind, so that it catches up by itself.
 func (s *Stream) fallBehind(w *Watcher) {
 	s.behind++
 	s.hub.behind.Add(1)

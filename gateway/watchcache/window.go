@@ -13,15 +13,15 @@ import (
 // segmentBatches is how many batches a segment holds at most.
 const segmentBatches = 256
 
-// batch is what one Publish brought: the events of whole revisions. revision is
-// the store's revision with them.
+// batch holds the events of one Publish, in whole revisions. revision is the store's revision after
+// them.
 type batch struct {
 	events   []*Event
 	revision int64
 }
 
-// segment is a piece of the window. The publisher fills it from the front;
-// whoever has found it reads it, and what follows it, without a lock.
+// segment is a piece of the window. The publisher appends to it. Readers that have found it read
+// it, and the following segments, without a lock.
 type segment struct {
 	// base is below the revision of every event in the segment and not below
 	// that of any event before it.
@@ -32,27 +32,27 @@ type segment struct {
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
-	// sorted has the events by key, once somebody wanted that.
+	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is not nil if the only batch is a revision that has deleted many keys: its events are
-	// the others then. It may be looked at once the batch may.
+	// bulk is set if the segment's only batch is a bulk delete. The batch then holds the revision's
+	// other events. bulk may be read once the batch may.
 	bulk *bulk
-	// bytes and events count what is in the segment. They are the publisher's, and those of a
-	// bulk also grow's.
+	// bytes and events count the segment's contents. The publisher writes them, and so does grow
+	// for a bulk delete.
 	bytes, events int64
 }
 
-// keyed is an event with its place in its segment.
+// keyed is an event with its position in its segment.
 type keyed struct {
 	event *Event
 	place int
 }
 
-// keyedEvents are the events of a segment by key, and those of a key by place.
+// keyedEvents holds the events of a segment, sorted by key and then by position.
 type keyedEvents []keyed
 
-// byKey returns the segment's events by key.
-// REQUIRES: the segment is full: next is set.
+// byKey returns the segment's events sorted by key. REQUIRES: next is set, so the segment is
+// complete.
 func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
@@ -77,7 +77,7 @@ func (k keyedEvents) sort() {
 	})
 }
 
-// sortEvents returns events by key.
+// sortEvents returns events sorted by key.
 func sortEvents(events []*Event) keyedEvents {
 	sorted := make(keyedEvents, len(events))
 	for i, e := range events {
@@ -87,7 +87,7 @@ func sortEvents(events []*Event) keyedEvents {
 	return sorted
 }
 
-// find appends the events whose keys lie in start and end, in order.
+// find appends the events whose keys are in the range of start and end, in their original order.
 func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.plain.Kv.Key, start) >= 0 })
 	keys := 0
@@ -109,38 +109,35 @@ func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 
 // window holds the recent batches in order.
 type window struct {
-	// maxBytes and maxEvents bound the window, except for its last segment. Events up to
-	// fanned, which the hub has taken, are dropped above the recent limit already.
+	// maxBytes and maxEvents limit the window, except for its last segments. Events up to fanned,
+	// which the hub has read, are dropped earlier, at the limit of recent.
 	maxBytes, maxEvents int64
 	recent              *recent
 	fanned              *atomic.Int64
-	// bytes and events are what the window holds. The publisher writes them.
+	// bytes and events count the window's contents. The publisher writes them.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is stored before the batch
 	// can be read.
 	published atomic.Int64
-	// start: every event with a revision above it is in the window.
+	// Invariant: the window has every event with a revision above start.
 	start atomic.Int64
 	// last is where the publisher appends.
 	last *segment
-	// keep, if not nil, is told of events before they are published.
+	// keep, if set, is called with events before they are published.
 	keep func(events []*Event)
-	// forget, if not nil, is told of a revision that has deleted many keys, before it is
-	// published and after keep.
+	// forget, if set, is called after keep and before a bulk delete is published.
 	forget func(b *bulk)
 
-	// mu guards segments. Nothing is taken after it, and it is held only to look
-	// something up or to add or drop segments.
+	// mu guards segments. It is held only briefly, and no other lock is taken meanwhile.
 	mu       sync.Mutex
 	segments []*segment
 }
 
-// publish appends a batch, and says whether that took a new segment. deleted is nil but for
-// a revision that has deleted many keys. For the publisher.
-// REQUIRES: reset was called.
+// publish appends a batch and reports whether it began a new segment. deleted is set for a bulk
+// delete. Only the publisher calls it. REQUIRES: reset was called.
 func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) (extended bool) {
 	before := w.published.Load()
-	// A batch from before the window began tells nothing new.
+	// Skip the revisions from before the window's start.
 	for len(events) > 0 && events[0].Kv.ModRevision <= before {
 		events = events[1:]
 	}
@@ -184,17 +181,17 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) 
 	return extended
 }
 
-// limit is how many bytes are kept if the hub is not late.
+// limit returns the window's size limit while the hub keeps up.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
-// isFullLocked says whether the segment that ends at a revision is to be dropped.
+// isFullLocked reports whether the segment that ends at a revision is to be dropped.
 func (w *window) isFullLocked(end int64) bool {
 	size := w.bytes.Load()
-	// NB: at end itself the hub may still stand in the segment.
+	// NB: if fanned equals end, the hub may still be in the segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && end < w.fanned.Load()
 }
 
-// extend adds a segment behind seg and drops old ones if there is too much.
+// extend adds a segment after seg, and drops old segments over the limit.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -216,7 +213,7 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow counts the events that were loaded of a revision in the window.
+// grow accounts for the loaded events of a bulk delete, if it is still in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -230,7 +227,7 @@ func (w *window) grow(b *bulk, size, events int64) {
 	}
 }
 
-// reset empties the window: it begins after revision base. For the publisher.
+// reset empties the window, which then begins after revision base. Only the publisher calls it.
 func (w *window) reset(base int64) {
 	seg := &segment{base: base}
 	w.mu.Lock()
@@ -246,8 +243,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend puts revisions, which are everything above base up to to, before a
-// window that still begins there, and says whether it does. For the publisher.
+// prepend inserts the revisions (base, to] at the front if the window still starts at to, and
+// reports whether it did. Only the publisher calls it.
 func (w *window) prepend(base, to int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -284,8 +281,8 @@ func (w *window) prepend(base, to int64, revisions []batch) (done bool) {
 	return true
 }
 
-// find returns the place of the first batch that may hold revision from; ok is
-// false if the window does not reach back to it.
+// find returns the position of the first batch that may hold revision from; ok is false if the
+// window does not reach back to it.
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -298,8 +295,7 @@ func (w *window) find(from int64) (p position, ok bool) {
 	return p, true
 }
 
-// tail returns the place behind the last batch, and the revision up to which
-// everything lies before it.
+// tail returns the position after the last batch, and that batch's revision.
 func (w *window) tail() (position, int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -334,7 +330,7 @@ func (p *position) next() *batch {
 	}
 }
 
-// more says whether there is a batch at p.
+// more reports whether there is a batch at p.
 func (p *position) more() bool {
 	return p.i < int(p.seg.n.Load()) || p.seg.next.Load() != nil
 }
