@@ -11,26 +11,25 @@ import (
 )
 
 const (
-	// most is the longest between two compactions by time; etcd's.
+	// most is the longest interval between two periodic compactions, as in etcd.
 	most = time.Hour
-	// samples are how often the revision is noted between them.
+	// samples is the number of times that the revision is sampled per interval.
 	samples = 10
-	// revisionInterval is between two compactions by revision; etcd's.
+	// revisionInterval is the interval between two compactions in revision mode, as in etcd.
 	revisionInterval = 5 * time.Minute
 )
 
-// Config says how much history is kept: that of Period, or so many Revisions, of which
-// one is 0.
+// Config sets the history to keep: either a Period or a number of Revisions. The other is zero.
 type Config struct {
 	Period    time.Duration
 	Revisions int64
 
-	// Leads says whether this member is to do it.
+	// Leads reports whether this member is the one that compacts.
 	Leads func() bool
-	// Revision is the newest revision.
+	// Revision returns the newest revision.
 	Revision func() int64
-	// Compact drops the history below a revision, with mvcc.ErrCompacted if that was
-	// done already.
+	// Compact drops the history below a revision. It returns mvcc.ErrCompacted if that is already
+	// done.
 	Compact func(ctx context.Context, revision int64) error
 
 	Clock  clock.Clock
@@ -66,15 +65,15 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// noted are the revisions of the last ticks, one for each and one for now: the
-	// first is of Period ago once there are keep+1 of them.
+	// noted holds the revision at each recent tick. Once it has keep+1 entries, the first is Period
+	// old.
 	noted []int64
 	keep  int
-	// last is when this member has compacted, or has begun; every is the least time
-	// until the next, tick that between two looks.
+	// last is the time of this member's last compaction, or of its start. every is the minimum time
+	// between two compactions, and tick the sampling interval.
 	last        time.Time
 	every, tick time.Duration
-	// done is the revision of the last.
+	// done is the revision of the last compaction.
 	done int64
 }
 
@@ -102,7 +101,7 @@ func (r *runner) compact(ctx context.Context) {
 		return
 	}
 	if !r.Leads() {
-		return // but notes the revisions, for when it does
+		return // Sampling continues, in case this member takes over.
 	}
 	err := r.Compact(ctx, target)
 	if err != nil && !errors.Is(err, mvcc.ErrCompacted) {

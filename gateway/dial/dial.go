@@ -18,27 +18,27 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Config says whom to ask, and as whom.
+// Config holds the endpoints and credentials of a command.
 type Config struct {
-	// Endpoints are URLs, or addresses, of members; the first that answers is taken.
+	// Endpoints are URLs or addresses of members. The first that answers is used.
 	Endpoints []string
-	// TLS is for endpoints with https, and for addresses if it is set; nil is the system's
-	// own authorities.
+	// TLS applies to https endpoints and, if set, to bare addresses. If it is nil, https uses the
+	// system's CAs.
 	TLS *tls.Config
-	// User is "" for nobody.
+	// User is empty for anonymous access.
 	User, Password string
 	// DialTimeout is how long one endpoint may take to answer.
 	DialTimeout time.Duration
 }
 
-// The keep-alive is that of etcd's clients, so that a server that has gone away is missed.
+// The keepalive settings are those of etcd's clients. They detect a server that has vanished.
 const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
 
-// maxMessage bounds what a server may send at once.
+// maxMessage limits the size of a received message.
 const maxMessage = 16 << 20
 
-// First connects to the first member that answers, and that open succeeds with. Calls are to be
-// made with the context that open is given.
+// First connects to the first member that answers and for which open succeeds. Calls must use the
+// context passed to open, which carries the user's token.
 func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {
@@ -55,7 +55,7 @@ func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn 
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
-		// Another endpoint says the same to a bad password.
+		// Another endpoint would refuse a bad password too.
 		if c := status.Code(err); c != codes.Unavailable && c != codes.DeadlineExceeded || ctx.Err() != nil {
 			return nil, err
 		}
@@ -67,7 +67,7 @@ func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn 
 	return nil, errors.Join(errs...)
 }
 
-// connect makes the connection to a member, as etcdctl reads endpoints.
+// connect creates a connection. It interprets the endpoint as etcdctl does.
 func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
@@ -91,8 +91,8 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)))
 }
 
-// identify returns a context whose calls are the user's. It waits, but not for ever, until
-// somebody is there.
+// identify logs in and returns a context with the user's token. It waits up to DialTimeout for the
+// server.
 func identify(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
 	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
@@ -102,11 +102,11 @@ func identify(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.C
 		if c := status.Code(err); c == codes.Unavailable || c == codes.DeadlineExceeded {
 			return nil, err
 		}
-		return ctx, nil // Whatever it says, somebody is there.
+		return ctx, nil // Any other answer shows that the server is up.
 	}
 	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {
-	case status.Code(err) == codes.FailedPrecondition: // As to etcdctl: authentication is off.
+	case status.Code(err) == codes.FailedPrecondition: // Authentication is off. etcdctl continues too.
 		return ctx, nil
 	case err != nil:
 		return nil, err

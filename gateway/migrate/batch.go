@@ -12,40 +12,41 @@ import (
 )
 
 const (
-	// batchBytes is how much is mirrored at once, messageBytes how much of it goes in a
-	// message: less than what a server takes by default. A revision may be more.
+	// batchBytes is the size of a batch. messageBytes is the size of one of its messages, below a
+	// server's default limit. A single revision may exceed both.
 	batchBytes   = 4 << 20
 	messageBytes = 1 << 20
-	// changeBytes is about what a change takes beside its key and value.
+	// changeBytes is the approximate size of a change without its key and value.
 	changeBytes = 64
-	// maxUnanswered bounds the batches that are under way.
+	// maxUnanswered limits the batches in flight.
 	maxUnanswered = 2
-	// lostTTL is that of a lease which a key of before names and which is gone at the
-	// source: it goes when its last key does.
+	// lostTTL is the TTL for a lease that an old version of a key names and that no longer exists
+	// at the source.
 	lostTTL = 3600
 )
 
-// batch gathers revisions for the destination, and sends them.
+// batch collects revisions and sends them to the destination.
 type batch struct {
 	m      *mirror
 	stream grpc.BidiStreamingClient[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
-	// next is what is sent next, size about how much it is.
+	// next is the request being built, and size its approximate size.
 	next *migrationpb.MirrorRequest
 	size int
-	// after is the last revision that was added, sent the last that was sent, and
-	// answered what the destination has.
+	// after is the last revision added, and answered the last that the destination has
+	// acknowledged.
 	after, answered int64
 	unanswered      int
-	// subs is the place behind the last change of revision after.
+	// subs is the next sub-revision of revision after.
 	subs int64
 	// gapEnd is the end of the gap that is being filled, if any.
 	gapEnd int64
-	// oldest is when the first change of next came, and of those under way.
+	// oldest is the arrival time of the first change in next. underway holds the same for each
+	// batch in flight.
 	oldest   time.Time
 	underway []time.Time
-	// known has the leases that the destination was told of.
+	// known holds the leases that were sent to the destination.
 	known map[int64]bool
-	// ttls has leases of which the source need not be asked.
+	// ttls holds the TTLs that are known without asking the source.
 	ttls map[int64]int64
 }
 
@@ -63,10 +64,10 @@ func (b *batch) begin() {
 	b.next, b.size, b.oldest = &migrationpb.MirrorRequest{ClusterId: b.m.source.ClusterId, After: b.after}, 0, time.Time{}
 }
 
-// add adds a change, at sub of its revision; it may send what was added before.
+// add adds a change at a revision and sub-revision. It may flush earlier revisions.
 func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValue, deleted bool, came time.Time) error {
 	if revision <= b.answered {
-		return nil // it was there when this began
+		return nil // The destination has it already.
 	}
 	if revision < b.after {
 		return fmt.Errorf("the source has sent revision %d after %d", revision, b.after)
@@ -93,7 +94,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 	return nil
 }
 
-// nextSub returns the place behind the changes that were added to a revision.
+// nextSub returns the next free sub-revision of a revision.
 func (b *batch) nextSub(revision int64) int64 {
 	if revision != b.after {
 		return 0
@@ -114,7 +115,7 @@ func (b *batch) jump(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// needLease grants a lease that a key names, if the destination was not told of it.
+// needLease grants the lease of a key, unless it was sent to the destination before.
 func (b *batch) needLease(ctx context.Context, id int64) error {
 	if id == 0 || b.known[id] {
 		return nil
@@ -138,7 +139,7 @@ func (b *batch) grant(id, ttl int64) {
 	b.next.Grants = append(b.next.Grants, &migrationpb.Lease{Id: id, Ttl: ttl})
 }
 
-// revoke ends a lease that is gone at the source. A key that names it may still come.
+// revoke ends a lease that no longer exists at the source. A key that names it may still arrive.
 func (b *batch) revoke(id int64) {
 	delete(b.known, id)
 	delete(b.ttls, id)
@@ -158,7 +159,7 @@ func (b *batch) isEmpty() bool {
 	return len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0
 }
 
-// flush sends what was added.
+// flush sends the batch. It waits for an answer if too many are in flight.
 func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
@@ -181,7 +182,7 @@ func (b *batch) flush(context.Context) error {
 	return b.receive(nil)
 }
 
-// drain sends what was added, and returns when the destination has it.
+// drain flushes the batch and waits until the destination has acknowledged everything.
 func (b *batch) drain(ctx context.Context) error {
 	if err := b.flush(ctx); err != nil {
 		return err
@@ -194,7 +195,7 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive takes one answer. A stream that can't be sent on says why when it is read.
+// receive reads one answer. If a Send has failed, it reads on until the stream returns the cause.
 func (b *batch) receive(failed error) error {
 	for {
 		r, err := b.stream.Recv()
@@ -213,7 +214,7 @@ func (b *batch) receive(failed error) error {
 	}
 }
 
-// split cuts a request into messages that a server takes.
+// split divides a request into messages of about messageBytes.
 func split(r *migrationpb.MirrorRequest) []*migrationpb.MirrorRequest {
 	revisions := r.Revisions
 	r.Revisions = nil

@@ -22,9 +22,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
-// Endpoint is where a cluster is, and who asks it.
+// Endpoint holds the addresses of a cluster and the credentials for it.
 type Endpoint struct {
-	// URLs are those of its members; one is used, and another when that fails.
+	// URLs are the members' client URLs. Each attempt uses the next one.
 	URLs []string
 	// TLS is for URLs that begin with https.
 	TLS *tls.Config
@@ -41,11 +41,11 @@ type cluster struct {
 	maintenance pb.MaintenanceClient
 	auth        pb.AuthClient
 	migration   migrationpb.MigrationClient
-	// ours is set for a Pebbledash, whose revisions may have gaps.
+	// ours is set if the cluster is a Pebbledash, whose revisions may have gaps.
 	ours bool
 }
 
-// token is a user's, for each call.
+// token is an authentication token that is sent with each call.
 type token string
 
 // GetRequestMetadata implements credentials.PerRPCCredentials.
@@ -53,11 +53,10 @@ func (t token) GetRequestMetadata(context.Context, ...string) (map[string]string
 	return map[string]string{rpctypes.TokenFieldNameGRPC: string(t)}, nil
 }
 
-// RequireTransportSecurity implements credentials.PerRPCCredentials: as in etcd who
-// has a user and no TLS is served.
+// RequireTransportSecurity implements credentials.PerRPCCredentials. Like etcd, it allows tokens without TLS.
 func (t token) RequireTransportSecurity() bool { return false }
 
-// connect connects to the endpoint of an attempt, which count on.
+// connect connects to a member and logs in. Successive attempts rotate through the URLs.
 func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	if len(e.URLs) == 0 {
 		return nil, errors.New("no endpoint is given")
@@ -74,7 +73,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithUnaryInterceptor(repeatTimeouts),
-		// Who loses power says nothing.
+		// A host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	}
 	conn, err := grpc.NewClient(u.Host, options...)
@@ -118,13 +117,13 @@ func newCluster(conn *grpc.ClientConn) *cluster {
 
 func (c *cluster) close() { _ = c.conn.Close() }
 
-// head returns the header of now.
+// head returns the cluster's current response header.
 func (c *cluster) head(ctx context.Context) (*pb.ResponseHeader, error) {
 	r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	return r.GetHeader(), err
 }
 
-// isPebbledash says whether there is the Migration service, which not everybody may use.
+// isPebbledash reports whether the cluster has the Migration service, even if it denies access.
 func (c *cluster) isPebbledash(ctx context.Context) (bool, error) {
 	_, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
 	switch status.Code(err) {
@@ -156,7 +155,7 @@ func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLive
 	return r, err
 }
 
-// ttl returns the TTL with which a lease was granted, 0 if there is none.
+// ttl returns the granted TTL of a lease, or 0 if the lease does not exist.
 func (c *cluster) ttl(ctx context.Context, id int64) (int64, error) {
 	r, err := c.timeToLive(ctx, id)
 	return r.GetGrantedTTL(), err
@@ -179,11 +178,9 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	return w, watchEnded(created)
 }
 
-// compacted returns the compacted revision if it is greater than known, which is the
-// last that was seen, or 0.
+// compacted returns the compacted revision if it is above known, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, known int64) (int64, error) {
-	// A read at a revision that is compacted is refused, and costs nothing otherwise;
-	// only a watch says where the compaction was.
+	// A read is the cheap way to learn whether known is compacted. Only a watch reports the compacted revision.
 	known = max(known, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: known, CountOnly: true})
 	if !isCompacted(err) {

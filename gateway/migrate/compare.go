@@ -11,8 +11,8 @@ import (
 // errCompactedMeanwhile means that the two hashes are of different histories.
 const errCompactedMeanwhile = passingError("the source was compacted during the comparison")
 
-// compareKeys compares all versions of keys up to a revision. Both clusters read all their data for
-// that, at the same time. Their hashes are equal only if they are compacted at the same revision.
+// compareKeys compares the hashes of all versions up to a revision. Both clusters read all their
+// data for it, concurrently. The hashes match only if both are compacted at the same revision.
 func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
 	if err := m.followOthers(ctx); err != nil {
 		return 0, 0, err
@@ -35,7 +35,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, err
 	}
 	switch {
-	case max(got.CompactRevision, 1) != max(want.CompactRevision, 1): // -1 and 1 both leave everything
+	case max(got.CompactRevision, 1) != max(want.CompactRevision, 1): // -1 and 1 both mean that nothing is compacted
 		return 0, 0, errCompactedMeanwhile
 	case got.Hash != want.Hash:
 		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d, compacted at %d, its hash is %x, and the source's %x; do not go over, but empty it and start over",
@@ -46,8 +46,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 
 // hash returns the hash of the versions that a cluster keeps, up to a revision.
 //
-// NB: at the compacted revision HashKV answers with the history from before that compaction, which
-// the destination may never have had. So there the hash of the present is taken.
+// NB: at the compacted revision, HashKV returns the hash from before that compaction, which the
+// destination may never have had. So hash uses the current state in that case.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
 	switch {
 	case revision > compacted:
@@ -65,8 +65,9 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	return r, err
 }
 
-// compareLeases checks that the destination has every lease of the source, and returns their number.
-// It may have more: those have just ended at the source, and will end there too.
+// compareLeases checks that the destination has every lease of the source, and returns their
+// number. The destination may have more: leases that have just ended at the source and will end at
+// the destination too.
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	ids, err := m.src.leases(ctx)
 	if err != nil {

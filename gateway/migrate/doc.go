@@ -1,5 +1,5 @@
 // Package migrate moves a running cluster, an etcd or a Pebbledash, into another running
-// Pebbledash. The destination mirrors the source until the clients change over.
+// Pebbledash. The destination mirrors the source until the clients switch over.
 //
 // The package is a client of both clusters:
 //
@@ -11,13 +11,13 @@
 //     the source for them regularly, and for a lease when a key first names it.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// It stores nothing but the snapshot, until that is replayed. The destination's revision is its
-// progress: after a restart it continues there, and repeated changes are left out
-// (evaluate.Mirror). If the source has compacted that revision, a newer snapshot fills the gap.
-// Two migrations of the same pair may run at once.
+// Only the snapshot survives a restart, and only until it is replayed. The destination's revision
+// is its progress: after a restart it continues there, and repeated changes are skipped
+// (evaluate.Mirror). If the source has compacted that revision, a newer snapshot fills the gap. Two
+// migrations of the same pair may run at once.
 //
 // gateway/migration.go decides what the destination accepts.
 //
-// All functions may be called concurrently. Those with one WorkDir copy one after
-// another. Report and Retrying are called on the goroutine of Run or Finish.
+// All functions may be called concurrently. Calls that share a WorkDir copy their snapshots one at
+// a time. Report and Retrying are called on the goroutine of Run or Finish.
 package migrate

@@ -17,26 +17,28 @@ import (
 // ErrStillWritten means that a client has written to the source while it was compared.
 var ErrStillWritten = errors.New("the source is still written to: stop what writes to it, and finish again")
 
-// Finished is what Finish has found and done.
+// Finished is the result of Finish.
 type Finished struct {
-	// Revision is that of both, Compacted where both are compacted.
+	// Revision and Compacted are the revision and the compacted revision of both clusters.
 	Revision, Compacted int64
-	// Hash is that of both at revision Compared. Leases may have expired between it and Revision.
+	// Hash is the hash of both clusters at revision Compared. Leases may have expired between that
+	// and Revision.
 	Hash     uint32
 	Compared int64
 	Leases   int
-	// Lost counts the revisions that clients have written to the source since. The destination
-	// lacks them.
+	// Lost counts the revisions that clients have written to the source after Revision. The
+	// destination lacks them.
 	Lost int64
-	// Users says that users and roles came over; authentication is as at the source.
+	// Users is set if users and roles were copied. Authentication is then enabled if it was at the
+	// source.
 	Users bool
-	// asked says that the destination was asked to finish.
+	// asked is set once the destination has been asked to finish.
 	asked bool
 }
 
-// Finish waits until the destination has what the source has now, compares the two,
-// and ends the migration. It refuses if they differ, if the destination has no room, and
-// unless force is set, if a client has written to the source meanwhile. Leases may expire.
+// Finish waits until the destination has caught up with the source, compares the two, and ends the
+// migration. It fails if they differ or the destination has no room. Unless force is set, it also
+// fails if a client has written to the source meanwhile; expiring leases do not count.
 func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err error) {
 	st, err := Status(ctx, cfg.To)
 	if err != nil {
@@ -56,7 +58,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 	return done, err
 }
 
-// askLost connects to the source for lost.
+// askLost calls lost over a new connection.
 func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
@@ -66,8 +68,8 @@ func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	return m.lost(ctx, revision), nil
 }
 
-// lost counts the revisions that clients have written to the source after the one at which the
-// migration was finished. Revisions that can't be examined all count. A source that is gone has none.
+// lost counts the revisions that clients have written to the source after the final revision. If
+// they cannot be examined, all count. If the source is unreachable, none do.
 func (m *mirror) lost(ctx context.Context, revision int64) int64 {
 	w, err := m.writesAfter(ctx, revision)
 	if err != nil {
@@ -80,7 +82,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := refuseNoRoom(m.noRoom); err != nil {
 		return done, err
 	}
-	// First what takes long: the clients wait.
+	// Do the slow steps first, because the clients are waiting.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -131,8 +133,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, allLeases bool) er
 	return m.batch.drain(ctx)
 }
 
-// end ends the migration at the destination's revision, and returns that. A migration that runs
-// beside this one may still advance it, so the source is examined after each new revision.
+// end ends the migration at the destination's revision, which it returns. A concurrent migration
+// may still advance it, so the source is examined after each new revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
 	for revision := m.batch.answered; ; {
 		if err := guard.check(ctx, m); err != nil {
@@ -153,13 +155,13 @@ func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationp
 	}
 }
 
-// users are those of the source as the destination keeps them.
+// users holds the source's users and roles in the destination's format.
 type users struct {
 	rows     []*migrationpb.Row
 	revision uint64
 }
 
-// authRevision counts the changes of users at the source; 0 if it does not say.
+// authRevision returns the source's auth revision, or 0 if it does not report one.
 func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
 	st, err := m.src.auth.AuthStatus(ctx, &pb.AuthStatusRequest{})
 	if status.Code(err) == codes.Unimplemented { // before etcd 3.5
@@ -168,7 +170,7 @@ func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
 	return st.GetAuthRevision(), err
 }
 
-// users reads the source's users. Their passwords are in snapshots alone.
+// users reads the source's users from a snapshot, the only way to get their password hashes.
 func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if u.revision, err = m.authRevision(ctx); err != nil {
 		return u, fmt.Errorf("source: %w", err)
@@ -184,7 +186,7 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if len(have.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
-	// The name is always the same: what a killed one leaves, the next replaces and removes.
+	// The name is fixed, so that the next run removes the file of a killed one.
 	path := m.snapshotPath() + ".users"
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
 	if err := m.fetch(ctx, path); err != nil {
@@ -205,8 +207,8 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	return u, err
 }
 
-// Status returns how far the destination is. It asks at the first URL alone, once; what
-// that answers is a gRPC status, Unimplemented of one that is no Pebbledash.
+// Status returns the destination's progress. It asks only the first URL, once. Errors from the
+// server are gRPC statuses; Unimplemented means that it is not a Pebbledash.
 func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
 	c, err := connect(ctx, to, 0)
 	if err != nil {
@@ -216,8 +218,8 @@ func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, erro
 	return c.migration.Status(ctx, &migrationpb.StatusRequest{})
 }
 
-// Abort gives a migration up, and fails as Status does, and with FailedPrecondition if
-// none is on.
+// Abort abandons a migration. It fails as Status does, and with FailedPrecondition if no migration
+// is running.
 func Abort(ctx context.Context, to Endpoint) error {
 	c, err := connect(ctx, to, 0)
 	if err != nil {

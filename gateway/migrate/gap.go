@@ -20,12 +20,11 @@ const (
 	minDeletions = 1000
 )
 
-// A gap is the revisions that the source has compacted before the destination got them.
+// A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot has every put of the gap that still matters, but not the deletions. So the gap
-// deletes the destination's keys that the snapshot lacks, in its first revisions, behind their own
-// changes. The destination is then compacted where the source is, which drops these deletions, and
-// both have the same history.
+// A newer snapshot has every put of the gap that still matters, but not the deletions. So the gap deletes the
+// destination's keys that the snapshot lacks, in its first revisions, after their own changes. The destination is then
+// compacted where the source is, which drops these deletions, and both have the same history.
 //
 // A late batch or a second migration may take those revisions first, and the destination then skips
 // the deletions. So its keys are listed once more just before the gap ends.
@@ -34,7 +33,7 @@ const (
 // still has a gap, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// kept has the revision of each key's newest version up to end. It is nil after the second listing.
+	// kept maps each key to the revision of its newest version up to end. It is nil after the second listing.
 	kept map[string]int64
 	// keys are still to be deleted, perRevision at a time.
 	keys        []string
@@ -106,7 +105,7 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// planAgain fills the gap up to a revision, exclusively, and plans the remaining deletions for that one.
+// planAgain fills the gap up to, but not including, a revision, and plans the remaining deletions for that revision.
 func (g *gap) planAgain(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.after < revision-1 {

@@ -24,28 +24,27 @@ import (
 )
 
 const (
-	// lookInterval is how often the source is asked how far it is.
+	// lookInterval is the time between two polls of the source's revision.
 	lookInterval = time.Second
-	// followLooks is how many of these go by between two looks at leases and
-	// compactions.
+	// followLooks is the number of polls between two checks of leases and compactions.
 	followLooks = 5
-	// retryInterval is how long after a failure of a connection the next is made.
+	// retryInterval is the pause after a failed attempt.
 	retryInterval = time.Second
 )
 
-// Config of a migration.
+// Config configures a migration.
 type Config struct {
 	From, To Endpoint
-	// WorkDir is where the snapshot is, and what was watched.
+	// WorkDir is the directory for the snapshot and the spool.
 	WorkDir string
 	Clock   clock.Clock
-	// Report is told how far it is, often, and Retrying of each failure after which it
-	// is tried again.
+	// Report is called frequently with the progress. Retrying is called with each error that causes
+	// a retry.
 	Report   func(Progress)
 	Retrying func(error)
 }
 
-// Phase is what a migration does.
+// Phase is a stage of a migration.
 type Phase string
 
 // The phases, in order.
@@ -56,21 +55,22 @@ const (
 	InStep    Phase = "in step"
 )
 
-// Progress is how far a migration is.
+// Progress describes the state of a migration.
 type Progress struct {
 	Phase Phase
-	// Revision is the destination's, Source the source's; 0 is not known.
+	// Revision and Source are the revisions of the destination and the source, or 0 if unknown.
 	Revision, Source int64
-	// Bytes of the snapshot have come, Of is how many it has.
+	// Bytes is the downloaded part of the snapshot, and Of its total size.
 	Bytes, Of int64
-	// Lag is the time from when a change was seen at the source until it was there at
-	// the destination, for the last that were.
+	// Lag is the time from seeing a change at the source until the destination acknowledged it, for
+	// the latest batch.
 	Lag time.Duration
-	// NoRoom says why the destination would soon refuse writes. Finish fails unless it is empty.
+	// NoRoom explains why the destination would soon refuse writes. Finish fails unless it is
+	// empty.
 	NoRoom string
 }
 
-// mirror is one attempt: connections to both sides, and what is under way.
+// mirror is the state of one attempt, with its connections to both clusters.
 type mirror struct {
 	cfg      Config
 	src, dst *cluster
@@ -83,27 +83,25 @@ type mirror struct {
 
 	// noRoom is as in Progress.
 	noRoom string
-	// head is what the source was at when it was looked at, compacted where it is
-	// compacted as far as is known, and told up to where the destination was told of it.
+	// head and compacted are the source's last known revision and compacted revision. told is the
+	// last compacted revision sent to the destination.
 	head, compacted, told int64
 	lag                   time.Duration
-	// revision is that of the last change which was watched, sub its place there.
+	// revision and sub identify the last watched change.
 	revision, sub int64
 }
 
-// Run mirrors until ctx ends, or something fails that will not be mended by trying
-// again.
+// Run mirrors the source until ctx ends or a permanent error occurs.
 func Run(ctx context.Context, cfg Config) error {
 	return attempts(ctx, cfg, func(ctx context.Context, m *mirror) error { return m.follow(ctx, 0) })
 }
 
-// attempts calls do with a mirror that is at the end of what was watched or replayed,
-// and again after failures of the network and of members.
+// attempts calls do with a mirror that has caught up. It retries after transient failures of the
+// network or a member.
 func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror) error) error {
 	for n := 0; ; n++ {
 		err := attempt(ctx, cfg, n, do)
-		// Authentication may be switched on meanwhile, which asks for a token: the end of a
-		// migration does that.
+		// The end of a migration may enable authentication. The next attempt then logs in.
 		unknown := cfg.To.User != "" && err != nil && strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isPassing(err) && !unknown {
 			return err
@@ -119,12 +117,12 @@ func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror)
 	}
 }
 
-// passingError is a failure that the next attempt mends.
+// passingError is a transient error, after which another attempt is made.
 type passingError string
 
 func (e passingError) Error() string { return string(e) }
 
-// isPassing reports whether an error is one of a connection, or of a moment.
+// isPassing reports whether an error is transient.
 func isPassing(err error) bool {
 	if errors.Is(err, io.EOF) || errors.As(err, new(passingError)) {
 		return true
@@ -136,7 +134,7 @@ func isPassing(err error) bool {
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Unauthenticated,
 		codes.NotFound, codes.Internal:
-		// NotFound is a lease that another mirror has taken away: it is granted again.
+		// NotFound means that another mirror has revoked a lease. The next attempt grants it again.
 		return true
 	default:
 		return false
@@ -163,15 +161,17 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 	return err
 }
 
-// prepare brings the destination to the source's present revision. It locks the work directory for that
-// long, so that a second command neither writes to the same snapshot nor fetches one that is not needed.
+// prepare brings the destination to the source's current revision. It locks the work directory
+// meanwhile, so that a second command neither writes to the same snapshot nor fetches a needless
+// one.
 func (m *mirror) prepare(ctx context.Context) error {
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = dir.Close() }()
-	// Some network file systems can't lock a directory. There the snapshot's hash reveals a collision.
+	// Some network file systems cannot lock a directory. There the snapshot's hash reveals a
+	// collision.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return passingError("another migration in the work directory is still copying")
 	}
@@ -179,7 +179,7 @@ func (m *mirror) prepare(ctx context.Context) error {
 		return err
 	}
 	m.noRoom = noRoom(ctx, m.cfg.To)
-	// The source has moved on during a long copy.
+	// The source may have advanced during a long copy.
 	head, err := m.src.head(ctx)
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
@@ -232,8 +232,8 @@ func (m *mirror) close() {
 	}
 }
 
-// begin begins a migration, or goes on with one. When it returns, the destination has everything before
-// the first revision that is watched.
+// begin starts or resumes a migration. When it returns, the destination has everything before the
+// first watched revision.
 func (m *mirror) begin(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
@@ -250,7 +250,7 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// It is not needed any more. A killed migration may have left it, too.
+	// The snapshot is no longer needed. It may also be left over from a killed migration.
 	return removeSnapshot(m.snapshotPath())
 }
 
@@ -282,7 +282,7 @@ func (m *mirror) resume(ctx context.Context, at, base int64) error {
 	return m.beginBatches(ctx, base)
 }
 
-// beginBatches has the destination take changes, from its revision on.
+// beginBatches opens the stream of changes to the destination, at the destination's revision.
 func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	st, err := m.dst.migration.Begin(ctx, &migrationpb.BeginRequest{Source: m.source, Base: base})
 	if err != nil {
@@ -293,10 +293,10 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	return err
 }
 
-// ErrFinished says that a migration has come to its end.
+// ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration was finished")
 
-// isFinished returns ErrFinished if the migration from this source is.
+// isFinished returns ErrFinished if the migration from this source is finished.
 func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
@@ -304,15 +304,15 @@ func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 	return fmt.Errorf("%w, at revision %d: there is nothing to mirror any more", ErrFinished, st.FinishedRevision)
 }
 
-// tellCompacted has the destination follow a compaction, once it is there.
+// tellCompacted passes the source's compaction on, once the batch has reached its revision.
 func (m *mirror) tellCompacted() {
 	if m.compacted > m.told && m.compacted <= m.batch.after {
 		m.batch.next.CompactRevision, m.told = m.compacted, m.compacted
 	}
 }
 
-// follow mirrors what is watched, until the destination is at revision until; 0 is for
-// ever.
+// follow mirrors the watched changes until the destination reaches revision until, or forever if
+// that is 0.
 func (m *mirror) follow(ctx context.Context, until int64) error {
 	ticker := m.cfg.Clock.NewTicker(lookInterval)
 	defer ticker.Stop()
@@ -337,7 +337,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.head = head.Revision
 		if m.src.ours && m.head > m.batch.answered {
-			// Revisions without changes are told by nothing else.
+			// Only a progress notification reveals revisions without changes.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err
@@ -358,7 +358,7 @@ func (m *mirror) phase() Phase {
 	return CatchUp
 }
 
-// mirrorWatched mirrors everything that was watched so far.
+// mirrorWatched mirrors the contents of the spool.
 func (m *mirror) mirrorWatched(ctx context.Context) error {
 	for {
 		r, came, err := m.spool.take()
@@ -378,8 +378,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: an etcd's progress may be told before the last events were (etcd 15220); but
-		// its revisions have no gaps.
+		// NB: etcd may send progress before the last events (etcd issue 15220), so ignore it. Its
+		// revisions have no gaps.
 		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.after, m.batch.answered) {
 			if err := m.batch.jump(ctx, at); err != nil {
 				return err
@@ -389,7 +389,7 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// followOthers follows what has no events: leases and compactions.
+// followOthers mirrors leases and compactions, which have no events.
 func (m *mirror) followOthers(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
@@ -413,8 +413,8 @@ func (m *mirror) followOthers(ctx context.Context) error {
 	return m.batch.drain(ctx)
 }
 
-// followLeases grants and revokes what was at the source. With all it also asks for
-// the TTL of leases that the destination has: one may have been granted anew.
+// followLeases grants and revokes leases to match the source. If all is set, it also refreshes the
+// TTLs of leases that the destination has, because an ID may have been granted again.
 func (m *mirror) followLeases(ctx context.Context, all bool) error {
 	there, err := m.dst.leases(ctx)
 	if err != nil {

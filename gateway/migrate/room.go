@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// memberTimeout bounds the question to one member of the destination.
+// memberTimeout limits a request to one member of the destination.
 const memberTimeout = 5 * time.Second
 
 // noRoom returns why a member of the destination would soon refuse writes, or "" if all have room.

@@ -28,7 +28,7 @@ func (m *mirror) snapshotPath() string {
 func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	head, err := m.src.head(ctx)
 	if err == nil {
-		// The watch begins before: the source may compact meanwhile.
+		// Start the watch first, because the source may compact during the download.
 		m.head = head.Revision
 		err = m.watchFrom(ctx, m.head+1)
 	}
@@ -65,7 +65,7 @@ func (m *mirror) keptSnapshot(ctx context.Context, at int64) *snapshot.File {
 	return file
 }
 
-// fetch writes a snapshot of the source, which is whole once it has its name.
+// fetch downloads a snapshot of the source. The file appears at path only when it is complete.
 func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 	stream, err := m.src.maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
 	if err != nil {
@@ -132,7 +132,7 @@ func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
 	return m.replay(ctx, file, compacted)
 }
 
-// replay has the destination take over the history that a snapshot has.
+// replay sends the history in a snapshot to the destination.
 func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int64) error {
 	err := file.Leases(ctx, func(l snapshot.Lease) error {
 		m.batch.ttls[l.ID] = l.TTL

@@ -12,30 +12,30 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// spool keeps what was watched and is not mirrored yet, in a file that has no name: so
-// much may come while a snapshot is replayed that it would not fit into memory. One
-// writes and one reads.
+// spool queues the watched changes that are not mirrored yet. It uses an unlinked file, because the
+// changes that arrive during the replay of a snapshot may not fit in memory. It has one writer and
+// one reader.
 //
-// A record is its length, 4 bytes, when it came, 8 bytes of Unix nanoseconds, and a
+// A record is a length (4 bytes), an arrival time (8 bytes of Unix nanoseconds), and a
 // WatchResponse.
 type spool struct {
 	file *os.File
-	// news has room for one: there is something to read.
+	// news signals that there is something to read. It has a buffer of one.
 	news chan struct{}
 
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// whole is up to where responses are: behind it lie fragments of one that has not come
-	// to its end, whose last revision may go on in the next.
+	// whole is the end of the last complete response. The fragments after it may end in the middle
+	// of a revision.
 	whole int64
-	// err has ended the writing.
+	// err is the error that ended the watch.
 	err error
 }
 
 const spoolHead = 4 + 8
 
-// spoolShrink is how long the file may stay when all of it was read.
+// spoolShrink is the size above which the file is truncated once it has been read.
 const spoolShrink = 16 << 20
 
 func newSpool(dir string) (*spool, error) {
@@ -58,7 +58,7 @@ func (s *spool) tell() {
 	}
 }
 
-// put appends what came.
+// put appends a response.
 func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
 	record, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, spoolHead, spoolHead+proto.Size(r)), r)
 	if err != nil {
@@ -78,7 +78,7 @@ func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
 	return nil
 }
 
-// end says that nothing comes any more.
+// end records that the watch has ended.
 func (s *spool) end(err error) {
 	s.mu.Lock()
 	s.err = err
@@ -86,8 +86,8 @@ func (s *spool) end(err error) {
 	s.tell()
 }
 
-// take returns what came first, nil if there is nothing whole now, or what has ended the
-// writing once everything is read.
+// take returns the oldest response, or nil if none is complete. Once all are read, it returns the
+// error that ended the watch, if any.
 func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,8 +115,8 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 // errLeftBehind means that the source no longer has the next changes. The next attempt finds a gap.
 const errLeftBehind = passingError("the source has compacted changes that were not mirrored yet")
 
-// watch fills the spool with the source's changes from a revision on, until ctx ends.
-// It returns once the source watches.
+// watchFrom fills the spool with the source's changes from a revision on, until ctx ends. It
+// returns once the watch is created.
 func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: true})
 	if err != nil {

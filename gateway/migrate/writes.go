@@ -9,9 +9,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// Leases expire at the source for an hour after the last kube-apiserver has stopped. That makes
-// revisions, but no client's write is in them: the destination has the same leases, and ends them
-// by itself if it misses these revisions.
+// Leases keep expiring at the source for an hour after the last kube-apiserver has stopped. Those
+// revisions are not client writes. The destination has the same leases, and expires them itself if
+// it misses the revisions.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
@@ -21,7 +21,8 @@ type writeGuard struct {
 	head int64
 }
 
-// check advances head to the source's present. It fails if a client has written since the first check.
+// check advances head to the source's current revision. It fails if a client has written since the
+// first check.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)
@@ -48,7 +49,8 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 type writes struct {
 	// head is the last revision that was examined.
 	head int64
-	// count is the number of revisions that are not the end of a lease, key a key of one of them.
+	// count is the number of revisions other than lease expiries. key is a key that the last of
+	// them changed.
 	count int64
 	key   []byte
 }

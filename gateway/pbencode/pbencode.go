@@ -23,7 +23,7 @@ const (
 	eventPrevKV = 3<<3 | 2
 )
 
-// SizeNum is the size of a field that is a number, and left out if that is 0.
+// SizeNum returns the size of a varint field, which is omitted if it is 0.
 func SizeNum(v uint64) int {
 	if v == 0 {
 		return 0
@@ -31,7 +31,7 @@ func SizeNum(v uint64) int {
 	return 1 + protowire.SizeVarint(v)
 }
 
-// SizeBytes is the size of a field of n bytes, which is left out if there are none.
+// SizeBytes returns the size of a field of n bytes, which is omitted if it is empty.
 func SizeBytes(n int) int {
 	if n == 0 {
 		return 0
@@ -39,16 +39,16 @@ func SizeBytes(n int) int {
 	return SizeField(n)
 }
 
-// SizeField is the size of a field of n bytes that is written even if empty.
+// SizeField returns the size of a field of n bytes that is written even if it is empty.
 func SizeField(n int) int { return 1 + protowire.SizeVarint(uint64(n)) + n }
 
-// SizeKV is the size of a KeyValue without tag and length.
+// SizeKV returns the size of a KeyValue without tag and length.
 func SizeKV(kv *mvccpb.KeyValue) int {
 	return SizeBytes(len(kv.Key)) + SizeNum(uint64(kv.CreateRevision)) + SizeNum(uint64(kv.ModRevision)) +
 		SizeNum(uint64(kv.Version)) + SizeBytes(len(kv.Value)) + SizeNum(uint64(kv.Lease))
 }
 
-// AppendNum appends a field that is a number, unless it is 0.
+// AppendNum appends a varint field, unless it is 0.
 func AppendNum(b []byte, tag byte, v uint64) []byte {
 	if v == 0 {
 		return b
@@ -61,8 +61,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is how long a value is for which append takes the memory: what is made for it would be
-// cleared first.
+// largeValue is the size from which append allocates the memory for a value. Unlike make, append
+// does not zero it first.
 const largeValue = 16 << 10
 
 // Event encodes ev without its PrevKv, without tag and length, and returns a
@@ -84,8 +84,7 @@ func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	return b, kv
 }
 
-// WithPrevious returns an encoded event with prev as its PrevKv. It leaves event
-// alone.
+// WithPrevious returns a copy of an encoded event with prev as its PrevKv.
 func WithPrevious(event []byte, prev *mvccpb.KeyValue) []byte {
 	size := SizeKV(prev)
 	b := make([]byte, 0, len(event)+SizeField(size))
@@ -101,7 +100,8 @@ func AppendKV(b []byte, kv *mvccpb.KeyValue) []byte {
 	return b
 }
 
-// appendKV returns key and value as they lie in b, or in what it was before the value was appended.
+// appendKV also returns the encoded key and value. The key may alias an array that append has
+// outgrown.
 func appendKV(b []byte, kv *mvccpb.KeyValue) (to, key, value []byte) {
 	b, key = appendBytes(b, KVKey, kv.Key)
 	b = AppendNum(b, KVCreate, uint64(kv.CreateRevision))

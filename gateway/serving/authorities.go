@@ -12,14 +12,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// authorities is a file of authorities. It is dynamiccertificates.DynamicFileCAContent
-// but for one thing: that takes a file with a byte order mark without its first certificate.
-// Only load is not for concurrent use.
+// authorities is a CA file. It replaces dynamiccertificates.DynamicFileCAContent, which silently
+// skips the first certificate of a file with a byte order mark. All methods but load may be called
+// concurrently.
 type authorities struct {
 	file string
-	// listeners are told when something else was loaded than before.
+	// listeners are notified when the content changes.
 	listeners []dynamiccertificates.Listener
-	// content is the last one that could be loaded; never nil.
+	// content is the last valid content. It is never nil.
 	content atomic.Pointer[dynamiccertificates.CAContentProvider]
 }
 
@@ -33,7 +33,7 @@ func loadAuthorities(file string) (*authorities, error) {
 	return a, nil
 }
 
-// load reads the file. If it can't be used, what was loaded before stays.
+// load reads the file. On failure the previous content stays in use.
 func (a *authorities) load() error {
 	content, err := os.ReadFile(a.file)
 	if err != nil {

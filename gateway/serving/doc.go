@@ -1,5 +1,5 @@
-// Package serving provides TLS from files that may change, and the pages /flagz and /statusz. It is
-// the door to k8s.io/apiserver, which does most of the work.
+// Package serving provides TLS from files that may change, and the pages /flagz and /statusz. It
+// wraps k8s.io/apiserver, which does most of the work.
 //
 // # Invariants
 //

@@ -7,9 +7,8 @@ import (
 	"k8s.io/client-go/util/cert"
 )
 
-// Expiration is when the first of the certificates ends that are in use now to serve
-// and to connect with, those in between to the authority included. It is false if there
-// are none.
+// Expiration returns the earliest expiry of the serving and dialing certificates in use, including
+// intermediates. It returns false if there are none.
 func (t *TLS) Expiration() (first time.Time, shown bool) {
 	for _, pair := range []*dynamiccertificates.DynamicCertKeyPairContent{t.cert, t.dialCert} {
 		if end := expirationOf(pair); !end.IsZero() && (!shown || end.Before(first)) {
@@ -19,7 +18,7 @@ func (t *TLS) Expiration() (first time.Time, shown bool) {
 	return first, shown
 }
 
-// expirationOf is Expiration for one chain, and zero if there is none.
+// expirationOf returns the earliest expiry in one chain, or the zero time.
 func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first time.Time) {
 	if pair == nil {
 		return first
@@ -37,7 +36,7 @@ func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first ti
 	return first
 }
 
-// sayExpired says once of each certificate in use that it has expired.
+// sayExpired logs each expired certificate in use, once.
 func (t *TLS) sayExpired() {
 	for i := range t.sources {
 		s := &t.sources[i]

@@ -11,19 +11,19 @@ import (
 	"k8s.io/component-base/compatibility"
 )
 
-// component is what the pages call the program.
+// component is the program's name on the pages.
 const component = "pebbledash"
 
-// Mux is what pages are put on.
+// Mux is the router on which pages are installed.
 type Mux interface {
 	Handle(path string, handler http.Handler)
-	// Paths are those that are there.
+	// Paths returns the registered paths.
 	Paths() []string
 }
 
-// InstallPages puts /flagz, which shows the flags but for those that are marked as
-// classified, and /statusz on mux. It comes last: /statusz names the paths.
-// binary is this program's version, emulated that of the etcd that it behaves like.
+// InstallPages adds /flagz and /statusz to mux. /flagz omits the flags that are marked as
+// classified. Call it last, because /statusz lists the registered paths. binary is this program's
+// version, and emulated the version of etcd that it behaves like.
 func InstallPages(mux Mux, flags cliflag.NamedFlagSets, binary, emulated string) {
 	flagz.Install(mux, component, flagz.NamedFlagSetsReader{FlagSets: flags})
 	v, err := version.ParseSemantic(binary)

@@ -12,15 +12,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// revoked is the content of a file of revoked certificates.
+// revoked is a file of certificate revocation lists.
 type revoked struct {
 	file string
-	// news is told when something else was loaded than before.
+	// news is called when the content changes.
 	news func()
 
-	// mu guards the fields below. Nothing is taken after it.
+	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// content is what serials were made of.
+	// content is the file from which serials was parsed.
 	content []byte
 	serials map[string]struct{}
 }
@@ -30,7 +30,7 @@ func loadRevoked(file string, news func()) (*revoked, error) {
 	return r, r.load()
 }
 
-// load reads the file. If it can't be read, what was loaded before stays.
+// load reads the file. On failure the previous content stays in use.
 func (r *revoked) load() error {
 	content, err := os.ReadFile(r.file)
 	if err != nil {
@@ -52,7 +52,7 @@ func (r *revoked) load() error {
 	return nil
 }
 
-// parseRevoked takes one list in DER, or any number in PEM.
+// parseRevoked parses one list in DER, or any number in PEM.
 func parseRevoked(content []byte) (map[string]struct{}, error) {
 	var lists [][]byte
 	for rest := content; ; {
@@ -78,9 +78,8 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	return serials, nil
 }
 
-// check reads the file once more, for a revocation is urgent, and returns an error
-// if one of the certificates was revoked. A file that can't be read is Run's to
-// complain about.
+// check returns an error if one of the certificates is revoked. It rereads the file first, because
+// revocation is urgent. Run logs errors in the file.
 func (r *revoked) check(shown []*x509.Certificate) error {
 	_ = r.load()
 	r.mu.Lock()

@@ -16,9 +16,9 @@ import (
 	"time"
 )
 
-// SelfSigned returns the files of a certificate that a member has made for itself,
-// in a folder of its own. One that is there is kept until it has expired; else a new
-// one is made, for the hosts and so many years from now.
+// SelfSigned returns the files of a self-signed certificate in folder. It reuses an existing one
+// that has not expired. Otherwise it creates one for the hosts, valid for the given number of
+// years.
 func SelfSigned(folder string, hosts []string, years int, now time.Time) (certFile, keyFile string, made bool, err error) {
 	certFile, keyFile = filepath.Join(folder, "cert.pem"), filepath.Join(folder, "key.pem")
 	if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil && now.Before(pair.Leaf.NotAfter) {
@@ -48,13 +48,13 @@ func makeSelfSigned(hosts []string, from, until time.Time) (cert, key []byte, er
 	template := &x509.Certificate{
 		SerialNumber: serial,
 		Subject:      pkix.Name{Organization: []string{"pebbledash"}},
-		// Clocks differ, and members start together.
+		// Allow for clock skew between members.
 		NotBefore:             from.Add(-time.Hour),
 		NotAfter:              until,
 		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
-		IsCA:                  true, // so that it can be given to clients as the authority
+		IsCA:                  true, // so that clients can use it as their CA
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {

@@ -20,83 +20,79 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is how often the files are looked at beside being watched: not
-// every file system tells of changes, and what is wrong is to be said.
+// checkInterval is the time between two polls of the files. Watching them is not enough: some file
+// systems report no changes, and errors must be logged.
 const checkInterval = 2 * time.Second
 
-// TLSConfig says how a member speaks TLS with its clients, or with other members.
+// TLSConfig configures TLS between a member and its clients or its peers.
 type TLSConfig struct {
-	// CertFile and KeyFile are empty if it can't be spoken to over TLS.
+	// CertFile and KeyFile are the serving certificate. They are empty if the member does not serve
+	// TLS.
 	CertFile string
 	KeyFile  string
-	// DialCertFile and DialKeyFile are shown to whom this member connects to; if
-	// they are empty it is CertFile and KeyFile.
+	// DialCertFile and DialKeyFile are the client certificate for outgoing connections. They
+	// default to CertFile and KeyFile.
 	DialCertFile string
 	DialKeyFile  string
-	// TrustedCAFile is what the certificates of the other side are verified
-	// against; if it is not empty, who connects must have one. Whom this member
-	// connects to is verified by the system's authorities if it is empty.
+	// TrustedCAFile holds the CAs that verify the other side. If it is set, clients must present a
+	// certificate. If not, the system's CAs verify servers.
 	TrustedCAFile string
 	// CRLFile lists certificates that were revoked, in PEM or DER. As in etcd only
 	// their serial numbers count.
 	CRLFile string
-	// AllowedNames are the common names that the other side may have, and
-	// AllowedHosts the hosts of which its certificate must name one. At most one of
-	// the two is not empty; if both are, whoever has a certificate may come in.
+	// AllowedNames lists the common names that the other side may have. AllowedHosts lists hosts,
+	// one of which its certificate must name. At most one of the two is set. If neither is, any
+	// valid certificate is accepted.
 	AllowedNames []string
 	AllowedHosts []string
-	// DialHost is the name that the certificate of whom this member connects to must have;
-	// if it is empty, the host that it connects to.
+	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress refuses who connects from elsewhere than its certificate says, if
-	// that names any host.
+	// CheckAddress refuses a client whose certificate names hosts, if it connects from none of
+	// them.
 	CheckAddress bool
-	// SelfSigned says that the certificates of both sides are their own, so that
-	// there is nothing to verify them by.
+	// SelfSigned is set if both sides use self-signed certificates, which cannot be verified.
 	SelfSigned bool
-	// MinVersion and MaxVersion are crypto/tls's; 0 is TLS 1.2, and the newest.
+	// MinVersion and MaxVersion are as in crypto/tls. They default to TLS 1.2 and the newest
+	// version.
 	MinVersion, MaxVersion uint16
-	// CipherSuites are those of TLS 1.2; none is Go's choice.
+	// CipherSuites applies to TLS 1.2. If it is empty, Go chooses.
 	CipherSuites []uint16
 }
 
-// TLS is a TLSConfig with what its files hold. Its methods may be called
-// concurrently.
+// TLS holds the loaded files of a TLSConfig. Its methods may be called concurrently.
 type TLS struct {
 	cfg    TLSConfig
 	logger *slog.Logger
 	clock  clock.Clock
 
-	// The fields below are nil if their files were not named. They hold the last
-	// content that could be loaded.
+	// The fields below hold the last valid content of their files, or nil if no file is configured.
 	cert, dialCert *dynamiccertificates.DynamicCertKeyPairContent
 	ca             *authorities
 	revoked        *revoked
-	// controller makes the configuration for serving of cert and ca.
+	// controller builds the serving configuration from cert and ca.
 	controller *dynamiccertificates.DynamicServingCertificateController
 
-	// sources are what of the above there is.
+	// sources lists the configured files.
 	sources []source
 }
 
-// source is something that was read from files.
+// source is a file that is reloaded when it changes.
 type source struct {
 	file string
-	// keyFile is empty where file is no certificate.
+	// keyFile is empty unless file is a certificate with a key.
 	keyFile string
 	load    func(context.Context) error
 	// run watches the files until the context ends. May be nil.
 	run func(context.Context)
-	// pair is what was loaded, nil where file is no certificate, and expired when that has ended,
-	// if the log says so.
+	// pair is the loaded certificate and key, or nil for other files. expired is the expiry that
+	// was last logged.
 	pair    *dynamiccertificates.DynamicCertKeyPairContent
 	expired time.Time
-	// broken is what was wrong with the file when it was last looked at. It belongs
-	// to the goroutine of Run.
+	// broken is the error of the last check. The goroutine of Run owns it.
 	broken string
 }
 
-// NewTLS reads the files. Until Run they are not looked at again.
+// NewTLS loads the files. Run reloads them when they change.
 func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	t := &TLS{cfg: cfg, logger: logger, clock: clk}
 	err := checkFiles(cfg.CertFile, cfg.KeyFile, cfg.DialCertFile, cfg.DialKeyFile, cfg.TrustedCAFile, cfg.CRLFile)
@@ -134,8 +130,8 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	return t, t.control()
 }
 
-// checkFiles names the causes that nobody names who loads the files. What can't be read at
-// all is theirs to complain about.
+// checkFiles reports the problems that the loaders would not explain. It leaves unreadable files to
+// them.
 func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
@@ -159,7 +155,7 @@ func (t *TLS) pair(purpose, certFile, keyFile string) (*dynamiccertificates.Dyna
 	return p, nil
 }
 
-// control has the controller follow the certificate and the authorities.
+// control sets up the controller, which follows the certificate and the CAs.
 func (t *TLS) control() error {
 	base := t.base()
 	base.NextProtos = []string{"h2", "http/1.1"}
@@ -188,7 +184,7 @@ func (t *TLS) base() *tls.Config {
 	}
 }
 
-// loaded is told that a file was loaded that is not what it was.
+// loaded is a listener that logs the reload of a changed file.
 type loaded struct {
 	t    *TLS
 	file string
@@ -199,7 +195,7 @@ func (l loaded) Enqueue() {
 	l.t.logger.Info("loaded changed certificates", "file", l.file)
 }
 
-// Run follows the files, if there are any, until ctx ends.
+// Run reloads changed files until ctx ends.
 func (t *TLS) Run(ctx context.Context) {
 	if len(t.sources) == 0 {
 		return
@@ -226,7 +222,7 @@ func (t *TLS) Run(ctx context.Context) {
 	}
 }
 
-// check loads every file, and says once what is wrong with one.
+// check reloads every file, and logs each problem once.
 func (t *TLS) check(ctx context.Context) {
 	for i := range t.sources {
 		s := &t.sources[i]
@@ -246,8 +242,8 @@ func (t *TLS) check(ctx context.Context) {
 	t.sayExpired()
 }
 
-// Server returns the configuration for listeners, nil if there is no certificate.
-// It follows the files.
+// Server returns the configuration for listeners, or nil if there is no certificate. It always uses
+// the newest files.
 func (t *TLS) Server() *tls.Config {
 	if t.controller == nil {
 		return nil
@@ -265,8 +261,8 @@ func (t *TLS) Server() *tls.Config {
 	return c
 }
 
-// Asking is Server for listeners where whoever comes is judged later: a certificate is asked
-// for, and neither required nor verified.
+// Asking is like Server, but requests a client certificate without requiring or verifying it. The
+// caller verifies requests later, with Verify.
 func (t *TLS) Asking() *tls.Config {
 	if t.controller == nil {
 		return nil
@@ -285,7 +281,7 @@ func (t *TLS) Asking() *tls.Config {
 }
 
 // Verify checks a request's certificate as the configuration of Server would have, and adds the
-// verified chains to the request. If there are authorities, a request without TLS fails.
+// verified chains to the request. If there are CAs, a request without TLS fails.
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {
 		return nil
@@ -318,8 +314,7 @@ func (t *TLS) Verify(r *http.Request) error {
 	return nil
 }
 
-// Dial returns the configuration for connecting to others as it is now, for one
-// connection.
+// Dial returns the current configuration for one outgoing connection.
 func (t *TLS) Dial() *tls.Config {
 	c := t.base()
 	c.InsecureSkipVerify = t.cfg.SelfSigned
@@ -339,8 +334,7 @@ func (t *TLS) Dial() *tls.Config {
 	return c
 }
 
-// admit judges who has shown certificates that an authority vouches for; the first
-// is its own.
+// admit checks a verified chain, leaf first, against the allowed names and the revocation lists.
 func (t *TLS) admit(shown []*x509.Certificate) error {
 	if len(shown) == 0 {
 		return errors.New("the other side has shown no certificate")
@@ -358,7 +352,7 @@ func (t *TLS) admit(shown []*x509.Certificate) error {
 	return t.revoked.check(shown)
 }
 
-// admitFrom is admit of who connects from an address.
+// admitFrom is like admit, and also checks the client's address if that is configured.
 func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
 	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
 		return err
@@ -366,8 +360,8 @@ func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from str
 	return checkAddress(ctx, shown[0], from)
 }
 
-// checkAddress returns an error if a certificate names hosts, and who shows it
-// connects from none of them.
+// checkAddress returns an error if a certificate names hosts and the client connects from none of
+// them.
 func checkAddress(ctx context.Context, cert *x509.Certificate, from string) error {
 	host, _, err := net.SplitHostPort(from)
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
@@ -376,7 +370,7 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(host) == nil {
 		return nil
 	}
-	// What the address is called, and then what the names' addresses are.
+	// Try a reverse lookup of the address, and then forward lookups of the names.
 	called, _ := net.DefaultResolver.LookupAddr(ctx, host)
 	for _, name := range called {
 		if cert.VerifyHostname(name) == nil {

@@ -6,8 +6,8 @@ package clock
 
 import "time"
 
-// Clock tells time and wakes those who wait for it. The methods mean what
-// package time's functions of the same names mean.
+// Clock provides the time and timers. Its methods behave like the functions of package time with
+// the same names.
 type Clock interface {
 	Now() time.Time
 	Since(t time.Time) time.Duration

@@ -13,8 +13,8 @@ import (
 //	c.WaitForTimers(1)
 //	c.Advance(5 * time.Second)
 type Manual struct {
-	// mu guards the fields below and those of every alarm. Nothing is taken
-	// after it; sends under it never block.
+	// mu guards the fields below and those of every alarm. No other lock is taken while it is held,
+	// and sends under it never block.
 	mu  sync.Mutex
 	now time.Time
 	// waiting holds the running alarms, in no order: tests have few.
@@ -50,8 +50,7 @@ func (m *Manual) Since(t time.Time) time.Duration { return m.Now().Sub(t) }
 // After returns a channel that receives the time once d has passed.
 func (m *Manual) After(d time.Duration) <-chan time.Time { return m.NewTimer(d).C() }
 
-// NewTimer returns a running timer. One that is not positive fires at once, as
-// in package time.
+// NewTimer returns a running timer. If d is not positive, it fires at once, as in package time.
 func (m *Manual) NewTimer(d time.Duration) Timer {
 	t := manualTimer{&alarm{m: m, c: make(chan time.Time, 1)}}
 	t.Reset(d)
@@ -65,9 +64,8 @@ func (m *Manual) NewTicker(d time.Duration) Ticker {
 	return t
 }
 
-// Advance moves the clock by d and fires, in order, everything that falls due
-// on the way. A receiver is told the moment at which its alarm was due, and Now
-// stands at that moment while it fires. Advance does not wait for receivers.
+// Advance moves the clock by d and fires, in order, every timer that falls due. Each receives its
+// due time, which is also the value of Now while it fires. Advance does not wait for receivers.
 func (m *Manual) Advance(d time.Duration) {
 	if d < 0 {
 		panic("clock: time does not go back")
@@ -137,10 +135,10 @@ func (m *Manual) startLocked(a *alarm, d time.Duration) {
 	m.changed = make(chan struct{})
 }
 
-// alarm is what timers and tickers of a Manual have in common.
+// alarm is the common part of a Manual's timers and tickers.
 type alarm struct {
 	m *Manual
-	// c has room for one value, and only whoever holds m.mu sends to it.
+	// c has a buffer of one. Sends to it hold m.mu.
 	c      chan time.Time
 	due    time.Time
 	seq    uint64
@@ -150,8 +148,7 @@ type alarm struct {
 // C returns the channel on which the alarm fires.
 func (a *alarm) C() <-chan time.Time { return a.c }
 
-// stopLocked takes the alarm out and throws away what it has sent but nobody has
-// received, as package time does since Go 1.23.
+// stopLocked stops the alarm and discards an unreceived value, as package time does since Go 1.23.
 func (a *alarm) stopLocked() bool {
 	_, running := a.m.waiting[a]
 	delete(a.m.waiting, a)

@@ -1,6 +1,6 @@
-// Package entrance bounds the connections of a server, so that silent connections keep nobody out.
-// A connection is pending until the server knows its protocol. Until then it may be closed to make
-// room for another. No address may take all the room.
+// Package entrance limits the connections of a server, so that silent connections cannot lock
+// clients out. A connection is pending until the server knows its protocol, and may be closed until
+// then to make room for another. No single address may use up the limit.
 //
 // All methods may be called concurrently.
 package entrance

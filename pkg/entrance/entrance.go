@@ -13,46 +13,45 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// patience is for how long a pending connection that has said something is not sent away
-// for another one.
+// patience is how long a pending connection that has sent data is safe from eviction.
 const patience = 10 * time.Second
 
-// Config of an Entrance.
+// Config configures an Entrance.
 type Config struct {
-	// MaxOpen bounds all connections, MaxPending those of them that are pending. An
-	// address may have three quarters of each.
+	// MaxOpen limits all connections, and MaxPending the pending ones. One address may use three
+	// quarters of each.
 	MaxOpen, MaxPending int
 	Clock               clock.Clock
 	Logger              *slog.Logger
 }
 
-// Entrance knows the connections of a server.
+// Entrance tracks the connections of a server.
 type Entrance struct {
 	cfg              Config
 	refused, dropped atomic.Int64
 	log              throttle.Throttle
 
-	// mu guards the fields below, and those of guests that say so. Nothing is taken after
-	// it.
+	// mu guards the fields below, and place and left of each Guest. No other lock is taken while it
+	// is held.
 	mu   sync.Mutex
 	open int
-	// pending has the *Guests that are pending, the oldest first.
+	// pending holds the pending *Guests, oldest first.
 	pending list.List
 	hosts   map[netip.Addr]*host
 	closed  bool
 }
 
-// host is an address with connections.
+// host counts the connections of one address.
 type host struct{ open, pending int }
 
-// Guest is a connection that was let in.
+// Guest is an admitted connection.
 type Guest struct {
 	entrance *Entrance
 	conn     net.Conn
 	since    time.Time
 	from     netip.Addr
-	// place is that in Entrance.pending, nil once it has settled; left is set when it does
-	// not count any more. Entrance.mu guards both.
+	// place is the guest's element in Entrance.pending, or nil once it has settled. left is set
+	// when it no longer counts. Entrance.mu guards both.
 	place *list.Element
 	left  bool
 }
@@ -60,8 +59,8 @@ type Guest struct {
 // New returns an Entrance without connections.
 func New(cfg Config) *Entrance { return &Entrance{cfg: cfg, hosts: map[netip.Addr]*host{}} }
 
-// Enter lets a connection in, for which a pending one may have to go. ok is false if
-// there is no room: then the caller closes it.
+// Enter admits a connection, and may evict a pending one for it. If there is no room, ok is false
+// and the caller must close the connection.
 func (e *Entrance) Enter(c net.Conn) (g *Guest, ok bool) {
 	now := e.cfg.Clock.Now()
 	g = &Guest{entrance: e, conn: c, since: now, from: hostOf(c.RemoteAddr())}
@@ -120,11 +119,11 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 	return victim, ok
 }
 
-// share is what one address may have of n.
+// share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked returns who has to go, of one host if it is not nil: the oldest that has
-// said nothing, or else the oldest, if it has had its time.
+// victimLocked picks the pending connection to evict, from the host of if that is not nil. It is
+// the oldest silent one, or else the oldest, if that has been pending for longer than patience.
 func (e *Entrance) victimLocked(now time.Time, of *host) *Guest {
 	var oldest *Guest
 	for p := e.pending.Front(); p != nil; p = p.Next() {
@@ -145,7 +144,7 @@ func (e *Entrance) victimLocked(now time.Time, of *host) *Guest {
 	return oldest
 }
 
-// Settle says that it is known what the connection speaks.
+// Settle marks the connection as no longer pending, because its protocol is known.
 func (g *Guest) Settle() {
 	g.entrance.mu.Lock()
 	defer g.entrance.mu.Unlock()
@@ -160,7 +159,7 @@ func (g *Guest) settleLocked() {
 	}
 }
 
-// Leave says that the connection has ended. It may be called again.
+// Leave records that the connection has ended. It may be called more than once.
 func (g *Guest) Leave() {
 	g.entrance.mu.Lock()
 	defer g.entrance.mu.Unlock()
@@ -180,7 +179,7 @@ func (g *Guest) leaveLocked() {
 	}
 }
 
-// Close lets nobody in any more, and closes the connections that are pending.
+// Close refuses all further connections, and closes the pending ones.
 func (e *Entrance) Close() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -190,32 +189,31 @@ func (e *Entrance) Close() {
 	}
 }
 
-// Open returns how many connections there are.
+// Open returns the number of connections.
 func (e *Entrance) Open() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.open
 }
 
-// Pending returns how many of them are pending.
+// Pending returns the number of pending connections.
 func (e *Entrance) Pending() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.pending.Len()
 }
 
-// Refused returns how many connections were not let in, Dropped how many pending ones had
-// to go for others.
+// Refused returns the number of refused connections.
 func (e *Entrance) Refused() int64 { return e.refused.Load() }
 
-// Dropped is described at Refused.
+// Dropped returns the number of pending connections that were evicted.
 func (e *Entrance) Dropped() int64 { return e.dropped.Load() }
 
-// networkBits is how much of an IPv6 address stands for a network, of which one client
-// may have all addresses.
+// networkBits is the IPv6 prefix length that counts as one address, because one client may own a
+// whole network.
 const networkBits = 64
 
-// hostOf returns what counts as one address: the zero Addr where there are none.
+// hostOf returns the address that a connection counts against, or the zero Addr if it is not TCP.
 func hostOf(a net.Addr) netip.Addr {
 	tcp, ok := a.(*net.TCPAddr)
 	if !ok {

@@ -22,7 +22,7 @@ const (
 type HTTP struct {
 	limit int
 
-	// mu guards the fields below, and all visitors. Nothing is taken after it.
+	// mu guards the fields below, and all visitors. No other lock is taken while it is held.
 	mu       sync.Mutex
 	visitors map[net.Conn]*visitor
 	// idle and busy hold net.Conns, the oldest first. Invariant: each visitor is in one of them.

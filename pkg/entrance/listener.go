@@ -7,11 +7,11 @@ import (
 	"syscall"
 )
 
-// listener has connections that know whether their client has said something.
+// listener returns connections that record whether their client has sent data.
 type listener struct{ net.Listener }
 
-// Listen returns l with connections of which an Entrance knows whether they are silent.
-// It goes below TLS.
+// Listen wraps l, so that an Entrance can tell which of its connections are silent. It must be
+// applied below TLS.
 func Listen(l net.Listener) net.Listener { return listener{l} }
 
 // Accept implements net.Listener.
@@ -23,7 +23,7 @@ func (l listener) Accept() (net.Conn, error) {
 	return &conn{Conn: c}, nil
 }
 
-// conn notes that something has come.
+// conn records whether data has arrived.
 type conn struct {
 	net.Conn
 	heard atomic.Bool
@@ -38,9 +38,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SyscallConn gives who reads and writes the socket itself the way to it. It implements
-// syscall.Conn. What that reads is not heard of here: by then it is known what the
-// connection speaks.
+// SyscallConn implements syscall.Conn. Reads through it are not recorded, but by then the
+// connection's protocol is known.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {
@@ -49,7 +48,7 @@ func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	return sc.SyscallConn()
 }
 
-// CloseWrite ends what is written, and lets the other end go on.
+// CloseWrite shuts down the sending side.
 func (c *conn) CloseWrite() error {
 	half, ok := c.Conn.(interface{ CloseWrite() error })
 	if !ok {
@@ -66,8 +65,8 @@ func beneath(c net.Conn) net.Conn {
 	return c
 }
 
-// heard says whether something has come from c. Of one that is not Listen's that is not
-// known: it is taken for silent.
+// heard reports whether data has arrived on c. A connection that does not come from Listen counts
+// as silent.
 func heard(c net.Conn) bool {
 	known, ok := beneath(c).(*conn)
 	return ok && known.heard.Load()

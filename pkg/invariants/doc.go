@@ -1,5 +1,5 @@
-// Package invariants says whether costly assertions run in this build. Cheap assertions always run.
-// Costly ones check Enabled, a constant, so that a release build does not contain them:
+// Package invariants controls whether costly assertions run in this build. Cheap assertions always
+// run. Costly ones check Enabled, a constant, so that a release build does not contain them:
 //
 //	if invariants.Enabled {
 //		s.checkEveryIndexEntry()

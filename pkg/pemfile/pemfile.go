@@ -11,14 +11,14 @@ import (
 	"strings"
 )
 
-// What may be wrong with a file.
+// The errors of Check.
 var (
 	ErrMarked    = errors.New("the file begins with a byte order mark, behind which its first part would not be seen: save it as plain text, in UTF-8 without a mark")
 	ErrWide      = errors.New("the file is text in UTF-16: save it as plain text, in UTF-8 without a byte order mark")
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )
 
-// Check returns what is wrong with a file, nil if nothing of the above is.
+// Check returns one of the errors above if it applies to a file, and nil otherwise.
 func Check(content []byte) error {
 	switch {
 	case bytes.HasPrefix(content, []byte("\xef\xbb\xbf")):
@@ -37,7 +37,7 @@ func Check(content []byte) error {
 	}
 }
 
-// Authorities reads a file of certificates that others are verified with.
+// Authorities reads a file of CA certificates.
 func Authorities(file string) (*x509.CertPool, error) {
 	content, err := read(file)
 	if err != nil {
@@ -78,8 +78,8 @@ func read(file string) ([]byte, error) {
 	return content, nil
 }
 
-// Key returns a file from its first part on that is no parameters. OpenSSL writes those of an
-// elliptic curve before the key, where some look for the key itself.
+// Key skips the PARAMETERS blocks at the start of a file. OpenSSL writes one before an elliptic
+// curve key, where some parsers expect the key itself.
 func Key(content []byte) []byte {
 	for {
 		block, rest := pem.Decode(content)

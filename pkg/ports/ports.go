@@ -10,21 +10,21 @@ import (
 
 const (
 	first, end = 15000, 32000
-	// block is how many ports there are in one.
+	// block is the number of ports in a block.
 	block = 100
 
 	maxTries = 200
 )
 
-// ours are this process's.
+// ours holds this process's blocks.
 var ours taker
 
-// taker takes blocks, and gives their ports away one by one.
+// taker reserves blocks and hands out their ports.
 type taker struct {
 	mu sync.Mutex // guards the fields below
-	// blocks are the listeners that stand for those taken. They stay open.
+	// blocks holds the listeners that reserve the blocks. They stay open.
 	blocks []net.Listener
-	// next is the port to be given away next, and left how many there are from it on.
+	// next is the next port to hand out, and left the number that remain in its block.
 	next, left int
 }
 
@@ -50,7 +50,7 @@ func (t *taker) listen() (net.Listener, error) {
 	return nil, fmt.Errorf("ports: none is free in %d tries: %w", maxTries, err)
 }
 
-// take takes another block. If there seems to be none it begins again with any.
+// take reserves another block. If none seems free, it reuses a random one.
 func (t *taker) take() {
 	var start int
 	for range maxTries {
@@ -67,7 +67,7 @@ func listen(port int) (net.Listener, error) {
 	return net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 }
 
-// Free returns n different loopback addresses, as host:port, on which nobody listens.
+// Free returns n different unused loopback addresses, as host:port.
 func Free(n int) ([]string, error) {
 	addrs := make([]string, n)
 	for i := range addrs {

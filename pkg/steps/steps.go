@@ -7,7 +7,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// Each calls run for the command of a step, and then for each command in its input, one a line.
+// Each calls run for the command of a step, and then for each command in its input, one per line.
 func Each(t *testing.T, d *datadriven.TestData, run func(*testing.T, *datadriven.TestData)) {
 	t.Helper()
 	run(t, d)

@@ -5,20 +5,19 @@ import (
 	"time"
 )
 
-// every is the least time between two lines.
+// every is the minimum time between two lines.
 const every = time.Second
 
-// Throttle decides what is logged. Its zero value is ready, and its methods may be
+// Throttle limits the rate of a log message. Its zero value is ready to use, and its methods may be
 // called concurrently.
 type Throttle struct {
-	// mu guards the fields below; nothing is taken after it.
+	// mu guards the fields below. No other lock is taken while it is held.
 	mu      sync.Mutex
 	last    time.Time
 	skipped int
 }
 
-// Allow says whether there may be a line now, and if so how many there were not
-// since the last.
+// Allow reports whether a line may be logged now, and if so how many were skipped since the last.
 func (t *Throttle) Allow(now time.Time) (skipped int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

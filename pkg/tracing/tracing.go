@@ -8,24 +8,24 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Step is a place on a request's way.
+// Step is a point on a request's path.
 type Step int
 
-// The steps, in the order in which a request passes those that it does pass.
+// The steps, in the order in which a request passes them. It may skip some.
 const (
-	// Queued is when it begins to wait for admission, Admitted when it is let in.
+	// Queued and Admitted enclose the wait for admission.
 	Queued Step = iota
 	Admitted
-	// Forwarded is when it is sent to the sequencer, Returned when that has answered.
+	// Forwarded and Returned enclose a round trip to the sequencer.
 	Forwarded
 	Returned
 
-	// A write: Submitted is when it begins to wait for its evaluation.
+	// Submitted is when a write begins to wait for its evaluation.
 	Submitted
 	Evaluating
 	Evaluated
-	// Proposed is when raft is given the entry, Logged when that is synced here,
-	// Committed when it is about to be applied, Applied when it can be read.
+	// Proposed is when raft receives the entry, Logged when it is synced locally, Committed when it
+	// is about to be applied, and Applied when it can be read.
 	Proposed
 	Logged
 	Committed
@@ -35,9 +35,9 @@ const (
 	Confirming
 	Confirmed
 
-	// A read: Asked is when the sequencer is asked where to read, Pointed when that
-	// is known, and Ready when everything up to there is here. Ready is also when a
-	// forwarded request's outcome is here.
+	// Asked is when a read asks the sequencer for its revision, and Pointed when it has the answer.
+	// Ready is when the local state has reached that revision, or the revision of a forwarded
+	// request.
 	Asked
 	Pointed
 	Ready
@@ -47,33 +47,33 @@ const (
 	steps
 )
 
-// Request has the times of one request. Its methods may be called concurrently,
-// and on nil, which is a request that is not traced.
+// Request records the times of one request. Its methods may be called concurrently. A nil Request
+// is not traced, and its methods do nothing.
 type Request struct {
 	clock clock.Clock
-	// at has nanoseconds since 1970, 0 for a step that was not passed.
+	// at holds Unix nanoseconds, or 0 for a step that was not passed.
 	at [steps]atomic.Int64
 }
 
 // New returns a Request without marks.
 func New(c clock.Clock) *Request { return &Request{clock: c} }
 
-// Mark notes that the request passes a step now. Of a step that is passed several
-// times, as when a request is tried again, the last time counts.
+// Mark records that the request passes a step now. If a retry passes it again, the last time
+// counts.
 func (r *Request) Mark(s Step) {
 	if r != nil {
 		r.at[s].Store(r.clock.Now().UnixNano())
 	}
 }
 
-// MarkAt is Mark for a step that was passed before.
+// MarkAt is like Mark for an earlier time.
 func (r *Request) MarkAt(s Step, at time.Time) {
 	if r != nil {
 		r.at[s].Store(at.UnixNano())
 	}
 }
 
-// At returns when the request has passed a step; false if it has not.
+// At returns the time at which the request passed a step, or false if it has not.
 func (r *Request) At(s Step) (time.Time, bool) {
 	if r == nil {
 		return time.Time{}, false
