@@ -12,8 +12,8 @@
 //     they were sent to. [sequencer, revline, member]
 //  5. A read at a revision shows every change up to it and none after it, until the revision is
 //     compacted. [mvcc]
-//  6. An acknowledged change survives a crash. An unacknowledged one exists completely or not at all. A
-//     revision that anybody may have seen is never used again. [group]
+//  6. An acknowledged change survives a crash. An unacknowledged one exists completely or not at
+//     all. A revision that a client may have seen is never used again. [group]
 //  7. A damaged log or state is refused at start, or stops the member. It is never served.
 //     [group, mvcc, engine]
 package storage

@@ -12,26 +12,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// applier applies committed entries, on a goroutine of its own: a store that waits for
-// its disk must not hold up raft. Where there is nobody whom that would hold up, the loop
-// may do it (applyNow).
+// applier applies committed entries on its own goroutine, so that a store that waits for its disk
+// does not block raft. If there are no other voters, the loop may apply them itself (applyNow).
 type applier struct {
 	g      *Group
 	flight flight
-	// index is the last applied.
+	// index is the index of the last applied entry.
 	index atomic.Uint64
-	// applying is held while something is applied. It comes before mu, and guards the
-	// fields up to that.
+	// applying is held while entries are applied. It guards the fields up to mu, and is taken
+	// before mu.
 	applying sync.Mutex
-	// conf is the configuration as of the last entry applied. Raft's own may be that of a
-	// snapshot which is still to be put into the state.
+	// conf is the configuration as of the last applied entry. Raft's may already be that of a
+	// snapshot that is not restored yet.
 	conf *raftpb.ConfState
-	// entries is scratch: those of the batch that take effect.
+	// entries is scratch space for the entries of the batch that take effect.
 	entries []appliedEntry
-	// failed says that something was not applied, and nothing may be behind it.
+	// failed is set once a task has failed. No later task may run.
 	failed bool
 
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	queue   []task
 	closed  bool
 	wake    chan struct{}
@@ -87,7 +86,7 @@ func (a *applier) run() {
 	}
 }
 
-// applyQueued applies what is queued by now. It returns the memory of it, to be used again.
+// applyQueued runs the queued tasks. It returns their slice for reuse.
 func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 	a.applying.Lock()
 	defer a.applying.Unlock()
@@ -102,12 +101,12 @@ func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 	return work, closed
 }
 
-// maxHurried is how long an entry may be that the loop applies by itself.
+// maxHurried is the size of the largest entry that the loop applies itself.
 const maxHurried = 256 << 10
 
 // applyNow applies a raft message on the loop's goroutine. It does nothing and returns false if
-// earlier messages are not applied yet, if this one changes the configuration, for which the
-// applier waits for the loop, or if an entry is long.
+// earlier messages are not applied yet, if an entry is long, or if an entry changes the
+// configuration, which makes the applier wait for the loop.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxHurried {
@@ -128,12 +127,12 @@ func (a *applier) applyNow(m *raftpb.Message) bool {
 	return true
 }
 
-// doLocked does one task, unless one before it has failed.
+// doLocked runs one task, unless an earlier one has failed.
 func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	a.failed = true // as it stays where a failed commit ends this goroutine
+	a.failed = true // Stays set if a failed commit ends this goroutine.
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
 		a.g.cfg.Fatal(fmt.Errorf("group: apply: %w", err))
@@ -156,13 +155,12 @@ func (a *applier) do(t task) error {
 	return nil
 }
 
-// maxBatchBytes is how large a batch may get before what follows goes into another. Raft
-// bounds what it hands out by the size that entries have in the log, where they are
-// compressed.
+// maxBatchBytes is the size at which a batch ends. Raft's own limit does not suffice, because it
+// counts the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
-// applySome applies the first of the entries in one batch, answers, and returns how many
-// they were. Raft is given its response with the last.
+// applySome applies a prefix of entries in one batch, answers their callers, and returns their
+// number. The last batch of a message passes its response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("entry %d is to be applied behind entry %d", first, before)
@@ -173,7 +171,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			break // These begin their batch. The line has to know what lies before a fence.
+			break // These start a new batch. The line must see all that precedes a fence.
 		}
 		if err := a.add(batch, entries[n], &note, &configured); err != nil {
 			batch.Drop()
@@ -199,13 +197,13 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	}
 	a.index.Store(last.GetIndex())
 	a.g.cfg.Log.setApplied(last.GetIndex())
-	// Last, because the line wakes those who wait for this index.
+	// Update the line last, because it wakes the goroutines that wait for this index.
 	a.g.cfg.Observer.Applied(last.GetIndex(), &out)
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// An entry leaves the flight only now that the store shows it: a request
-	// that saw it and changed nothing itself waits for it until then.
+	// An entry leaves the flight only now that it can be read. Until then, requests that saw it and
+	// changed nothing must be able to wait for it.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -233,16 +231,16 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if configured {
 		a.g.cfg.Observer.Configured()
 	}
-	Notify(later) // The loop goes on meanwhile.
+	Notify(later) // The loop runs concurrently.
 	return n, nil
 }
 
-// isLong says whether an entry may need a batch of its own.
+// isLong reports whether an entry may need a batch of its own.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 
-// add adds an entry's effects, if it has any and its place is the next
+// add adds an entry's effects to the batch, if it is the next entry of the current epoch
 // (docs/protocol.md, 2).
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, configured *bool) error {
 	index, term := re.GetIndex(), re.GetTerm()
@@ -273,7 +271,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, co
 	}
 	cut := e.kind == KindPiece || e.kind == KindEnd
 	if e.epoch != epoch || e.number != number+1 || cut && e.id != uint64(len(batch.Staged())) {
-		return batch.Add(index, term, nil) // of an epoch that has ended, or here before
+		return batch.Add(index, term, nil) // a duplicate, out of order, or of an ended epoch
 	}
 	applied := appliedEntry{epoch: e.epoch, number: e.number, index: index}
 	if cut {

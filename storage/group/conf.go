@@ -19,12 +19,12 @@ type Replicas struct {
 	Voters, Learners []uint64
 }
 
-// Has says whether a member has a replica.
+// Has reports whether a member has a replica.
 func (r Replicas) Has(id uint64) bool {
 	return slices.Contains(r.Voters, id) || slices.Contains(r.Learners, id)
 }
 
-// Without returns the replicas but for a member's.
+// Without returns the replicas other than a member's.
 func (r Replicas) Without(id uint64) Replicas {
 	not := func(ids []uint64) []uint64 {
 		return slices.DeleteFunc(slices.Clone(ids), func(i uint64) bool { return i == id })
@@ -32,16 +32,16 @@ func (r Replicas) Without(id uint64) Replicas {
 	return Replicas{not(r.Voters), not(r.Learners)}
 }
 
-// Alone says whether nobody but one member has a replica.
+// Alone reports whether at most one member has a replica.
 func (r Replicas) Alone() bool { return len(r.Voters)+len(r.Learners) <= 1 }
 
-// Equal says whether two groups have the same replicas.
+// Equal reports whether two groups have the same replicas.
 func (r Replicas) Equal(s Replicas) bool {
 	return slices.Equal(r.Voters, s.Voters) && slices.Equal(r.Learners, s.Learners)
 }
 
-// Replicas returns the group's configuration as it is applied here, or that of a snapshot
-// which is about to be. It must not be changed.
+// Replicas returns the applied configuration of the group, or that of a snapshot that is being
+// restored. The caller must not modify it.
 func (g *Group) Replicas() Replicas { return *g.replicas.Load() }
 
 func replicasOf(c *raftpb.ConfState) Replicas {
@@ -49,7 +49,7 @@ func replicasOf(c *raftpb.ConfState) Replicas {
 	return Replicas{sorted(c.GetVoters()), sorted(c.GetLearners())}
 }
 
-// ConfChange is one step of a change of the configuration.
+// ConfChange is one step of a configuration change.
 type ConfChange int
 
 // The steps.
@@ -66,11 +66,10 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes a step from one configuration on, once, in this
-// member's epoch: raft may drop it, and drops all but one at a time, so that who
-// needs it looks at what has become of it (Observer.Configured) and proposes it
-// again. It has no effect if it comes after the epoch, or if the configuration is
-// another by then. row is kept as the member's in core; other groups have none.
+// ProposeConfChange proposes one step from the configuration from, in this member's epoch. Raft may
+// drop the proposal, and accepts only one at a time, so the caller must check the result
+// (Observer.Configured) and retry. The step has no effect if the epoch has ended or the
+// configuration has changed by the time it is applied. In core, row is stored as the member's row.
 func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -84,10 +83,10 @@ func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint6
 	})
 }
 
-// confGuard is what a change of the configuration is true for: the epoch of the
-// sequencer that proposed it, and the configuration that it changes. A change that
-// comes late, or twice, has no effect. It begins the change's context in the log,
-// 8 bytes each. Part of the log's format, and should not be changed.
+// confGuard is the precondition of a configuration change: the epoch of the sequencer that proposed
+// it, and the digest of the configuration that it changes. It makes a late or repeated change
+// harmless. It is the start of the change's context, 8 bytes each. Part of the log's format, and
+// should not be changed.
 type confGuard struct{ epoch, from uint64 }
 
 func (c confGuard) append(row []byte) []byte {
@@ -103,8 +102,7 @@ func splitGuard(context []byte) (c confGuard, row []byte, err error) {
 	return c, context[16:], nil
 }
 
-// decodeConf returns what a change of the configuration is, what it is true for, and the
-// member's row.
+// decodeConf decodes a configuration change, its guard, and the member's row.
 func decodeConf(e *raftpb.Entry) (cc *raftpb.ConfChange, guard confGuard, row []byte, err error) {
 	cc = &raftpb.ConfChange{}
 	if err = proto.Unmarshal(e.GetData(), cc); err == nil {
@@ -116,8 +114,7 @@ func decodeConf(e *raftpb.Entry) (cc *raftpb.ConfChange, guard confGuard, row []
 	return cc, guard, row, nil
 }
 
-// digest tells one configuration from another: FNV-1a of its members. Part of the
-// log's format.
+// digest identifies a configuration by the FNV-1a hash of its members. Part of the log's format.
 func (r Replicas) digest() uint64 {
 	h := fnv.New64a()
 	for _, ids := range [...][]uint64{r.Voters, {0}, r.Learners} {
@@ -128,8 +125,8 @@ func (r Replicas) digest() uint64 {
 	return h.Sum64()
 }
 
-// configure applies a change of the configuration, to raft's too, which only the loop
-// may do.
+// configure applies a configuration change to the state, and waits until the loop has applied it to
+// raft.
 func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryConfChange {
 		return fmt.Errorf("entry %d: a change of the configuration of a kind that is not known: written by a newer version?", e.GetIndex())
@@ -140,16 +137,16 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	}
 	forced := guard == forcedGuard
 	if epoch, _, _ := batch.Place(); !forced && (guard.epoch != epoch || guard.from != replicasOf(a.conf).digest()) {
-		cc.NodeId = nil // raft's way to apply none
+		cc.NodeId = nil // tells raft to ignore the change
 	} else if _, err := changed(a.conf, cc); err != nil {
 		// Raft would panic, and again at each start.
 		a.g.cfg.Logger.Error("a change of the configuration is impossible, and has no effect", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// One that is forced does not know the row of the member that stays.
+	// A forced change carries no row for the member that stays.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
-		// NB: a member that was removed keeps a row, which is empty.
+		// NB: a removed member keeps an empty row.
 		if cc.GetType() == raftpb.ConfChangeRemoveNode {
 			row = nil
 		}
@@ -176,7 +173,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	return batch.SetConfState(stored)
 }
 
-// changed returns the configuration that a change makes of conf, by raft's own rules.
+// changed returns the result of applying a change to conf, by raft's rules.
 func changed(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, error) {
 	c := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0)}
 	var err error
@@ -189,12 +186,11 @@ func changed(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, 
 	return c.Tracker.ConfState(), nil
 }
 
-// applyConfChange applies a committed change of the configuration, which makes it conf,
-// to raft's. For the loop.
+// applyConfChange applies a committed configuration change to raft. conf is the expected result. It
+// runs on the loop.
 func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	if g.restoring > 0 {
-		// Raft has the configuration of a snapshot that comes behind the change, and would
-		// change that.
+		// Raft already has the configuration of a later snapshot, which must not be changed.
 		return
 	}
 	if err := conf.Equivalent(g.rn.ApplyConfChange(cc)); err != nil {

@@ -11,7 +11,7 @@
 //	            callers
 //
 // If a replica is the only voter, its loop writes the log itself, unless another group does, and
-// applies the changes of few requests itself. While processors are idle, this is faster than
+// applies the changes of a few requests itself. While processors are idle, this is faster than
 // handing over to another goroutine.
 //
 // The loop begins a new entry only when this group has no append under way. Requests that arrive
@@ -26,7 +26,7 @@
 //  1. Only the sequencer evaluates, and only after it has applied a fence of its epoch here
 //     (docs/protocol.md, 3). So the effects of an entry fit the state that they are applied to. An
 //     entry names its epoch and its number in it. Every replica drops an entry that is not the next
-//     one of the epoch fenced last.
+//     one of the most recently fenced epoch.
 //  2. A caller is answered after its entry is applied here. If its request changed nothing, it is
 //     answered after every entry that the evaluation saw is applied, and after the epoch was
 //     confirmed following the evaluation.
@@ -35,13 +35,13 @@
 //
 // If there are other voters, the loop never waits for a disk. The log writer and the applier do.
 //
-// All methods of a Group may be called concurrently, but call Start once, and before Stop. The same
-// holds for a Log and a LogWriter, except for the methods of a Log that come before its group is
-// opened: Bootstrap, BeginEmpty, Others, MakeSole.
+// All methods of a Group may be called concurrently, but Start must be called once, and before
+// Stop. The methods of a Log and a LogWriter may be called concurrently too, except for those that
+// must be called before the group is opened: Bootstrap, BeginEmpty, Others and MakeSole.
 //
 // # Raft's duties
 //
-// Raft's documentation asks this of its user. The tests on the right keep it.
+// The raft library requires the following of its user. The tests on the right check it.
 //
 //	The disk has votes and entries before answers go out  TestVoteIsStoredFirst, TestAnswersOutliveACrash
 //	The term and the commit index survive a crash         TestTermIsKept, TestCommitIndexIsStored
@@ -49,7 +49,7 @@
 //	The log and the state follow raft's order             TestAppendsAmongSnapshots, TestAppliedInOrder
 //	Entries do not change once they are handed out        TestReturnedEntriesStay, TestMessagesStay
 //	The log knows the term before its first entry         TestLogTruncated
-//	An entry that can't be read counts as truncated       TestUnreadableLog
+//	An entry that cannot be read counts as truncated       TestUnreadableLog
 //	Raft starts with the index and voters of the state    TestLogStarts, TestRestartReplays
 //	A snapshot's message and its rows agree               TestSnapshotIsOfItsMessage
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported
@@ -63,5 +63,5 @@
 //	Local messages come from this replica only            TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded
 //
-// storage/member never uses an id twice (checkNew, checkChange).
+// storage/member never uses an ID twice (checkNew, checkChange).
 package group

@@ -19,36 +19,34 @@ import (
 //	piece       epoch | number | pieces before it | S2 of the next bytes
 //	end         epoch | number | pieces before it | S2 of the last bytes
 //
-// The format says whether all that is so, or comes behind it compressed by S2, with the
-// format byte: what Kubernetes stores takes a half in the log then, and on the way to
-// the other members.
+// With entryFormat the data is as shown. With compressedFormat, the first byte is followed by the S2 encoding of such
+// data. Compression halves Kubernetes' data in the log and on the network.
 //
-// What is too long for one entry comes in pieces and an end: together they are the data of
-// one that is not compressed, of the same epoch and number (pieces.go).
+// An entry that is too long is split into pieces and an end, all with its epoch and number. Together they hold its
+// uncompressed data (pieces.go).
 //
-// epoch is the sequencer's that made the entry, number counts its entries of
-// the group in that epoch (docs/protocol.md, 1). effects are mvcc.Effects.
+// epoch is that of the sequencer that made the entry. number counts the group's entries in that epoch
+// (docs/protocol.md, 1). effects are mvcc.Effects.
 const (
 	entryFormat      = 1
 	compressedFormat = 2
 )
 
 const (
-	// worthCompressing is the least data to compress.
+	// worthCompressing is the size of the smallest data that is compressed.
 	worthCompressing = 512
-	// maxExpansion is more than what a byte can become by S2, whose instructions of five
-	// bytes repeat 1<<24 and some. Who says to be longer is damaged.
+	// maxExpansion exceeds S2's highest compression ratio: a five-byte instruction repeats about 1<<24 bytes. Data that
+	// claims more is damaged.
 	maxExpansion = 1 << 24
 )
 
-// compressor keeps the memory in which an entry is built, and that in which it is compressed.
-// It is for one goroutine.
+// compressor holds the buffers in which entries are built and compressed. It is not safe for concurrent use.
 type compressor struct{ spare, scratch []byte }
 
-// maxScratch is how much of each is kept: enough for an entry of maxEntryBytes.
+// maxScratch is the size of the largest buffer that is kept: enough for an entry of maxEntryBytes.
 const maxScratch = 2 * maxEntryBytes
 
-// room returns memory for an entry of so many bytes. It is the caller's until pack or free.
+// room returns a buffer for an entry of the given size. The caller owns it until pack or free.
 func (c *compressor) room(bytes int) []byte {
 	if b := c.spare; cap(b) >= bytes {
 		c.spare = nil
@@ -57,15 +55,15 @@ func (c *compressor) room(bytes int) []byte {
 	return make([]byte, 0, bytes)
 }
 
-// free takes back what nobody refers to.
+// free takes back an unused buffer.
 func (c *compressor) free(b []byte) {
 	if cap(b) > cap(c.spare) && cap(b) <= maxScratch {
 		c.spare = b
 	}
 }
 
-// pack returns an entry for the log, in memory that nobody writes to again and that is not much
-// longer. It takes data.
+// pack returns an entry for the log, in a buffer that is never reused and has little spare capacity. It takes ownership
+// of data.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -78,7 +76,7 @@ func (c *compressor) pack(data []byte) []byte {
 	return packed
 }
 
-// compress returns data in less bytes, or as it is if that does not save an eighth.
+// compress returns data compressed, or unchanged if that saves less than an eighth.
 func (c *compressor) compress(data []byte) []byte {
 	if len(data) < worthCompressing || len(data) >= worthSampling && looksRandom(data) {
 		return data
@@ -86,7 +84,7 @@ func (c *compressor) compress(data []byte) []byte {
 	dst := c.scratch
 	n := 1 + s2.MaxEncodedLen(len(data))
 	if n == 0 {
-		return data // longer than S2 can say
+		return data // too long for S2
 	}
 	if len(dst) < n {
 		if dst = make([]byte, n); n <= maxScratch {
@@ -102,21 +100,20 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is how many bytes looksRandom looks at. They are eight apart, or more.
+	// sampled is the number of bytes that looksRandom samples, at least eight apart.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
 
-// looksRandom says whether all bytes are about as frequent, as in what is encrypted or
-// compressed: S2 would only copy it.
-// REQUIRES: len(data) >= worthSampling.
+// looksRandom reports whether all byte values are about equally frequent, as in encrypted or compressed data, which S2
+// would only copy. REQUIRES: len(data) >= worthSampling.
 func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		counts[data[i*step&^7+i%8]]++ // also where numbers of some bytes follow each other
+		counts[data[i*step&^7+i%8]]++ // Vary the offset, in case the data is an array of integers.
 	}
-	// Of random bytes the sum of the squares is about expected. A text's is many times that.
+	// For random bytes the sum of the squares is close to expected. For text it is many times that.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {
@@ -125,8 +122,7 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress has no bound of its own: what the log has taken must be applied, or no
-// replica could ever start again.
+// decompress has no size limit: every entry in the log must be applied, or no replica could start again.
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
@@ -141,7 +137,7 @@ func decompress(data []byte) ([]byte, error) {
 	return data, nil
 }
 
-// entryLength returns how long an entry is when it is decompressed.
+// entryLength returns the uncompressed size of an entry.
 func entryLength(data []byte) int {
 	if len(data) > 0 && data[0] == compressedFormat {
 		if n, err := s2.DecodedLen(data[1:]); err == nil {
@@ -151,7 +147,7 @@ func entryLength(data []byte) int {
 	return len(data)
 }
 
-// Kind is what an entry is.
+// Kind is the type of an entry.
 type Kind byte
 
 // The kinds. Part of the log's format.
@@ -169,9 +165,9 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id is that of the decision that a completion is of; of a piece and an end it counts the pieces before.
+	// id is the decision's ID in a completion, and the number of earlier pieces in a piece or an end.
 	id uint64
-	// effects of a piece and an end are bytes of the entry, by S2.
+	// In a piece or an end, effects holds an S2-compressed part of the whole entry.
 	effects []byte
 	// others are a decision's effects on the other groups.
 	others []byte
@@ -182,7 +178,7 @@ func isFence(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindFence
 }
 
-// appendHeader begins an entry of effects, onto which they are encoded.
+// appendHeader appends the header of a KindEffects entry. The caller appends the effects.
 func appendHeader(dst []byte, epoch, number uint64) []byte {
 	dst = append(dst, entryFormat, byte(KindEffects))
 	dst = binary.AppendUvarint(dst, epoch)

@@ -2,27 +2,27 @@ package group
 
 import "sync"
 
-// flight are the entries of this epoch that are not applied here yet, in the
-// order of their numbers, with those who wait for them.
+// flight holds the entries of this epoch that are not applied locally yet, in order, with the
+// requests that wait for them.
 type flight struct {
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []flying
 	bytes   int
-	// fed is how many of the entries, the oldest, raft was given since the last rewind,
-	// and fedBytes how long they are.
+	// fed is the number of entries, oldest first, that were proposed to raft since the last rewind.
+	// fedBytes is their size.
 	fed, fedBytes int
 }
 
 type flying struct {
 	epoch, number uint64
-	// piece counts the pieces before it, if the entry is cut.
+	// piece is the number of earlier pieces, if the entry is cut into pieces.
 	piece uint64
 	cut   bool
 	data  []byte
 	// waiting are the requests that are answered once it is applied.
 	waiting []*Proposal
-	// evaluated says that the evaluator made it; applied, if not nil, is called
-	// by the loop once it is applied, with its index.
+	// evaluated is set if the evaluator made the entry. applied, if set, is called on the loop with
+	// the entry's index once it is applied.
 	evaluated bool
 	applied   func(index uint64)
 }
@@ -41,8 +41,8 @@ func (f *flight) size() (entries, bytes int) {
 	return len(f.entries), f.bytes
 }
 
-// next returns the data of the next entry that raft is to be given; false if there is
-// none, or if it is a piece and there is enough of those.
+// next returns the data of the next entry to propose. It returns false if there is none, or if it
+// is a piece and too many bytes are proposed already.
 func (f *flight) next() ([]byte, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -58,21 +58,21 @@ func (f *flight) next() ([]byte, bool) {
 	return e.data, true
 }
 
-// waits says whether there is something that raft was not given yet.
+// waits reports whether any entry has not been proposed yet.
 func (f *flight) waits() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.fed < len(f.entries)
 }
 
-// rewind has next begin anew with the oldest entry.
+// rewind makes next start again with the oldest entry.
 func (f *flight) rewind() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.fed, f.fedBytes = 0, 0
 }
 
-// wait lets proposals wait for the newest entry; false if none is in flight.
+// wait attaches proposals to the newest entry. It returns false if none is in flight.
 func (f *flight) wait(ps []*Proposal) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -84,7 +84,7 @@ func (f *flight) wait(ps []*Proposal) bool {
 	return true
 }
 
-// take removes the oldest entry, if it is that piece of the one of that epoch and number.
+// take removes the oldest entry if it has the given epoch, number and piece.
 func (f *flight) take(epoch, number, piece uint64) (flying, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -106,8 +106,8 @@ func (f *flight) takeLocked() flying {
 	return e
 }
 
-// takeUpTo removes the oldest entry, if it is of that epoch and its number is not greater,
-// or it is one of so many pieces of the next.
+// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot holds the entries of
+// epoch up to number, and the given number of pieces of the next.
 func (f *flight) takeUpTo(epoch, number uint64, pieces int) (flying, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -120,8 +120,7 @@ func (f *flight) takeUpTo(epoch, number uint64, pieces int) (flying, bool) {
 	return f.takeLocked(), true
 }
 
-// fail answers everybody who waits, forgets the entries, and returns how many
-// waited.
+// fail drops all entries, fails their requests, and returns the number of those.
 func (f *flight) fail(err error) (waited int) {
 	f.mu.Lock()
 	entries := f.entries

@@ -2,46 +2,44 @@ package group
 
 import "github.com/pebbledash/pebbledash/pkg/clock"
 
-// Formats is a level of formats: of what is in the members' logs, what they send each
-// other, and what core's state keeps for the cluster. A binary that reads a level reads
-// every one below it. Members of several versions run side by side while a cluster is
-// upgraded, and one that is sent what it cannot read stops; so a newer format is written
-// only once every member, learners too, is bound to read it (storage/member, formats.go).
+// Formats is a format level. It covers the members' logs, their messages, and the cluster's data in
+// core. A binary that reads a level reads all lower ones. Members of different versions run side by
+// side during an upgrade, and a member stops if it receives a format that it cannot read. So a new
+// format is written only once every member, including learners, has committed to reading it (see
+// storage/member).
 //
 // To add a format:
 //
-//  1. Add a level below, with what it brings, and make NewestFormats that level.
-//  2. Read the format whatever the level is: another member may know sooner that it
-//     may be written.
-//  3. Write it only where Config.Formats returns that level or a newer one, and what
-//     there was before where it does not. Ask each time: the level rises while members
-//     run, and never falls.
+//  1. Add a level below, describe it, and set NewestFormats to it.
+//  2. Read the format at any level, because another member may learn of the new level first.
+//  3. Write it only if Config.Formats returns that level or a higher one, and the old format
+//     otherwise. Check each time: the level rises while members run, and never falls.
 type Formats int
 
 // The levels. Part of the file format, and should not be changed.
 const (
-	// FirstFormats are entries of formats 1 and 2 (entry.go), with the kinds up to KindCompletion.
+	// FirstFormats has the entry formats 1 and 2 (entry.go), with the kinds up to KindCompletion.
 	FirstFormats Formats = 1
-	// TokenKeyFormats is where each member signs tokens with a key of its own, which it
-	// tells the others and nobody writes down (storage/auth, token.go).
+	// TokenKeyFormats adds a signing key for tokens per member. Each member announces its key to
+	// the others, and no key is stored (storage/auth, token.go).
 	TokenKeyFormats Formats = 2
-	// PieceFormats are entries that come in pieces: KindPiece and KindEnd, and the rows in
-	// which the state keeps them (storage/mvcc, staged.go).
+	// PieceFormats adds entries in pieces: KindPiece and KindEnd, and the rows that stage them
+	// (storage/mvcc, staged.go).
 	PieceFormats Formats = 3
-	// TimeFormats are entries that say when their revisions were made, and the rows in
-	// which the state keeps that (storage/mvcc, times.go).
+	// TimeFormats adds the times of revisions to entries and to the state (storage/mvcc, times.go).
 	TimeFormats Formats = 4
-	// BulkFormats are deletions of many keys that do not name them (storage/mvcc, bulk.go).
+	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats are raft logs in files (storage/raftlog). Only the data directory has
-	// them: those that a cluster begins with have them whatever the members read.
+	// LogFileFormats adds raft logs in files (storage/raftlog). This concerns only the data
+	// directory, so a new cluster uses them at any level.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.
 	NewestFormats = LogFileFormats
 )
 
-// Time returns what time it is, in milliseconds since 1970, and 0 where entries can't say it.
+// Time returns the current time in Unix milliseconds, or 0 if the level does not allow times in
+// entries.
 func Time(formats Formats, now clock.Clock) int64 {
 	if formats < TimeFormats {
 		return 0

@@ -24,60 +24,53 @@ import (
 )
 
 var (
-	// ErrStopped says that the member is stopping or has failed. Whether the
-	// request takes effect is not known.
+	// ErrStopped means that the member is stopping or has failed. The request may or may not take effect.
 	ErrStopped = errors.New("group: stopped")
-	// ErrLeaderChanged says that this member's epoch ended while the request was
-	// under way. Whether it takes effect is not known.
+	// ErrLeaderChanged means that this member's epoch ended while the request was in flight. It may or may not take
+	// effect.
 	ErrLeaderChanged = errors.New("group: leader changed")
-	// ErrNotSequencer says that this member is not the sequencer, and so can not run
-	// the request. It had no effect.
+	// ErrNotSequencer means that this member is not the sequencer. The request had no effect.
 	ErrNotSequencer = errors.New("group: this member is not the sequencer")
-	// ErrNoLeader says that no leader is known. The request had no effect.
+	// ErrNoLeader means that no leader is known. The request had no effect.
 	ErrNoLeader = errors.New("group: no leader")
-	// ErrTimeout says that a read's confirmation took too long.
+	// ErrTimeout means that a read's confirmation took too long.
 	ErrTimeout = errors.New("group: request timed out")
-	// ErrTooManyRequests says that the group's queue is full. The request had
-	// no effect.
+	// ErrTooManyRequests means that the group's queue is full. The request had no effect.
 	ErrTooManyRequests = errors.New("group: too many requests")
 )
 
-// Bounds of what one group holds.
+// Limits per group.
 const (
 	// maxQueued bounds the requests that wait for evaluation.
 	maxQueued = 5000
-	// maxEntryRequests and maxEntryBytes bound what goes into one entry; an
-	// entry has one request at least.
+	// maxEntryRequests and maxEntryBytes limit one entry, which always takes at least one request.
 	maxEntryRequests = 2048
 	maxEntryBytes    = 1 << 20
 	// maxMessageBytes bounds the entries of one raft message.
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes bounds the entries in them, but for those that raft knows by a few bytes (lent.go).
-	// All groups share one queue to a member, which drops messages when it is full (storage/peer).
+	// maxInflightBytes limits the entries in those messages, except for lent ones (lent.go). All groups share one queue
+	// to a member, which drops messages when it is full (storage/peer).
 	maxInflightBytes = 16 << 20
 )
 
-// Observer is told of what becomes of a group. Its methods must not block.
+// Observer receives the events of a group. Its methods must not block.
 type Observer interface {
-	// Applied is called for each batch after it can be read and before its
-	// callers are answered, by the applier, in order. index is that of the last
-	// entry.
+	// Applied is called for each batch, in order, after it can be read and before its callers are answered. index is
+	// that of the last entry.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before the rows of a snapshot can be read, in which
-	// versions below a revision may be missing.
+	// Restoring is called before the rows of a snapshot become readable. They may lack versions below floor.
 	Restoring(floor int64)
-	// Restored is called in place of Applied when the group was given a snapshot.
+	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
-	// Leads is called by the loop when this replica leads the group's raft, with
-	// its term, and has applied everything of earlier terms; and with 0 when
-	// it does not lead any more.
+	// Leads is called on the loop with the raft term once this replica leads and has applied all entries of earlier
+	// terms. It is called with 0 when the replica stops leading.
 	Leads(term uint64)
-	// Fenced is called by the loop when the group has applied the fence of epoch,
-	// with the id of the last decision that it has completed.
+	// Fenced is called on the loop when the group has applied the fence of epoch. completed is the ID of the last
+	// decision that the group has completed.
 	Fenced(epoch, completed uint64)
-	// Changed is called by the loop when Status has another leader or term.
+	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()
 	// Configured is called when raft's configuration has changed and is stored.
 	Configured()
@@ -86,38 +79,34 @@ type Observer interface {
 // Transport carries raft messages to other members. It must not block.
 type Transport interface {
 	Send(group mvcc.GroupID, messages []*raftpb.Message)
-	// SendSnapshot sends m, of type MsgSnap, with the group's rows, and puts the entry and the
-	// configuration of these into m. It reports its end by Group.SnapshotSent, also if it has
-	// failed: until then raft sends the replica nothing else.
+	// SendSnapshot sends m, a MsgSnap, with the group's rows, and sets m's index, term and configuration to match them.
+	// It must always end with a call of Group.SnapshotSent, because raft sends the replica nothing else until then.
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
-// Core says whether this member is still the sequencer; a *Group does.
+// Core confirms that this member is still the sequencer. *Group implements it.
 type Core interface {
-	// Confirm calls back once a quorum has confirmed it after the call.
+	// Confirm calls answer once a quorum has confirmed the epoch, in a round that began after the call.
 	Confirm(answer func(error))
-	// Sole says that there is nobody who could have ended the epoch.
+	// Sole reports whether this member is the only voter, so that no other could have ended the epoch.
 	Sole() bool
 }
 
-// Config of a Group. All fields are required unless said.
+// Config configures a Group. All fields are required unless noted.
 type Config struct {
 	ID      mvcc.GroupID
 	Replica uint64
 	Log     *Log
 	Writer  *LogWriter
 	Store   *mvcc.Store
-	// Line hands out revisions; Closed is what the state remembers as closed,
-	// and may be nil.
+	// Line hands out revisions and tracks the closed revision.
 	Line *revline.Line
-	// Evaluation is what evaluation needs to know of the member. Next and Meanwhile
-	// are the group's.
+	// Evaluation configures the evaluator. The group sets its Next and Meanwhile.
 	Evaluation evaluate.Config
 	Observer   Observer
-	// PieceBytes is how long a piece of a long entry is, 1 MiB if it is 0.
+	// PieceBytes is the size of the pieces of a long entry. The default is 1 MiB.
 	PieceBytes int
-	// Core is this member's replica of core, which knows whether the member is still the
-	// sequencer; nil for core itself.
+	// Core is this member's replica of core, or nil for core itself.
 	Core Core
 	// Transport may be nil in a group of one.
 	Transport Transport
@@ -126,16 +115,16 @@ type Config struct {
 	// ElectionTicks is the number of ticks without a leader before an election.
 	ElectionTicks int
 	Logger        *slog.Logger
-	// ApplySeconds observes what each commit to the state takes; may be nil.
+	// ApplySeconds, if set, observes the duration of each commit to the state.
 	ApplySeconds prometheus.Observer
-	// Traced says that the contexts of requests may have a tracing.Request.
+	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats returns the level that may be written now; nil is for the newest.
+	// Formats returns the level that may be written now. If it is nil, the newest is used.
 	Formats func() Formats
-	// Behind says that this replica could not do what the group's leader is for, because it
-	// lags elsewhere: it leaves the lead to others, if one of them takes it. May be nil.
+	// Behind, if set, reports whether this member lags in other groups and would be a poor leader. The replica then
+	// lets others win elections, if they can.
 	Behind func() bool
-	// Fatal is told of a state that can't be gone on from.
+	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
 }
 
@@ -152,54 +141,52 @@ type Group struct {
 	stopped chan struct{}
 	once    sync.Once
 
-	// The fields from here on belong to the loop.
-	// appending counts the appends of entries that are under way, writing all that the
-	// log writer was given.
+	// The loop owns the fields from here to unlogged. writing counts the appends that the log writer has not finished,
+	// and appending those of them that carry entries.
 	appending int
 	writing   int
-	// unwritten is raft's hard state if its commit index alone is newer than what the log writer was
-	// given. It goes with the next append.
+	// unwritten is a hard state that differs from the written one only in its commit index. It is written with the next
+	// append.
 	unwritten *raftpb.HardState
-	// taken is how many requests were evaluated the last time.
+	// taken is the number of requests in the last evaluation.
 	taken      int
 	compressor compressor
-	// lent are entries for which raft has something that stands for them (offer), lentSize is how
-	// long all are, lentTerm their term, lendFrom how long each is.
+	// lent holds the entries for which raft has placeholders (lent.go). lentTerm is their term and lentSize their total
+	// size. lendFrom is the minimum size of a lent entry.
 	lent               [][]byte
 	lentTerm           uint64
 	lentSize, lendFrom int
 	role               raft.StateType
 	// leaderless counts the ticks since a leader was known.
 	leaderless int
-	// ticks are the clock's, nil until the loop runs; between is what meanwhile takes.
+	// ticks is the ticker's channel, nil until the loop runs. between is scratch space of meanwhile.
 	ticks   <-chan time.Time
 	between inputs
-	// ledTerm is the term that Observer.Leads was told of, 0 for none.
+	// ledTerm is the term last passed to Observer.Leads.
 	ledTerm uint64
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
-	// kept is how long the queue was when it was last looked through for what nobody waits for.
+	// kept is the length of the queue after the last dropAbandoned.
 	kept int
-	// unconfirmed are answered by the loop, or when it has ended.
+	// unconfirmed holds the requests that wait for Core.Confirm, so that failAll can answer them.
 	unconfirmed map[*unconfirmed]struct{}
 	conf        *raftpb.ConfState
-	// incoming are the snapshots that have come and are not restored yet.
+	// incoming holds the received snapshots that raft has not accepted yet.
 	incoming []*Incoming
-	// restoring counts the snapshots that are being put into the state. appends is what
-	// raft has asked of the log behind the first of them, in order: entries, votes, and the
-	// other snapshots.
+	// restoring counts the snapshots that are being restored. appends queues the log writes that raft requested after
+	// the first of them: entries, votes and later snapshots.
 	restoring int
 	appends   []*raftpb.Message
-	// unlogged are the traced requests whose entries are not synced yet.
+	// unlogged holds the traces of requests whose entries are not synced yet.
 	unlogged []*tracing.Request
 
 	// status is published by the loop for Status.
 	status atomic.Pointer[Status]
-	// sole says that this member is the sequencer and this replica is the only voter:
-	// nobody can have ended the epoch, so that it needs no confirmation.
+	// sole is set if this member is the sequencer and the only voter. No other member can then end the epoch, so it
+	// needs no confirmation.
 	sole atomic.Bool
-	// replicas are those of conf, for others than the loop.
+	// replicas mirrors conf for other goroutines.
 	replicas atomic.Pointer[Replicas]
 	counts   counts
 	// ready is closed when the group can first serve.
@@ -207,7 +194,7 @@ type Group struct {
 	readyOnce sync.Once
 }
 
-// Status is what a group says of itself.
+// Status is a replica's raft status.
 type Status struct {
 	// Leader is the replica that leads, 0 if none is known.
 	Leader uint64
@@ -216,7 +203,7 @@ type Status struct {
 	Commit uint64
 }
 
-// Open opens the replica. Nothing of it runs before Start.
+// Open opens the replica. Nothing runs before Start.
 func Open(cfg Config) (*Group, error) {
 	if cfg.Formats == nil {
 		cfg.Formats = func() Formats { return NewestFormats }
@@ -247,7 +234,7 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	g.unwritten = cfg.Log.hard // Raft does not ask for what it was given.
+	g.unwritten = cfg.Log.hard // Raft does not request a write of its initial state.
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.unreadable
 	cfg.Log.setKnown(applied.Index)
@@ -264,7 +251,7 @@ func Open(cfg Config) (*Group, error) {
 		MaxInflightBytes:         maxInflightBytes,
 		CheckQuorum:              true,
 		PreVote:                  true,
-		// A leader that is no voter any more would confirm its lead to itself.
+		// A leader that is no longer a voter would confirm its own leadership.
 		StepDownOnRemoval: true,
 		Logger:            raftLogger{cfg.Logger},
 	})
@@ -275,8 +262,7 @@ func Open(cfg Config) (*Group, error) {
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
 	evaluation.Meanwhile = g.meanwhile
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
-	// An answer to a question that was asked before a restart must not pass for
-	// one to a question after it.
+	// Start at random, so that a late answer from before a restart matches no new request.
 	g.reads.number = rand.Uint64()
 	g.applier.init(g)
 	return g, nil
@@ -288,17 +274,16 @@ func (g *Group) Start() {
 	go g.run()
 }
 
-// Learns says whether this replica is a learner.
+// Learns reports whether this replica is a learner.
 func (g *Group) Learns() bool { return slices.Contains(g.replicas.Load().Learners, g.cfg.Replica) }
 
 // ID returns the group's id.
 func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 
-// Ready is closed once the group has served or can serve a request here.
+// Ready returns a channel that is closed once the group can first evaluate requests here.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
-// Sole says that this member is the sequencer and is the only voter, so that nothing but
-// it can acknowledge a request.
+// Sole reports whether this member is the sequencer and the only voter, so that no other can acknowledge a request.
 func (g *Group) Sole() bool { return g.sole.Load() }
 
 // Queued returns how many requests wait for their evaluation.
@@ -310,8 +295,7 @@ func (g *Group) AppliedIndex() uint64 { return g.applier.index.Load() }
 // Status returns the group's newest status.
 func (g *Group) Status() Status { return *g.status.Load() }
 
-// Stop ends the replica. Requests under way get ErrStopped. It returns when
-// nothing of it runs any more.
+// Stop stops the replica and waits for its goroutines. Pending requests fail with ErrStopped.
 func (g *Group) Stop() {
 	g.once.Do(func() { close(g.stop) })
 	<-g.stopped
@@ -345,22 +329,21 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Also at a tick: an append may take long, and requests be given up meanwhile.
+		// Also after a tick: requests may be abandoned during a long append.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
 	}
 }
 
-// isAlone says whether this replica is the only voter.
+// isAlone reports whether this replica is the only voter.
 func (g *Group) isAlone() bool {
 	v := g.conf.GetVoters()
 	return len(v) == 1 && v[0] == g.cfg.Replica
 }
 
-// standAlone makes the only voter the leader at once, without an election timeout.
-// Raft refuses while it knows of a change of the configuration that is committed and
-// not applied, as there often is after a restart; noteApplied comes here again.
+// standAlone makes the only voter the leader without waiting for an election timeout. Raft refuses while a committed
+// configuration change is unapplied, which is common after a restart; noteApplied then tries again.
 func (g *Group) standAlone() {
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
@@ -387,10 +370,10 @@ func (g *Group) tick() {
 	g.proposeAgain()
 }
 
-// handle takes in what has arrived.
+// handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Before the calls: who leaves one may know that this is applied.
+	// Before the calls, whose senders may already know that these entries are applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -402,13 +385,13 @@ func (g *Group) handle(box *inputs) {
 	box.reset()
 }
 
-// written takes in that the log writer has written an append.
+// written handles an append that the log writer has finished.
 func (g *Group) written(m *raftpb.Message) {
 	g.writing--
 	g.stored(m)
 }
 
-// stored takes in that an append is durable.
+// stored delivers the responses of a durable append.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--
@@ -426,9 +409,9 @@ func (g *Group) stored(m *raftpb.Message) {
 func (g *Group) step(m *raftpb.Message) {
 	switch {
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNear(m.GetFrom()):
-		return // it asks for the lead and lags: everybody would wait for it
+		return // The candidate lags, and all writes would wait for it.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		return // this replica is given the lead, and could only give it back
+		return // This replica lags, and would only hand the lead back.
 	}
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft did not take a message", "type", m.GetType().String(), "error", err)
@@ -444,13 +427,13 @@ func (g *Group) send(ms []*raftpb.Message) {
 	}
 }
 
-// handleReady does what raft asks for, until it asks for nothing.
+// handleReady processes raft's Ready until there is none.
 func (g *Group) handleReady() {
 	for {
 		for g.rn.HasReady() {
 			g.handleOne(g.rn.Ready())
 		}
-		// A read that needs a confirmation has raft ask for more.
+		// Confirming a read produces another Ready.
 		g.reads.serve(g)
 		if !g.rn.HasReady() {
 			break
@@ -482,7 +465,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.Snapshot != nil:
 				g.restore(m)
 			case g.restoring > 0:
-				g.appends = append(g.appends, m) // behind the snapshots that come before it
+				g.appends = append(g.appends, m) // It must follow the earlier snapshots.
 			default:
 				g.log(m)
 			}
@@ -493,7 +476,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
 			case m.GetType() == raftpb.MsgPreVote && g.standsBack():
-				// As if it were lost: this replica still votes for others.
+				// Drop the message. This replica still votes for others.
 			default:
 				out = append(out, m)
 			}
@@ -507,10 +490,10 @@ func (g *Group) handleOne(rd raft.Ready) {
 	}
 }
 
-// apply has committed entries applied.
+// apply applies committed entries, or passes them to the applier.
 func (g *Group) apply(m *raftpb.Message) {
 	if g.unhurried() {
-		// Status shows what is committed before it is applied, which may take long.
+		// Publish the commit index first, because applying may take long.
 		g.publish()
 		if g.applier.applyNow(m) {
 			return
@@ -519,11 +502,12 @@ func (g *Group) apply(m *raftpb.Message) {
 	g.applier.submit(task{m: m})
 }
 
-// log hands an append to the log writer. A commit index that comes alone is not worth a sync: it is
-// written with the next entries. So a log that has a change of the configuration says that the
-// one before it is committed, because a leader proposes a change only then. A member that starts
-// thus knows every configuration that it has acted on, or all but the last, which is what raft's
-// elections need (docs/protocol.md, 8).
+// log passes an append to the log writer. A commit index alone is not worth a sync, so it is written with the next
+// entries.
+//
+// That suffices for elections (docs/protocol.md, 8). A leader proposes a configuration change only after the previous
+// one is committed, so the append that carries a change also records that commit. A restarted member therefore knows
+// every configuration that it has acted on, except perhaps the last.
 func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.votes(m) {
 		if m.Term != nil {
@@ -533,18 +517,17 @@ func (g *Group) log(m *raftpb.Message) {
 			return
 		}
 		if g.writing == 0 {
-			g.stored(m) // All that it answers for is durable.
+			g.stored(m) // All earlier appends are durable.
 			return
 		}
 	}
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// The loop of the only voter has nothing else to do until the append is durable: room
-	// lets nothing be evaluated before.
+	// A sole voter's loop can do the write itself: room allows no evaluation until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		g.writing++ // It stays so if the write fails.
+		g.writing++ // Stays counted if the write fails.
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
 		}
@@ -553,7 +536,7 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit adds the hard state that is not written yet to an append of entries that has none.
+// addCommit adds the unwritten hard state to an append that has entries but no hard state.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:
@@ -571,16 +554,16 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests are applied sooner by the loop than by another goroutine.
+// fewRequests is the number of requests up to which the loop applies faster than the applier would.
 const fewRequests = 2
 
-// unhurried says whether the loop may apply entries itself: no other replica waits for it, and
-// it has few requests or none to evaluate meanwhile.
+// unhurried reports whether the loop may apply entries itself: no other voter waits for it, the last batch was small,
+// and no request is queued.
 func (g *Group) unhurried() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }
 
-// votes says whether m changes the term or the vote of the log's hard state.
+// votes reports whether m changes the term or the vote of the log's hard state.
 func (l *Log) votes(m *raftpb.Message) bool {
 	if m.Term == nil {
 		return false
@@ -590,7 +573,7 @@ func (l *Log) votes(m *raftpb.Message) bool {
 	return m.GetTerm() != l.hard.GetTerm() || m.GetVote() != l.hard.GetVote()
 }
 
-// noteApplied takes in what the applier has applied.
+// noteApplied updates the loop's state after the applier has applied a batch.
 func (g *Group) noteApplied(a appliedNote) {
 	if a.epoch == g.seq.epoch {
 		for range a.evaluated {
@@ -618,8 +601,7 @@ func (g *Group) noteApplied(a appliedNote) {
 		}
 		g.cfg.Observer.Fenced(a.fence, a.completed)
 	}
-	// Once this term's first entry is applied, nothing of an earlier term can
-	// still be.
+	// Once an entry of this term is applied, all entries of earlier terms are.
 	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.ledTerm != term && a.term == term {
 		g.setLeads(term)
 	}
@@ -659,7 +641,7 @@ func (g *Group) setConf(conf *raftpb.ConfState) {
 	g.setSole()
 }
 
-// failAll answers everybody who still waits when the loop has ended.
+// failAll fails all pending requests when the loop ends.
 func (g *Group) failAll() {
 	box := g.inbox.close()
 	for _, p := range append(g.queue, box.proposals...) {
@@ -676,12 +658,11 @@ func (g *Group) failAll() {
 	}
 }
 
-// post has fn run by the loop; not at all once the group has stopped.
+// post runs fn on the loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 
-// Bootstrap writes the beginning of a group whose members are voters, all of
-// which must write the same; members are the members' rows, if there are any. It
-// may be repeated until it has succeeded. flush makes the state durable.
+// Bootstrap writes the initial state and log of a group. All voters must pass the same arguments. members holds the
+// members' rows, if any, and flush makes the state durable. Bootstrap may be repeated until it succeeds.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]byte, flush func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {
@@ -705,15 +686,15 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]
 			return err
 		}
 	}
-	// The log must not begin before the state that it follows is safe.
+	// The state must be durable before the log that follows it.
 	if err := flush(); err != nil {
 		return fmt.Errorf("group: bootstrap: %w", err)
 	}
 	return l.Bootstrap(index, term)
 }
 
-// Confirm calls back, on any goroutine, once a quorum has confirmed after the
-// call that this replica leads; or with an error if it does not.
+// Confirm calls answer once a quorum has confirmed that this replica leads, in a round that began after the call. If
+// the replica does not lead, answer gets an error. answer may run on any goroutine.
 func (g *Group) Confirm(answer func(error)) {
 	if g.sole.Load() {
 		answer(nil)

@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// inputs is what can arrive for the loop.
+// inputs holds the pending inputs of the loop.
 type inputs struct {
 	proposals []*Proposal
 	reads     []*read
@@ -28,17 +28,17 @@ func (l *inputs) reset() {
 	l.steps, l.applied = l.steps[:0], l.applied[:0]
 }
 
-// appliedNote tells the loop of one applied raft message.
+// appliedNote tells the loop about an applied batch.
 type appliedNote struct {
-	// response is for raft; nil if there is none.
+	// response is the message for raft, or nil.
 	response *raftpb.Message
-	// own counts the entries that were in flight here, evaluated those of them
-	// that the evaluator has made, in the epoch of epoch; calls are due for them.
+	// own counts the batch's entries that were in flight here, all of the given epoch. evaluated
+	// counts those of them that the evaluator made, and calls holds their callbacks.
 	epoch          uint64
 	own, evaluated int
 	calls          []appliedCall
-	// fence is the last epoch that the group was fenced with by it, 0 for none, and
-	// completed the id of the last decision that the group has completed.
+	// fence is the epoch of the batch's last fence, or 0. completed is the ID of the last decision
+	// that the group had completed then.
 	fence, completed uint64
 	// term is that of the last entry.
 	term uint64
@@ -49,18 +49,18 @@ type appliedCall struct {
 	index uint64
 }
 
-// inbox is where the other goroutines leave things for the loop.
+// inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued and reading count the requests that wait for their evaluation and
-	// the reads that wait for their confirmation, here or in the loop.
+	// queued counts the requests that await evaluation, and reading the reads that await
+	// confirmation, here or in the loop.
 	queued, reading atomic.Int64
 
-	mu     sync.Mutex // guards the fields below; nothing is taken after it
+	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
 	closed bool
-	// appends says that the loop waits for an append, of which an input will tell, and evaluates
-	// nothing before: what is for evaluation need not wake it.
+	// appends is set while the loop waits for an append. It evaluates nothing until then, so new
+	// requests need not wake it.
 	appends bool
 }
 
@@ -74,7 +74,7 @@ func (in *inbox) signal() {
 // put adds inputs, and wakes the loop.
 func (in *inbox) put(add func(*inputs) error) error { return in.leave(true, add) }
 
-// leave is put, but that inputs which are not urgent do not wake a loop that waits for an append.
+// leave is like put, but wakes a loop that waits for an append only if urgent is set.
 func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	in.mu.Lock()
 	if in.closed {
@@ -90,7 +90,7 @@ func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// rest is called by the loop before it waits, and says whether that is for an append.
+// rest is called by the loop before it blocks. appends is set if it waits for an append.
 func (in *inbox) rest(appends bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -108,13 +108,14 @@ func (in *inbox) read(r *read) error {
 	})
 }
 
-// step takes a raft message. One that comes after the end is dropped.
+// step queues a raft message, or drops it if the inbox is closed.
 func (in *inbox) step(m *raftpb.Message) {
 	_ = in.put(func(l *inputs) error { l.steps = append(l.steps, m); return nil })
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Evaluation has to know it before it goes on. What else there may be is waited for.
+	// Wake the loop for fences, callbacks and pieces. Other notes matter only to the next
+	// evaluation.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.leave(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }
@@ -123,7 +124,7 @@ func (in *inbox) call(f func()) error {
 	return in.put(func(l *inputs) error { l.calls = append(l.calls, f); return nil })
 }
 
-// take swaps what has arrived for the emptied box.
+// take swaps the pending inputs for an empty box.
 func (in *inbox) take(box *inputs) {
 	in.mu.Lock()
 	in.box, *box = *box, in.box
@@ -131,8 +132,7 @@ func (in *inbox) take(box *inputs) {
 	in.mu.Unlock()
 }
 
-// takeRaft takes what has arrived for raft alone: messages and questions whether this
-// replica leads. box is empty.
+// takeRaft takes only raft messages and reads. REQUIRES: box is empty.
 func (in *inbox) takeRaft(box *inputs) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

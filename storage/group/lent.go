@@ -7,24 +7,25 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A leader's raft copies what it is offered. So it gets a few bytes that stand for a longer entry, and
-// redeem puts the entry in their place when raft hands it out. Between offer and redeem the replica may
-// learn of a newer leader, whose entries replace these in its log. Raft has messages with them all the
-// same, which the newer leader's followers may still take.
+// Raft copies the data of a leader's proposal. To avoid that for long entries, offer proposes a
+// short placeholder, and redeem replaces it with the data when raft hands the entry out.
+//
+// In between, a newer leader's entries may replace these in the log. Raft may still have messages
+// with the placeholders, which other replicas may accept, so redeem covers messages too.
 
 const (
-	// worthLending is how long an entry is that raft would better not copy.
+	// worthLending is the size from which an entry is lent.
 	worthLending = 1 << 10
-	// lentFormat is the first byte of what stands for an entry in raft, behind which there is its
-	// place in Group.lent. No entry begins with it.
+	// A placeholder is lentFormat followed by an index into Group.lent. No real entry begins with
+	// that byte.
 	lentFormat = 0
 	lentBytes  = 5
 )
 
 // offer proposes an entry.
 func (g *Group) offer(data []byte) error {
-	// NB: a follower would send the few bytes to the leader. A leader takes them for the length of
-	// the entry, and may put all that it was offered since the last time into one message.
+	// NB: a follower would forward the placeholder to the leader. A leader counts only the
+	// placeholder's size, and may put all entries since the last Ready into one message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -38,14 +39,14 @@ func (g *Group) offer(data []byte) error {
 	return err
 }
 
-// isLent reports whether an entry has what stands for its data.
+// isLent reports whether an entry holds a placeholder.
 func isLent(e *raftpb.Entry) bool {
 	d := e.GetData()
 	return len(d) == lentBytes && d[0] == lentFormat
 }
 
-// redeem puts the data of lent entries into what raft has handed out: entries to log, and messages.
-// REQUIRES: every Ready since the last offer. Other members' entries with such data are refused (check).
+// redeem replaces the placeholders in the entries and messages of a Ready. REQUIRES: it is called
+// for every Ready. check refuses placeholders from other members.
 func (g *Group) redeem(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return
@@ -53,14 +54,14 @@ func (g *Group) redeem(rd *raft.Ready) {
 	g.redeemAll(rd.Entries)
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
-			g.redeemAll(m.GetEntries()) // Most often they are those of rd.Entries.
+			g.redeemAll(m.GetEntries()) // Usually the same entries as rd.Entries.
 		}
 	}
 	clear(g.lent)
 	g.lent, g.lentSize = g.lent[:0], 0
 }
 
-// redeemAll leaves alone what an older version may have logged without its data.
+// redeemAll skips the placeholders of other terms, which an older version may have logged.
 func (g *Group) redeemAll(entries []*raftpb.Entry) {
 	for _, e := range entries {
 		if isLent(e) && e.GetTerm() == g.lentTerm {

@@ -13,46 +13,45 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// tailBytes bounds the entries that a log keeps in memory beside those that are not applied:
-// others may be a little behind, and are sent them.
+// tailBytes limits the entries that a log keeps in memory for followers that lag slightly.
+// Unapplied entries are kept regardless.
 const tailBytes = 4 << 20
 
-// sizeStep is about how many bytes of entries lie between two sizeMarks.
+// sizeStep is the approximate number of bytes between two sizeMarks.
 const sizeStep = 1 << 20
 
-// Logs are where the logs of a member's groups are on its disk: raftlog.Files, or RowLogs. They
-// may be used concurrently.
+// Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
+// methods may be called concurrently.
 type Logs interface {
-	// Load calls entry for each entry of a group's log, in their order. begun is false if the
-	// log was never written.
+	// Load calls entry for each entry of a group's log, in order. begun is false if the log was
+	// never written.
 	Load(g mvcc.GroupID, entry func(p raftlog.Position, bytes int) error) (s raftlog.Stored, begun bool, err error)
-	// Read calls fn for the entries from lo on, and before hi, until it returns false.
+	// Read calls fn for the entries in [lo, hi) until it returns false.
 	Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error
-	// Write makes changes durable together; without sync at any time later. It does not return
-	// if the disk fails.
+	// Write writes changes atomically. With sync they are durable when it returns. It does not
+	// return if the disk fails.
 	Write(changes []raftlog.Change, sync bool) error
-	// Behind returns how many bytes can't be given back to the disk as long as an entry is kept.
+	// Behind returns the disk space that keeping an entry prevents from being freed.
 	Behind(g mvcc.GroupID, index uint64) int64
 }
 
-// Log is one group's raft log on this member, a raft.Storage. Its entries are
-// in Logs, the newest in memory too. Methods may be called concurrently.
+// Log is one group's raft log on this member. It implements raft.Storage over Logs, and caches the
+// newest entries. Its methods may be called concurrently.
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the last entry that was given to logs, stable or not yet. It
-	// belongs to the log writer.
+	// written is the last entry passed to logs, stable or not. The log writer owns it.
 	written uint64
-	// appended counts the bytes of the entries that were given to logs.
+	// appended counts the bytes of the entries passed to logs.
 	appended atomic.Int64
-	// truncations counts how often entries were dropped because the state has them.
+	// truncations counts the truncations of the log.
 	truncations atomic.Int64
-	// truncating is held while the log is truncated, and when its restart behind a
-	// snapshot is begun. mu may be taken after it.
+	// truncating is held during a truncation, and to begin a restart after a snapshot. It is taken
+	// before mu.
 	truncating sync.Mutex
 
-	mu sync.Mutex // guards the fields below; nothing is taken after it
-	// hard is as it was last written.
+	mu sync.Mutex // guards the fields below. No other lock is taken while it is held
+	// hard is the last written hard state.
 	hard *raftpb.HardState
 	conf *raftpb.ConfState
 	// truncated and last bound the entries that are stored: (truncated, last].
@@ -62,23 +61,23 @@ type Log struct {
 	// tail are the newest entries, up to last.
 	tail     []*raftpb.Entry
 	tailSize int
-	// alone says that there is no other replica: what is applied need not be in memory.
+	// alone is set if there is no other replica, so applied entries need not be cached.
 	alone bool
-	// bytes counts those of the entries that were stored; sizes says what it was at some of
-	// them. Invariant: the first is truncated.
+	// bytes is the running total of stored entry bytes, and sizes samples it at some entries.
+	// Invariant: the first sample is at or below truncated.
 	bytes int64
 	sizes []sizeMark
-	// applied bounds what may leave the tail.
+	// applied is the last entry that may leave the tail.
 	applied uint64
-	// known is up to where raft knows the entries to be applied, if it reads the log:
-	// it may ask for those behind, so that they are not truncated.
+	// known is the applied index as raft knows it, once isRead is set. Raft may request later
+	// entries, so they are not truncated.
 	known  uint64
 	isRead bool
-	// begun says that the log has been written, if only its beginning.
+	// begun is set once the log has been bootstrapped.
 	begun bool
-	// restarting says that the log is being restarted behind a snapshot.
+	// restarting is set while the log is being restarted after a snapshot.
 	restarting bool
-	// source says what snapshot could be sent now; nil if none could.
+	// source, if set, describes the snapshot that could be sent now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
 	// unreadable returns the error that raft gets if entries from index on cannot be read. It is set
@@ -86,17 +85,16 @@ type Log struct {
 	unreadable func(index uint64, err error) error
 }
 
-// termRun says that the entries from index on, up to the next run, are of term.
+// termRun is a run of entries with the same term, starting at index.
 type termRun struct{ index, term uint64 }
 
-// sizeMark says that the entries up to index had so many bytes.
+// sizeMark records the value of Log.bytes at an entry.
 type sizeMark struct {
 	index uint64
 	bytes int64
 }
 
-// OpenLog opens the log of a group. If it was never written it is empty and Bootstrapped
-// says so.
+// OpenLog opens the log of a group. If it was never written, it is empty and not Bootstrapped.
 func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	l := &Log{logs: logs, group: group, hard: &raftpb.HardState{}, conf: &raftpb.ConfState{}}
 	var entries []raftlog.Position
@@ -126,18 +124,17 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raft takes the term that the log begins with for written, and asks only for later ones.
+	// Raft assumes that the log's initial term is stored, and requests writes only for later ones.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
 	return l, nil
 }
 
-// Bootstrapped says whether the log has ever been written.
+// Bootstrapped reports whether the log has ever been written.
 func (l *Log) Bootstrapped() bool { return l.begun }
 
-// Bootstrap gives an empty log its beginning: everything up to index, which is
-// of term, is taken as applied.
+// Bootstrap makes an empty log begin after the entry with the given index and term.
 func (l *Log) Bootstrap(index, term uint64) error {
 	begins := &raftlog.Position{Index: index, Term: term}
 	if err := l.logs.Write([]raftlog.Change{{Group: l.group, Restart: begins}}, true); err != nil {
@@ -151,7 +148,7 @@ func (l *Log) Bootstrap(index, term uint64) error {
 	return nil
 }
 
-// start tells what the state holds, before raft reads the log.
+// start passes the state's applied index and configuration to the log, before raft reads it.
 func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -182,14 +179,14 @@ func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	return index, err
 }
 
-// change returns what a message asks to be written, false if that is nothing. For the log
-// writer.
+// change converts a raft message to a change of the log. It returns false if there is nothing to
+// write. Only the log writer calls it.
 func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
 	c.Group, c.Before, c.Entries = l.group, l.written, m.GetEntries()
 	if m.Term != nil {
 		c.HardState = encodeHardState(hardStateOf(m))
 	}
-	// NB: a message may have a snapshot and entries, which come behind it.
+	// NB: a message may carry both a snapshot and entries that follow it.
 	if meta := m.GetSnapshot().GetMetadata(); meta.GetIndex() > 0 {
 		l.beginRestart()
 		c.Restart = &raftlog.Position{Index: meta.GetIndex(), Term: meta.GetTerm()}
@@ -214,7 +211,7 @@ func hardStateOf(m *raftpb.Message) *raftpb.HardState {
 func encodeHardState(hs *raftpb.HardState) []byte {
 	row, err := proto.Marshal(hs)
 	if err != nil {
-		panic(err) // three numbers
+		panic(err) // Marshaling three integers cannot fail.
 	}
 	return row
 }
@@ -253,7 +250,7 @@ func (l *Log) put(e *raftpb.Entry) {
 	l.tailSize += len(e.GetData())
 }
 
-// cut forgets the entries from index on: a new leader has replaced them.
+// cut drops the entries from index on, which a new leader has replaced.
 func (l *Log) cut(index uint64) {
 	for n := len(l.tail); n > 0 && l.tail[n-1].GetIndex() >= index; n-- {
 		l.tailSize -= len(l.tail[n-1].GetData())
@@ -279,7 +276,7 @@ func (l *Log) note(term uint64, bytes int) {
 	}
 }
 
-// BytesBehind returns about how many bytes the entries behind index have.
+// BytesBehind returns the approximate size of the entries after index.
 func (l *Log) BytesBehind(index uint64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -293,35 +290,33 @@ func (l *Log) BytesBehind(index uint64) int64 {
 	return l.bytes - before
 }
 
-// BytesKept returns how many bytes can't be given back to the disk as long as an entry is kept.
+// BytesKept returns the disk space that keeping an entry prevents from being freed.
 func (l *Log) BytesKept(index uint64) int64 { return l.logs.Behind(l.group, index) }
 
-// setApplied tells how far the state has been applied: the tail need not hold
-// more.
+// setApplied records the state's applied index. Entries up to it may leave the tail.
 func (l *Log) setApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.applied = index
 }
 
-// setAlone tells whether there is no other replica.
+// setAlone records whether this is the only replica.
 func (l *Log) setAlone(alone bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.alone = alone
 }
 
-// setKnown tells up to where raft knows the entries to be applied.
+// setKnown records the applied index as raft knows it.
 func (l *Log) setKnown(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.isRead, l.known = true, max(l.known, index)
 }
 
-// Truncate drops the entries up to index, or fewer: raft may not know yet that all
-// of them are applied. It does nothing if the log does not reach that far: then the
-// state was ingested, and the log is about to be restarted behind it.
-// REQUIRES: the state, as it would survive a crash now, holds them.
+// Truncate drops the entries up to index, or fewer if raft does not know yet that all are applied.
+// It does nothing if the log ends before index: a snapshot was then ingested, and the log is about
+// to be restarted. REQUIRES: the entries are applied to the durable state.
 func (l *Log) Truncate(index uint64) error {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
@@ -339,7 +334,7 @@ func (l *Log) Truncate(index uint64) error {
 	if err != nil {
 		return fmt.Errorf("group: truncate to %d: %w", index, err)
 	}
-	// Raft must not be asked for entries that are going: memory first.
+	// Update memory first, so that raft does not request entries that are being dropped.
 	l.mu.Lock()
 	l.truncated = index
 	for len(l.tail) > 0 && l.tail[0].GetIndex() <= index {
@@ -371,8 +366,8 @@ func (l *Log) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return l.hard, l.conf, nil
 }
 
-// Entries implements raft.Storage. The log is not locked while old entries are read from the disk:
-// nobody who writes waits for that.
+// Entries implements raft.Storage. It reads old entries from disk without the lock, so writers do
+// not wait.
 func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	var out []*raftpb.Entry
 	var size uint64
@@ -391,7 +386,7 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	done, err := l.readEntries(lo, from, full)
 	if err != nil {
 		if first, _ := l.FirstIndex(); lo < first {
-			return nil, raft.ErrCompacted // meanwhile
+			return nil, raft.ErrCompacted // truncated during the read
 		}
 		if l.unreadable != nil {
 			err = l.unreadable(lo, err)
@@ -399,14 +394,14 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// If these have left memory meanwhile raft asks for them again.
+		// If these have left the tail meanwhile, raft requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries calls full for the entries from lo on, and before hi, until it returns true, if lo is in
-// memory. It returns from where on they are there.
+// tailEntries calls full for the entries in [lo, hi) until it returns true, provided that lo is in
+// memory. It returns the first index of the range that is in memory, or hi.
 func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -428,7 +423,8 @@ func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from ui
 	return from, nil
 }
 
-// readEntries calls full for the entries from lo on, and before hi, until it returns true.
+// readEntries reads the entries in [lo, hi) from disk and calls full for each until it returns
+// true.
 func (l *Log) readEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (done bool, err error) {
 	if lo >= hi {
 		return false, nil

@@ -13,22 +13,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// LogWriter writes the logs of all groups of a member. What several groups, or
-// one, ask for while it is syncing goes into its next batch, with one sync.
+// LogWriter writes the logs of all groups of a member. The appends that arrive during one sync form
+// the next batch, which shares one sync.
 type LogWriter struct {
 	logs  Logs
 	clock clock.Clock
-	// seconds observes what each synced write takes; may be nil.
+	// seconds, if set, observes the duration of each synced write.
 	seconds prometheus.Observer
-	// began is when the write under way began, nil if none is.
+	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writing is held during a write. It comes before mu, and guards what is up to
-	// mu. failed says that a write has not returned, and nothing may be written behind it.
+	// writing is held during a write. It guards the fields up to mu, and is taken before mu. failed
+	// is set once a write has failed; nothing may be written after that.
 	writing sync.Mutex
 	failed  bool
 	changes []raftlog.Change // scratch
 
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	queue   []appendRequest
 	closed  bool
 	wake    chan struct{}
@@ -43,15 +43,14 @@ type appendRequest struct {
 	done func(*raftpb.Message)
 }
 
-// NewLogWriter starts the writer over logs. seconds, if not nil, observes what each synced write
-// takes by clk.
+// NewLogWriter starts a writer. seconds, if not nil, observes the duration of each synced write.
 func NewLogWriter(logs Logs, clk clock.Clock, seconds prometheus.Observer) *LogWriter {
 	w := &LogWriter{logs: logs, clock: clk, seconds: seconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
 	go w.run()
 	return w
 }
 
-// Close writes what is queued and stops the writer.
+// Close writes the queued messages and stops the writer.
 func (w *LogWriter) Close() {
 	w.mu.Lock()
 	w.closed = true
@@ -60,7 +59,7 @@ func (w *LogWriter) Close() {
 	<-w.stopped
 }
 
-// Stalled returns for how long the write under way has been, 0 if none is.
+// Stalled returns how long the current write has been running, or 0.
 func (w *LogWriter) Stalled() time.Duration {
 	if began := w.began.Load(); began != nil {
 		return w.clock.Since(*began)
@@ -75,8 +74,7 @@ func (w *LogWriter) signal() {
 	}
 }
 
-// submit queues one message of a log. Messages of one log are written, and
-// done is called, in their order.
+// submit queues a message. The messages of one log are written and completed in order.
 func (w *LogWriter) submit(r appendRequest) {
 	w.mu.Lock()
 	w.queue = append(w.queue, r)
@@ -84,14 +82,14 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow writes a message on the caller's goroutine, and returns when done was called. It does
-// nothing and returns false if another write is under way or queued.
-// REQUIRES: nothing of the log is queued.
+// writeNow writes a message on the caller's goroutine, and returns after calling done. It does
+// nothing and returns false if another write is under way or queued. REQUIRES: no message of this
+// log is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writing.TryLock() {
 		return false
 	}
-	defer w.writing.Unlock() // also if a failed commit ends this goroutine
+	defer w.writing.Unlock() // Deferred, because a failed commit ends this goroutine.
 	w.mu.Lock()
 	waiting := len(w.queue) > 0
 	w.mu.Unlock()
@@ -107,7 +105,7 @@ func (w *LogWriter) run() {
 	defer close(w.stopped)
 	var work []appendRequest
 	for range w.wake {
-		// Groups that are about to log something do it first: one sync for all.
+		// Yield, so that other groups can add their appends to this sync.
 		runtime.Gosched()
 		var closed bool
 		if work, closed = w.writeQueued(work); closed {
@@ -116,7 +114,7 @@ func (w *LogWriter) run() {
 	}
 }
 
-// writeQueued writes what is queued by now. It returns the memory of it, to be used again.
+// writeQueued writes the queued messages. It returns their slice for reuse.
 func (w *LogWriter) writeQueued(free []appendRequest) (work []appendRequest, closed bool) {
 	w.writing.Lock()
 	defer w.writing.Unlock()
@@ -163,7 +161,7 @@ func (w *LogWriter) commit() {
 			}
 		}()
 	}
-	// A failure of the disk does not come back.
+	// Write does not return if the disk fails.
 	w.failed = true
 	if err := w.logs.Write(w.changes, true); err != nil {
 		panic(err)

@@ -2,10 +2,9 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// meanwhile does what raft can not wait for while the loop is busy with something long:
-// it ticks, takes messages and answers them, so that a leader stays one. What
-// evaluation stands on does not change by it. It is called by evaluation and by cut,
-// never within handleReady.
+// meanwhile keeps raft alive while the loop does something long. It ticks and handles raft
+// messages, so that a leader stays the leader. It changes nothing that evaluation depends on.
+// Evaluation and cut call it, never from within handleReady.
 func (g *Group) meanwhile() {
 	g.counts.worked.Add(1)
 	select {
@@ -19,7 +18,7 @@ func (g *Group) meanwhile() {
 	g.handleReady()
 }
 
-// handleRaft takes in what has arrived for raft.
+// handleRaft processes the raft messages and reads in box.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

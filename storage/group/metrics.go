@@ -6,36 +6,34 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// counts are the numbers behind the metrics. They are added to once for many
-// requests where that is possible, and read when somebody asks.
+// counts holds the values of the metrics. They are updated per batch where possible, and read at
+// scrape time.
 type counts struct {
-	// evaluated counts the requests that were evaluated here, committed those whose
-	// entries were applied, and lost those whose outcome is not known because the
-	// epoch has ended; refused counts the entries that raft did not take.
-	// abandoned counts those whose callers have not waited for the outcome.
+	// evaluated counts the requests evaluated here, committed those whose entries were applied,
+	// lost those whose outcome is unknown because the epoch ended, and abandoned those whose
+	// callers stopped waiting. refused counts the entries that raft dropped.
 	evaluated, committed, lost, refused, abandoned atomic.Int64
 	leaderChanges, fences                          atomic.Int64
-	// worked grows while something takes long to evaluate.
+	// worked increases during a long evaluation.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
-	// restoring counts the snapshots that are being put into the state.
+	// restoring counts the snapshots that are being restored.
 	restoring atomic.Int64
 }
 
-// Worked returns a number that grows while a request takes long to evaluate.
+// Worked returns a counter that increases during a long evaluation.
 func (g *Group) Worked() int64 { return g.counts.worked.Load() }
 
 // Refused returns how many entries raft has refused to log.
 func (g *Group) Refused() int64 { return g.counts.refused.Load() }
 
-// LeaderChanges returns how often another replica than the last was seen to lead.
+// LeaderChanges returns the number of leader changes seen.
 func (g *Group) LeaderChanges() int64 { return g.counts.leaderChanges.Load() }
 
-// Restoring returns how many snapshots are being put into the state.
+// Restoring returns the number of snapshots that are being restored.
 func (g *Group) Restoring() int64 { return g.counts.restoring.Load() }
 
-// Failed returns how many requests have failed on their way into the log, or were
-// given up.
+// Failed returns the number of requests that were lost or abandoned.
 func (g *Group) Failed() int64 { return g.counts.lost.Load() + g.counts.abandoned.Load() }
 
 // InFlight returns how many entries were proposed here and are not applied yet.
@@ -51,14 +49,14 @@ type Collector struct {
 	descs  []collected
 }
 
-// collected is one metric, with what it is of a group.
+// collected is one metric and the function that computes it.
 type collected struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(*sample) float64
 }
 
-// sample is what is asked of a group once for all metrics.
+// sample is the state of a group, read once for all metrics.
 type sample struct {
 	*Group
 	status         Status
@@ -68,8 +66,7 @@ type sample struct {
 	flying, flight int
 }
 
-// NewCollector returns a collector of groups, which have the names of the same
-// places.
+// NewCollector returns a collector for groups. names[i] is the name of groups[i].
 func NewCollector(names []string, groups []*Group) *Collector {
 	c := &Collector{names: names, groups: groups}
 	add := func(kind prometheus.ValueType, name, help string, value func(*sample) float64) {
@@ -143,7 +140,7 @@ func (c *Collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *Collector) Collect(ch chan<- prometheus.Metric) {
 	for i, g := range c.groups {
-		// Applied first: what is applied is committed.
+		// Read the applied index first, so that it does not exceed the commit index.
 		s := sample{Group: g, applied: g.AppliedIndex(), status: g.Status()}
 		s.first, s.entries, s.tailBytes = g.cfg.Log.size()
 		s.flying, s.flight = g.applier.flight.size()

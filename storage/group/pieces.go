@@ -10,36 +10,35 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A request may change more than a message between members holds, or than others should
-// wait for. Its entry goes into the log in pieces then, each an entry for raft, of the same
-// epoch and number, and is applied with the last of them (docs/protocol.md, 2).
+// A request may change more than fits in a message between members, or more than other groups
+// should wait for. Its entry is then cut into pieces. Each piece is a raft entry with the same
+// epoch and number, and the change is applied with the last one (docs/protocol.md, 2).
 
 const (
-	// defaultPieceBytes is how many bytes of an entry a piece has, before compression.
+	// defaultPieceBytes is the uncompressed size of a piece.
 	defaultPieceBytes = 1 << 20
-	// wholePieces is how many pieces an entry may be long and still be one: what a
-	// request says itself seldom is more.
+	// An entry up to the size of wholePieces pieces is not cut. A request itself is rarely larger.
 	wholePieces = 4
-	// maxFedBytes bounds the pieces that raft has and that are not applied. It is time
-	// for which entries of other groups wait for the disk and the network.
+	// maxFedBytes limits the pieces that are proposed and not applied. Entries of other groups wait
+	// behind them for the disk and the network.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes bounds what one request may change, which is in memory several times
-	// while it is on its way. maxWholeBytes is the bound where entries can't come in
-	// pieces: less than a message between members holds.
+	// maxChangeBytes limits the changes of one request, which are in memory several times over
+	// while in flight. maxWholeBytes is the limit if entries cannot be cut; it fits in a message
+	// between members.
 	maxChangeBytes = 1 << 30
 	maxWholeBytes  = 48 << 20
 )
 
 var (
-	// ErrTooLarge says that one request would change too much. It had no effect.
+	// ErrTooLarge means that a request would change too much. It had no effect.
 	ErrTooLarge = errors.New("group: one request may change keys and values of 1 GiB at most")
-	// ErrTooLargeYet says that one request would change too much for the members of an
-	// older version. It had no effect.
+	// ErrTooLargeYet means that a request would change too much for members of an older version. It
+	// had no effect.
 	ErrTooLargeYet = errors.New("group: one request may change keys and values of 48 MiB at most " +
 		"until all members are of this version")
 )
 
-// Limits returns how much one request may change, where formats may be written.
+// Limits returns the limits of one request at a format level.
 func Limits(formats Formats) evaluate.Limits {
 	switch {
 	case formats >= BulkFormats:
@@ -51,16 +50,16 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed is how many keys a request may delete that the log names one by one: to evaluate and to
-// apply them takes some tens of milliseconds.
+// maxListed is the number of deleted keys up to which an entry lists them one by one. Evaluating
+// and applying that many takes some tens of milliseconds.
 const maxListed = 2048
 
-// isLong says whether an entry of so many bytes goes in pieces.
+// isLong reports whether an entry of the given size is cut into pieces.
 func (g *Group) isLong(bytes int) bool {
 	return bytes > wholePieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
 }
 
-// cut puts all pieces of an entry into flight but the last, which it returns.
+// cut splits an entry into pieces. It proposes all but the last, which it returns.
 func (g *Group) cut(e flying) flying {
 	g.cfg.Logger.Info("a request changes so much that it is logged in pieces", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
@@ -83,8 +82,7 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces returns the entry whose pieces these are. It has no bound of its own: see
-// decompress.
+// joinPieces reassembles an entry from its pieces. Like decompress, it has no size limit.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {
@@ -109,8 +107,8 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	return decodeEntry(data)
 }
 
-// addPiece takes a piece, or the end, of the entry that comes next. ok is false unless the
-// entry is whole with it.
+// addPiece stages a piece of the next entry. For the last piece it returns the whole entry and
+// true.
 func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)
@@ -125,7 +123,7 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	return whole, true, batch.Unstage()
 }
 
-// isEnd says whether data is that of the last piece of an entry.
+// isEnd reports whether data is the last piece of an entry.
 func isEnd(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindEnd
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Proposal is one request on its way through a group. Do makes one and waits. Who does not wait
-// Sets one, gives it to DoAsync with others, and is told of the outcome: those that one commit has
-// answered are told together.
+// Proposal is one request on its way through a group. Do creates one and waits for it. An
+// asynchronous caller calls Set and passes a batch of proposals to DoAsync. Its Listener then
+// receives the outcomes, batched by commit.
 type Proposal struct {
-	// Caller is whose request it is.
+	// Caller is opaque data of the caller.
 	Caller any
-	// Executor is who is given it.
+	// Executor is the group or forwarder that has the proposal.
 	Executor Executor
-	// Op is what is asked for.
+	// Op is the request.
 	Op evaluate.Op
 
 	ctx  context.Context
@@ -30,42 +30,42 @@ type Proposal struct {
 	trace *tracing.Request
 }
 
-// Executor is who has taken a Proposal: a Group, or who passes it on to another member.
+// Executor executes a Proposal: it is a Group, or forwards to another member.
 type Executor interface {
-	// Abandoned is told that the caller does not wait for the outcome any more.
+	// Abandoned is called when the caller stops waiting for the outcome.
 	Abandoned()
 }
 
-// Listener is told of the outcomes of proposals.
+// Listener receives the outcomes of proposals.
 type Listener interface {
-	// Finished is given those that were answered together. It may not wait for anything.
+	// Finished receives proposals that were answered together. It must not block.
 	Finished(ps []*Proposal)
 }
 
-// Set says what is asked for, and who is told, which must be comparable.
+// Set initializes the proposal with a request and its listener, which must be comparable.
 func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
 	*p = Proposal{Caller: p.Caller, Executor: p.Executor, Op: op, ctx: ctx, size: evaluate.Size(op), listener: listener}
 }
 
-// Context is what Set was given.
+// Context returns the context passed to Set.
 func (p *Proposal) Context() context.Context { return p.ctx }
 
-// Size is about how long the request is.
+// Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome is what Do returns, but that ctx does not end it: a caller who waits no more says so
-// (GiveUp), and may be told all the same.
-// REQUIRES: the caller was told.
+// Outcome returns the result as Do would. Unlike Do, a proposal does not finish when its context
+// ends: the caller calls GiveUp, and may still be notified. REQUIRES: the listener has received the
+// proposal.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp counts a request whose caller does not wait for the outcome any more. If its context
-// has ended before it is evaluated, it has no effect.
+// GiveUp records that the caller has stopped waiting. A request has no effect if its context ends
+// before it is evaluated.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
 // Abandoned implements Executor.
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
-// Answer sets the outcome of a proposal that no Group has. Notify has to follow.
+// Answer sets the outcome of a proposal that is not in a Group. The caller must then call Notify.
 func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
 
 func (p *Proposal) fail(err error) {
@@ -73,9 +73,9 @@ func (p *Proposal) fail(err error) {
 	finish(p)
 }
 
-// Do evaluates, logs and applies a request and returns its answer. The error is
-// one of evaluation (nothing was changed), one of this package's, or ctx's: then
-// whether the request takes effect is not known.
+// Do evaluates, logs and applies a request, and returns its answer. After an error of evaluation
+// nothing has changed. After an error of ctx the request may or may not take effect. This package's
+// errors document which applies.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Op: op, ctx: ctx, size: evaluate.Size(op), done: make(chan struct{})}
 	g.DoAsync([]*Proposal{p})
@@ -88,8 +88,7 @@ func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error)
 	}
 }
 
-// DoAsync begins requests that come together. Those that the group does not take are answered
-// before it returns.
+// DoAsync submits a batch of requests. Those that the group refuses are answered before it returns.
 func (g *Group) DoAsync(ps []*Proposal) {
 	if g.cfg.Traced {
 		for _, p := range ps {
@@ -121,10 +120,11 @@ func (g *Group) DoAsync(ps []*Proposal) {
 	finish(ps[taken:]...)
 }
 
-// finish tells those who wait for proposals that res and err are set.
+// finish signals that the proposals' res and err are set.
 func finish(ps ...*Proposal) { Notify(finishNow(nil, ps)) }
 
-// finishNow is finish, but that it adds those to later who are to be told by Notify.
+// finishNow wakes the blocked callers of ps. It appends the proposals that have a listener to
+// later, for Notify.
 func finishNow(later, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {
@@ -136,7 +136,7 @@ func finishNow(later, ps []*Proposal) []*Proposal {
 	return later
 }
 
-// Notify tells those who do not wait of outcomes, each of its own together.
+// Notify passes proposals to their listeners, with one call per listener.
 func Notify(ps []*Proposal) {
 	for len(ps) > 0 {
 		listener := ps[0].listener
@@ -144,7 +144,7 @@ func Notify(ps []*Proposal) {
 		for n < len(ps) && ps[n].listener == listener {
 			n++
 		}
-		if n == len(ps) { // most often
+		if n == len(ps) { // the common case
 			listener.Finished(ps)
 			return
 		}

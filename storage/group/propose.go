@@ -9,34 +9,31 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// seqState is what the loop knows of this member as the sequencer (docs/protocol.md, 3).
+// seqState is the loop's state as the sequencer (docs/protocol.md, 3).
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
 	epoch uint64
-	// fenced says that the group has applied the epoch's fence; begun, that
-	// requests are evaluated.
+	// fenced is set once the group has applied the epoch's fence, and begun once it may evaluate requests.
 	fenced, begun bool
-	// number is the last entry's.
+	// number is the number of the last proposed entry.
 	number uint64
-	// hold is called once nothing is in flight, and evaluation rests until the
-	// release: held.
+	// hold is the callback of Hold, to be called once nothing is in flight. held is set from then until Release.
 	hold func()
 	held bool
-	// turn says that what waits has its turn before the group is held again: holds may
-	// follow one another without end.
+	// turn is set after a Release, so that queued requests get a turn before the next hold. Otherwise a series of holds
+	// could starve them.
 	turn bool
-	// drain holds evaluation up until nothing is in flight.
+	// drain pauses evaluation until nothing is in flight.
 	drain bool
-	// lead and term are raft's as of when everything in flight was proposed last;
-	// quiet counts the ticks since anything of it was applied.
+	// lead and term are raft's leader and term when the entries in flight were last proposed. quiet counts the ticks
+	// since one of them was applied.
 	lead, term uint64
 	quiet      int
-	// dropped says that raft did not take a proposal, which is still to be made.
+	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
 }
 
-// Fence begins an epoch of this member: the group is fenced with epoch, which
-// Observer.Fenced tells.
+// Fence begins an epoch of this member by proposing its fence. Observer.Fenced reports when that is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {
@@ -48,9 +45,8 @@ func (g *Group) Fence(epoch uint64) {
 	})
 }
 
-// Begin lets the group evaluate requests.
-// REQUIRES: the group is fenced with this epoch, and nothing that was decided
-// for it is missing.
+// Begin lets the group evaluate requests. REQUIRES: the group is fenced with this epoch, and has completed all
+// decisions.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -62,8 +58,8 @@ func (g *Group) Begin(epoch uint64) {
 	})
 }
 
-// End ends this member's epoch, if there is one. What waits for an entry is
-// answered with ErrLeaderChanged, what was not evaluated with ErrNotSequencer.
+// End ends this member's epoch, if any. Requests in flight fail with ErrLeaderChanged, and queued ones with
+// ErrNotSequencer.
 func (g *Group) End() { g.post(func() { g.endEpoch(ErrLeaderChanged) }) }
 
 func (g *Group) endEpoch(err error) {
@@ -85,8 +81,7 @@ func (g *Group) failQueue(err error) {
 	g.queue = g.queue[:0]
 }
 
-// Hold stops evaluation and calls fn, in the loop, once nothing is in flight.
-// REQUIRES: the group is not held.
+// Hold pauses evaluation and calls fn on the loop once nothing is in flight. REQUIRES: the group is not held.
 func (g *Group) Hold(epoch uint64, fn func()) {
 	g.post(func() {
 		if g.seq.epoch == epoch {
@@ -96,8 +91,7 @@ func (g *Group) Hold(epoch uint64, fn func()) {
 	})
 }
 
-// Release lets a group that is held evaluate again, on what is applied now, or one
-// that is not held yet go on.
+// Release resumes evaluation, on the state as it is applied now. It also cancels a Hold that has not taken effect yet.
 func (g *Group) Release(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -111,10 +105,9 @@ func (g *Group) Release(epoch uint64) {
 	})
 }
 
-// Submit proposes an entry that another than the group's evaluator has made; id
-// is that of the decision that is completed, and others are a decision's. applied is called
-// in the loop with the entry's index; if the epoch ends before, it is not.
-// REQUIRES: the group is held, or is fenced and not begun.
+// Submit proposes an entry that was evaluated elsewhere. For a completion, id is the decision's ID. For a decision,
+// others holds the effects on the other groups. applied is called on the loop with the entry's index, unless the epoch
+// ends first. REQUIRES: the group is held, or is fenced and not begun.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, others []byte, applied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -126,9 +119,9 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, others []byt
 	})
 }
 
-// Mark proposes an entry that changes nothing, and calls applied in the loop when it is applied. If the
-// epoch ends before, or has not begun, it does not. A member that has the entry in its log knows after a crash
-// that all entries applied here before the call are committed.
+// Mark proposes an empty entry, and calls applied on the loop when it is applied. It does not call it if the epoch has
+// not begun or ends first. A member that has the entry in its log knows after a crash that all entries applied here
+// before the call are committed.
 func (g *Group) Mark(applied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -138,8 +131,8 @@ func (g *Group) Mark(applied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(flying{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The group's leader sends its commit index with the entry. A new one may not know yet what is
-			// committed, unless it has committed an entry of its own term before.
+			// The leader sends its commit index with the entry. A new leader may not know the commit index until it has
+			// committed an entry of its own term, so try again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != known {
 				g.Mark(applied)
 				return
@@ -151,7 +144,7 @@ func (g *Group) Mark(applied func()) {
 
 func (g *Group) proposeFence() {
 	e := entry{kind: KindFence, epoch: g.seq.epoch}
-	// If raft does not take it now, it will at a later tick.
+	// If raft drops it, tick proposes it again.
 	_ = g.rn.Propose(e.encode())
 }
 
@@ -170,8 +163,7 @@ func (g *Group) propose(e flying) {
 	g.feed()
 }
 
-// feed gives raft what is in flight and it was not given yet, in order, and as much as it
-// should have now.
+// feed proposes the entries in flight that raft does not have yet, in order and up to the limit for pieces.
 func (g *Group) feed() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -188,9 +180,8 @@ func (g *Group) feed() {
 	}
 }
 
-// proposeAgain proposes everything in flight once more where it may have been
-// lost: the group's leader has changed, or nothing of it has come for long.
-// What was not lost is dropped the second time (docs/protocol.md, 2).
+// proposeAgain proposes all entries in flight again if they may be lost, because the leader has changed or none was
+// applied for a while. Replicas drop the duplicates (docs/protocol.md, 2).
 func (g *Group) proposeAgain() {
 	n, _ := g.applier.flight.size()
 	if n == 0 {
@@ -212,15 +203,15 @@ func (g *Group) proposeAgain() {
 // count as lost.
 const quietTicks = 3
 
-// Bounds of what is in flight in one group. A leader's log takes one entry at a
-// time anyway; the first is for entries that go to another leader.
+// Limits on the entries in flight per group. maxForwarded applies if another member leads; a leader appends one entry
+// at a time anyway.
 const (
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
 )
 
-// room says whether another entry may be evaluated now.
+// room reports whether another entry may be evaluated now.
 func (g *Group) room() bool {
 	n, bytes := g.applier.flight.size()
 	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.waits() {
@@ -232,8 +223,8 @@ func (g *Group) room() bool {
 	return n < maxForwarded
 }
 
-// dropAbandoned removes requests from the queue for which nobody waits any more. While
-// evaluation makes no progress they would fill it. It looks each time the queue has doubled.
+// dropAbandoned removes the requests whose context has ended from the queue, which they would otherwise fill while
+// evaluation is stalled. It scans the queue each time that has doubled.
 func (g *Group) dropAbandoned() {
 	const few = 64
 	g.kept = min(g.kept, len(g.queue))
@@ -253,12 +244,12 @@ func (g *Group) dropAbandoned() {
 	g.queue, g.kept = kept, len(kept)
 }
 
-// evaluate evaluates what waits in the queue, as far as this replica may now.
+// evaluate evaluates queued requests for as long as this replica may.
 func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
 	}
-	// Requests that change nothing need no entry, and leave the room for one to those behind.
+	// A batch that changes nothing needs no entry, so the next batch can follow at once.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.turn) && !g.seq.drain && len(g.queue) > 0 && g.room() {
 		if g.seq.hold != nil {
 			g.seq.turn = false
@@ -271,11 +262,11 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is how long a request is for which there is no memory in advance, if its entry has no
-// other: that would be cleared first, and to append its value takes as much as it needs.
+// largeRequest is the size from which the buffer for a single request is not allocated in advance. make would zero it,
+// and appending the value allocates enough.
 const largeRequest = 32 << 10
 
-// evaluateEntry turns what waits in the queue into one entry and proposes it.
+// evaluateEntry evaluates queued requests into one entry and proposes it.
 func (g *Group) evaluateEntry() {
 	number := g.seq.number + 1
 	size := 0
@@ -294,10 +285,10 @@ func (g *Group) evaluateEntry() {
 	var changed []*Proposal
 	for _, p := range g.queue[:n] {
 		if g.eval.Len() > maxEntryBytes {
-			break // a request may say little and change much
+			break // A small request may cause large effects.
 		}
 		if p.ctx.Err() != nil {
-			// Nobody waits for it any more, and it has had no effect.
+			// The caller has given up, and the request has had no effect.
 			p.fail(p.ctx.Err())
 			taken++
 			continue
@@ -341,17 +332,16 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isForAsker says whether an error tells the caller to try the request in another way. Such
-// an answer need not wait for what is in flight.
+// isForAsker reports whether an error tells the caller to retry the request in another way. Such an answer need not
+// wait for the entries in flight.
 func isForAsker(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing, once the epoch is
-// confirmed and everything that they saw is applied. That an entry in flight was
-// committed later on would not confirm it: another sequencer may have begun
-// before that, and acknowledged what these requests have not seen.
+// answerUnchanged answers requests that changed nothing, once the epoch is confirmed and everything that they saw is
+// applied. The commit of an entry in flight does not confirm the epoch: another sequencer may have begun earlier, and
+// acknowledged writes that these requests have not seen.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -378,8 +368,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	})
 }
 
-// unconfirmed are requests that changed nothing and wait until the epoch that
-// they were evaluated in is confirmed.
+// unconfirmed holds requests that changed nothing and wait for the confirmation of their epoch.
 type unconfirmed struct{ proposals []*Proposal }
 
 func (u *unconfirmed) fail(err error) {
@@ -388,7 +377,7 @@ func (u *unconfirmed) fail(err error) {
 	}
 }
 
-// answerApplied answers requests once everything that is in flight is applied.
+// answerApplied answers requests once all entries in flight are applied.
 func (g *Group) answerApplied(ps []*Proposal) {
 	if len(ps) == 0 || g.applier.flight.wait(ps) {
 		return
@@ -397,7 +386,7 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	finish(ps...)
 }
 
-// drained lets evaluation, or a hold, go on when nothing is in flight any more.
+// drained resumes evaluation, or starts a pending hold, if nothing is in flight.
 func (g *Group) drained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

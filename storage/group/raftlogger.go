@@ -5,8 +5,8 @@ import (
 	"log/slog"
 )
 
-// raftLogger passes raft's messages on, a level lower than raft has them: what
-// is news to raft's developers is not to an operator.
+// raftLogger adapts raft's logging to slog. It logs raft's info messages at debug level, because
+// they do not concern operators.
 type raftLogger struct{ log *slog.Logger }
 
 func (l raftLogger) Debug(v ...any)            {}
@@ -21,8 +21,7 @@ func (l raftLogger) Error(v ...any) { l.log.Error("raft", "message", fmt.Sprint(
 
 func (l raftLogger) Errorf(f string, v ...any) { l.log.Error("raft", "message", fmt.Sprintf(f, v...)) }
 
-// Raft calls these when its own invariants do not hold: going on would risk the
-// data.
+// Raft calls these when its invariants are violated. Continuing would risk the data.
 func (l raftLogger) Fatal(v ...any)            { panic(fmt.Sprint(v...)) }
 func (l raftLogger) Fatalf(f string, v ...any) { panic(fmt.Sprintf(f, v...)) }
 func (l raftLogger) Panic(v ...any)            { panic(fmt.Sprint(v...)) }

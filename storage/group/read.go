@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// read waits until this replica's lead is confirmed.
+// read is a request to confirm that this replica leads.
 type read struct{ answer func(error) }
 
 func (r *read) finish(g *Group, err error) {
@@ -14,26 +14,25 @@ func (r *read) finish(g *Group, err error) {
 	r.answer(err)
 }
 
-// readQueue batches confirmations: those that come while one is under way share
-// the next (Ongaro, "Consensus: Bridging Theory and Practice", 6.4). It belongs
-// to the loop.
+// readQueue batches confirmations: reads that arrive during one round share the next (Ongaro,
+// "Consensus: Bridging Theory and Practice", 6.4). The loop owns it.
 type readQueue struct {
 	waiting []*read
-	// asked is under way, named by number, for so many ticks.
+	// asked holds the reads of the current round. number identifies the round, and ticks is its
+	// age.
 	asked  []*read
 	number uint64
 	ticks  int
 }
 
-// leaderChanged ends what waits: another leader's confirmation is none.
+// leaderChanged fails all reads if this replica no longer leads.
 func (q *readQueue) leaderChanged(g *Group) {
 	if g.role != raft.StateLeader {
 		q.fail(g, ErrNotSequencer)
 	}
 }
 
-// tick asks again what was not answered for so many ticks: the question, or the
-// answer, may have been lost on its way.
+// tick repeats a round that is unanswered after limit ticks, because its messages may be lost.
 func (q *readQueue) tick(limit int) {
 	if q.ticks++; q.ticks > limit {
 		q.waiting = append(q.asked, q.waiting...)
@@ -41,7 +40,7 @@ func (q *readQueue) tick(limit int) {
 	}
 }
 
-// serve asks for the next confirmation.
+// serve starts the next round.
 func (q *readQueue) serve(g *Group) {
 	if len(q.waiting) == 0 || len(q.asked) > 0 {
 		return

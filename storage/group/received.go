@@ -8,8 +8,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Step takes a raft message of another member. It drops messages that only this replica may send
-// itself, and those that raft would not take without a panic.
+// Step passes a raft message from another member to the group. It drops local message types, and
+// messages that would make raft panic.
 func (g *Group) Step(m *raftpb.Message) {
 	if raft.IsLocalMsg(m.GetType()) || m.GetType() == raftpb.MsgSnap {
 		return
@@ -24,11 +24,11 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errNothing = errors.New("it proposes nothing")
 	errForSelf = errors.New("a replica sends it only to itself")
-	// errLent is about an entry of a version that could send what stands for its data (lent.go).
+	// errLent rejects a placeholder, which an older version could send (lent.go).
 	errLent = errors.New("an entry lacks its data")
 )
 
-// check returns an error if raft can't rely on what a message has.
+// check returns an error if a message is not safe to pass to raft.
 func check(m *raftpb.Message) error {
 	switch m.GetType() { //nolint:exhaustive // Raft looks at the others itself.
 	case raftpb.MsgApp:
@@ -41,7 +41,7 @@ func check(m *raftpb.Message) error {
 	return nil
 }
 
-// checkAppend returns an error unless the entries follow each other in their indexes and terms.
+// checkAppend returns an error unless the entries have consecutive indexes and valid terms.
 func checkAppend(m *raftpb.Message) error {
 	index, term := m.GetIndex(), m.GetLogTerm()
 	for _, e := range m.GetEntries() {

@@ -11,22 +11,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// A replica is given a snapshot in two databases, in this order:
+// A snapshot is restored in two steps:
 //
-//  1. The rows replace the state, with the mark of mvcc.Store.Restored.
-//  2. The log is restarted: one synced batch drops all entries, those behind the
-//     snapshot too, and has the log begin behind it.
+//  1. Its rows replace the state, together with the marker that mvcc.Store.Restored returns.
+//  2. The log is restarted: one synced write drops all entries, even those after the snapshot, and
+//     makes the log begin after the snapshot.
 //
-// Entries of before can't go on behind the snapshot: raft restores one only if
-// the log does not have its last entry, so that what follows there is of another
-// leader and was never committed. Raft hands out no entries to apply in between,
-// so that a state which is still where the mark says that it was ingested may
-// have a log that was not restarted; a crash has come between 1 and 2 then, and
-// finishRestore does 2. Whatever else is behind the state is damage.
+// No old entry can follow the snapshot. Raft restores one only if the log lacks its last entry, so
+// any later entries are from another leader and were never committed.
+//
+// Raft hands out no entries to apply between the two steps. So if the state is still at the marker
+// and the log does not match it, the member crashed between the steps, and finishRestore does step
+// 2. Any other log that lags its state is damaged.
 
-// BeginEmpty gives an empty log the beginning that is before the first entry, as
-// the log of a replica has it that is to be given a snapshot. It does nothing if
-// the log has begun.
+// BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
+// does nothing if the log has begun.
 func (l *Log) BeginEmpty() error {
 	if l.begun {
 		return nil
@@ -34,8 +33,8 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore restarts the log behind a state that was ingested, if a crash has
-// kept that from being done. To be called before start.
+// finishRestore restarts the log after an ingested snapshot, if a crash prevented that. It must be
+// called before start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()
 	if err != nil {
@@ -46,10 +45,10 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A log that was never begun was lost, and with it whom this replica has voted
-	// for. That of one that is given snapshots has begun (BeginEmpty).
+	// A replica that receives snapshots has begun its log (BeginEmpty). So a log that has not begun
+	// was lost, and the replica's vote with it.
 	if !l.begun || index < l.truncated {
-		return nil // start says that it is damage
+		return nil // start reports the damage.
 	}
 	got, err := l.termLocked(index)
 	switch {
@@ -60,8 +59,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	case index == l.truncated:
 		return fmt.Errorf("group: the data directory is damaged: entry %d is of term %d in the state, of term %d in the log", index, term, got)
 	}
-	// The term may have been learned with the snapshot. A replica that has not
-	// voted in it yet does nobody harm by having come to it.
+	// The term may have come with the snapshot. Adopting it is safe, because the replica has not
+	// voted in it.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
 		hard.Term, hard.Vote = &term, nil
@@ -78,8 +77,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart keeps the log from being truncated until it is restarted: the
-// truncation would move its beginning back if it was written after the restart.
+// beginRestart blocks truncation until the log is restarted. A truncation written after the restart
+// would move the log's beginning back.
 func (l *Log) beginRestart() {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
@@ -94,23 +93,22 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.terms = []termRun{{index, term}}
 	l.tail, l.tailSize = nil, 0
 	l.sizes = []sizeMark{{index, l.bytes}}
-	// Raft asks for nothing before the snapshot, of which it will be told.
+	// Raft requests no entries from before the snapshot.
 	l.applied, l.known = max(l.applied, index), max(l.known, index)
 	l.restarting = false
 }
 
-// setSnapshotSource has Snapshot say what source does: up to which entry a
-// snapshot that is sent now has the state, and the configuration there. Raft's
-// loop calls it, so that it must not block; nobody changes what it returns. To be
-// called before raft reads the log.
+// setSnapshotSource sets the function that tells Snapshot the index, term and configuration of a
+// snapshot that could be sent now. source runs on the loop and must not block, and its results must
+// not be modified. It must be set before raft reads the log.
 func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.ConfState)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.source = source
 }
 
-// Snapshot implements raft.Storage. It says what could be sent, which has no
-// data: the rows are sent beside raft, and may be newer.
+// Snapshot implements raft.Storage. The result has only metadata: the rows are sent outside raft,
+// and may be newer.
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	l.mu.Lock()
 	source := l.source
@@ -121,7 +119,7 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	index, term, conf := source()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// One that ends before the log begins leads nowhere.
+	// A snapshot that ends before the log begins is useless.
 	if index == 0 || index < l.truncated || conf == nil {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}

@@ -25,11 +25,11 @@ const (
 	tableTruncated = 't'
 )
 
-// RowLogs are the logs in a Pebble with a write-ahead log. A data directory has them if it was
-// made before there was LogFileFormats, until every member reads that.
+// RowLogs stores raft logs as rows in Pebble, with its write-ahead log. A data directory from
+// before LogFileFormats uses it until every member supports that level.
 type RowLogs struct{ db *engine.DB }
 
-// NewRowLogs returns the logs that db has.
+// NewRowLogs returns the logs stored in db.
 func NewRowLogs(db *engine.DB) RowLogs { return RowLogs{db} }
 
 func logKey(g mvcc.GroupID, table byte) []byte { return []byte{byte(g >> 8), byte(g), table, 0} }
@@ -110,7 +110,7 @@ func decodeLogRow(it *engine.Iterator) (*raftpb.Entry, error) {
 	}, nil
 }
 
-// errEnough ends each.
+// errEnough stops each early.
 var errEnough = errors.New("enough")
 
 // Read implements Logs.
@@ -134,7 +134,7 @@ func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool
 	return err
 }
 
-// Behind implements Logs: an entry keeps nothing else.
+// Behind implements Logs. A row pins no other data.
 func (r RowLogs) Behind(mvcc.GroupID, uint64) int64 { return 0 }
 
 // Write implements Logs.
@@ -173,8 +173,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	if len(c.Entries) == 0 {
 		return nil
 	}
-	// A new leader's entries end those of the one before, some of which may be
-	// in this very batch.
+	// A new leader's entries replace the old leader's, some of which may be in this batch.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err
@@ -195,7 +194,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	return nil
 }
 
-// dropRows drops the entries up to an index, and has the log begin behind p.
+// dropRows drops the entries up to upTo, and makes the log begin after p.
 func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
 	upper := logKey(g, tableEntry+1)
 	if upTo != ^uint64(0) {

@@ -8,25 +8,25 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Rows are a group's rows that have come with a snapshot, not yet in the state.
+// Rows holds the received rows of a snapshot, which are not in the state yet.
 type Rows interface {
-	// Floor is the revision below which versions may be missing in them.
+	// Floor returns the revision below which they may lack versions.
 	Floor() int64
-	// Commit puts them into the store, durably, in place of what there was.
+	// Commit durably replaces the group's state with them.
 	Commit() error
-	// Drop forgets them. It may follow Commit.
+	// Drop discards them. It may follow Commit.
 	Drop()
 }
 
-// Incoming is a snapshot that has come.
+// Incoming is a received snapshot.
 type Incoming struct {
-	// Message is raft's, of type MsgSnap; its metadata is that of Rows.
+	// Message is the MsgSnap. Its metadata describes Rows.
 	Message *raftpb.Message
 	Rows    Rows
 }
 
-// snapshotSource names a snapshot that could be sent: of what is applied, or of
-// anything newer by the time that it is sent. For the loop.
+// snapshotSource describes a snapshot of the applied state. The one that is sent may be newer. It
+// runs on the loop.
 func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	index = g.applier.index.Load()
 	term, err := g.cfg.Log.Term(index)
@@ -36,9 +36,9 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// unreadable is called in the loop when raft cannot read entries of the log from index on. It returns
-// the only error that raft takes without a panic. If the entries are applied here, another member needs
-// them, and gets a snapshot instead. If not, this replica cannot go on.
+// unreadable is called on the loop when raft cannot read entries of the log from index on. It
+// returns the only error that raft accepts without a panic. If the entries are applied here,
+// another member needs them, and gets a snapshot instead. If not, this replica cannot continue.
 func (g *Group) unreadable(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		g.cfg.Fatal(err)
@@ -48,13 +48,14 @@ func (g *Group) unreadable(index uint64, err error) error {
 	return raft.ErrCompacted
 }
 
-// StepSnapshot takes a snapshot of another member, and Rows with it.
+// StepSnapshot passes a snapshot from another member to the group, which takes ownership of its
+// Rows.
 func (g *Group) StepSnapshot(in *Incoming) {
 	err := g.inbox.call(func() {
 		g.incoming = append(g.incoming, in)
 		g.step(in.Message)
 		g.handleReady()
-		// What raft did not want is old.
+		// Raft has rejected the remaining snapshots as stale.
 		for _, in := range g.incoming {
 			in.Rows.Drop()
 		}
@@ -73,7 +74,7 @@ func (g *Group) restore(m *raftpb.Message) {
 			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
-				g.appends = append(g.appends, m) // its place in the log
+				g.appends = append(g.appends, m) // Keeps its place among the log writes.
 			}
 			g.counts.restoring.Add(1)
 			g.applier.submit(task{m, in})
@@ -83,10 +84,10 @@ func (g *Group) restore(m *raftpb.Message) {
 	panic(fmt.Sprintf("group: raft restores a snapshot at %d that has not come", index))
 }
 
-// restore puts a snapshot's rows in place of the state, and then begins the log
-// anew behind it: a crash in between finds the state ahead of the log.
+// restore replaces the state with a snapshot's rows, and then has the log restarted. A crash in
+// between leaves the state ahead of the log (restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// Nobody may read below the floor from before the rows can be seen.
+	// Reads below the floor must be refused before the rows become visible.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()
@@ -123,8 +124,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored returns an error unless the state has the entry and the configuration that raft knows
-// from the snapshot's message. At its next start the replica goes by the state.
+// checkRestored returns an error unless the state matches the index, term and configuration in the
+// snapshot's message. Raft uses the message now, but the state after a restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -142,9 +143,8 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	return nil
 }
 
-// restored begins the log behind a snapshot that is in the state, and lets go
-// what raft has asked of the log meanwhile, up to the next snapshot: it wants all of it
-// done in order.
+// restored restarts the log after a restored snapshot. It then releases the queued log writes up to
+// the next snapshot, because raft requires them in order.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -157,7 +157,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		next := g.appends[0]
 		g.appends = g.appends[1:]
 		if next.Snapshot != nil {
-			return // it is written when it is in the state, too
+			return // It is written once it is restored too.
 		}
 		g.log(next)
 	}
@@ -178,16 +178,16 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// TakeLead has this replica lead the group: its leader hands the lead over or,
-// if it is gone, another is elected at once.
+// TakeLead tries to make this replica the leader. It asks the leader for a transfer or, if that is
+// gone, starts an election at once.
 func (g *Group) TakeLead(gone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		switch {
 		case s.Lead == g.cfg.Replica:
 		case gone || s.Lead == raft.None:
-			// As if a leader had handed over: no pre-vote, and nobody waits to miss
-			// the leader first.
+			// Act as after a transfer: no pre-vote, and voters do not wait for the leader lease to
+			// expire.
 			g.step(&raftpb.Message{
 				Type: raftpb.MsgTimeoutNow.Enum(), From: &g.cfg.Replica, To: &g.cfg.Replica, Term: s.Term,
 			})
@@ -197,8 +197,8 @@ func (g *Group) TakeLead(gone bool) {
 	})
 }
 
-// GiveLead hands the lead to another member, if this replica leads and that one has nearly
-// the whole log.
+// GiveLead transfers the lead to another member, if this replica leads and the other has nearly the
+// whole log.
 func (g *Group) GiveLead(to uint64) {
 	g.post(func() {
 		if g.role == raft.StateLeader && g.isNear(to) {
@@ -207,8 +207,8 @@ func (g *Group) GiveLead(to uint64) {
 	})
 }
 
-// Lost tells that a member is gone for sure. If it leads, the group need not
-// wait out its election timeout; campaign says that this replica stands at once.
+// Lost reports that a member is certainly gone. If it was the leader, the group need not wait for
+// an election timeout. If campaign is set, this replica starts an election at once.
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader then sends it one message at a time.
@@ -229,17 +229,18 @@ func (g *Group) Lost(member uint64, campaign bool) {
 	})
 }
 
-// Progress says how far this replica, if it leads, knows another to be.
+// Progress is a leader's view of another replica.
 type Progress struct {
-	// Leads is false if this replica does not lead: the rest is of no meaning.
+	// Leads is false if this replica does not lead. The other fields are then meaningless.
 	Leads bool
-	// Match is the last entry that the other is known to have, Last the last here.
+	// Match is the last entry that the other replica is known to have, and Last the last local
+	// entry.
 	Match, Last uint64
-	// Active says that it was heard of within an election timeout.
+	// Active is set if it has answered within an election timeout.
 	Active bool
 }
 
-// Progress calls fn, in the loop, with what is known of each other replica.
+// Progress calls fn on the loop with the progress of each replica.
 func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 	return g.inbox.call(func() {
 		out := map[uint64]Progress{}

@@ -13,16 +13,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// ErrNoReplica says that a member has no replica of a group, or none any more.
+// ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: no replica")
 
-// forcedGuard is the guard of a change that was not proposed to anybody, and is true
-// wherever it is in the log.
+// forcedGuard is the guard of a change that MakeSole wrote without a proposal. It always holds.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// Others returns who may have a replica of the group besides member: by the configuration
-// of its state, which is in store, or by the log behind that. The error is ErrNoReplica if
-// member has none itself. To be called before the group is opened.
+// Others returns the other members that may have a replica, according to the state in store and the
+// log after it. It returns ErrNoReplica if member has none. It must be called before the group is
+// opened.
 func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
@@ -38,16 +37,16 @@ func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// MakeSole makes member the only replica of the group, without the others (Others), as of
-// the log's last entry. Everything that the log has counts as committed: who has lost the
-// others can't tell what was. It is durable when it returns.
+// MakeSole durably makes member the only replica of the group, by appending the removal of others
+// (see Others). All entries in the log count as committed, because without the others it is
+// impossible to tell which were.
 //
-// The others must never run again. To be called before the group is opened.
+// The others must never run again. MakeSole must be called before the group is opened.
 func (l *Log) MakeSole(member uint64, others []uint64) error {
 	l.mu.Lock()
 	last, term := l.last, l.hard.GetTerm()+1
 	l.mu.Unlock()
-	// A learner has to vote before the last of the others goes.
+	// A learner must become a voter before the last of the others is removed.
 	changes := []*raftpb.ConfChange{{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: &member}}
 	for _, id := range others {
 		changes = append(changes, &raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: &id})
@@ -72,9 +71,9 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 	return nil
 }
 
-// possibleReplicas returns who may have a replica: by the state's configuration, or by a
-// change of it in the log behind the state, whether or not that takes effect. It is
-// ErrNoReplica if the log has that member goes.
+// possibleReplicas returns the members in the state's configuration, and those that a later change
+// in the log adds, whether or not it takes effect. It returns ErrNoReplica if the log removes
+// member.
 func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]bool, error) {
 	row, err := store.ConfState()
 	if err != nil {

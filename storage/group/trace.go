@@ -2,15 +2,14 @@ package group
 
 import "github.com/pebbledash/pebbledash/pkg/tracing"
 
-// mark notes a step of those requests that are traced.
+// mark records a step of the traced requests.
 func mark(ps []*Proposal, s tracing.Step) {
 	for _, p := range ps {
 		p.trace.Mark(s)
 	}
 }
 
-// noteTraced notes that requests are proposed; those that are traced hear of it
-// when their entry is logged.
+// noteTraced marks the traced requests as proposed, and remembers them for logged.
 func (g *Group) noteTraced(ps []*Proposal) {
 	for _, p := range ps {
 		if p.trace != nil {
@@ -20,9 +19,9 @@ func (g *Group) noteTraced(ps []*Proposal) {
 	}
 }
 
-// logged is told that an append of entries is durable here. A leader's log takes
-// one append of its own entries at a time, so that everything that was proposed is
-// in it. What went to another leader is logged there: nothing is noted.
+// logged is called when an append of entries is durable. A leader appends its own entries one batch
+// at a time, so the append contains all proposed requests. Entries that were forwarded to another
+// leader are not marked.
 func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return

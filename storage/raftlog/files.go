@@ -16,72 +16,71 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// DefaultSegmentBytes is at which size the next segment is begun.
+// DefaultSegmentBytes is the size at which the next segment begins.
 const DefaultSegmentBytes = 16 << 20
 
 // Position is an entry's place in a group's log.
 type Position struct{ Index, Term uint64 }
 
-// Change is what a write does to the log of one group, in the order of the fields.
+// Change is a write to the log of one group. Its fields take effect in order.
 type Change struct {
 	Group mvcc.GroupID
-	// Restart, if not nil, drops all entries; the log begins behind it.
+	// Restart, if not nil, drops all entries; the log begins after it.
 	Restart *Position
 	// Truncate, if not nil, drops the entries up to it.
 	Truncate *Position
-	// Entries replace those from the index of the first on.
+	// Entries replace all entries from the index of the first on.
 	Entries []*raftpb.Entry
-	// HardState is raft's, as protobuf; nil if it stays as it is.
+	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the last entry that was written before.
+	// Before is the index of the last entry written before this change.
 	Before uint64
 }
 
-// Stored is what there is of a group's log besides its entries.
+// Stored is the state of a group's log, without its entries.
 type Stored struct {
-	// Begins is the entry that the log begins behind.
+	// Begins is the entry after which the log begins.
 	Begins    Position
 	HardState []byte
 }
 
-// Config of Files.
+// Config configures Files.
 type Config struct {
-	// Dir is the directory of the segments, which must be there.
+	// Dir is the directory of the segments. It must exist.
 	Dir string
 	FS  engine.FS
-	// SegmentBytes is DefaultSegmentBytes if it is 0.
+	// SegmentBytes defaults to DefaultSegmentBytes.
 	SegmentBytes int64
-	// ReadOnly says that nothing is written.
+	// ReadOnly opens the files without writing.
 	ReadOnly bool
-	// Fatal is called when a write has failed: what it was to write is not durable. The
-	// goroutine that was writing ends after Fatal returns. Fatal must not block.
-	// REQUIRES: not nil, or ReadOnly.
+	// Fatal is called when a write fails, so that its data is not durable. The writing goroutine exits after Fatal
+	// returns. Fatal must not block. It is required unless ReadOnly is set.
 	Fatal func(error)
 }
 
 // Files are the logs of all groups of a member.
 type Files struct {
 	cfg Config
-	// written counts the bytes of records, size those of all segments.
+	// written counts the bytes written, and size is the total size of the segments.
 	written, size atomic.Int64
 
-	// writing is held by who writes. mu may be taken after it. It guards the fields up to mu.
+	// writing serializes writers. It guards the fields up to mu, and is taken before mu.
 	writing sync.Mutex
 	// w writes to the newest segment. Its file is nil if there is none.
 	w recordWriter
-	// unsynced says that the last record was not synced.
+	// unsynced is set if the last record was not synced.
 	unsynced bool
 	failed   bool
-	// places are those of the entries of the record that is being written.
+	// places holds the locations of the entries in the current record.
 	places []place
 
-	// mu guards the fields below. Nothing is taken after it. No file operation may run while it is held: the
-	// goroutine that sends raft's heartbeats takes it, and must go on while the disk hangs. Changes need both
-	// writing and mu, so that each of them is enough to read.
+	// mu guards the fields below. No other lock is taken while it is held. No file operation may run while it is held:
+	// the goroutine that sends raft's heartbeats takes it, and must keep running while the disk hangs. Changes need
+	// both writing and mu, so either is enough for reading.
 	mu sync.Mutex
-	// segments are in the order of their numbers; the newest is the last.
+	// segments is sorted by number, the newest last.
 	segments []*segment
-	// groups are in the order of their numbers.
+	// groups is sorted by ID.
 	groups []*groupLog
 }
 
@@ -89,16 +88,15 @@ type Files struct {
 type groupLog struct {
 	Stored
 	id mvcc.GroupID
-	// dropped is up to where the disk says that entries were dropped.
+	// dropped is the truncated index as recorded on disk.
 	dropped uint64
-	// needs is the oldest segment that has an entry, as the disk says.
+	// needs is the oldest segment with an entry of the log as recorded on disk.
 	needs uint64
-	// entries are from Begins on, each in the segment of the one before or a newer one. One
-	// without a segment is not there.
+	// entries locates the entries after Begins. Their segment numbers never decrease. A missing entry has segment 0.
 	entries []place
 }
 
-// place says where an entry is.
+// place is the location of an entry.
 type place struct {
 	term    uint64
 	offset  int64
@@ -115,7 +113,7 @@ func (l *groupLog) lastTerm() uint64 {
 	return l.Begins.Term
 }
 
-// has says whether the log has the entry.
+// has reports whether the log has the entry.
 func (l *groupLog) has(index uint64) bool { return index > l.Begins.Index && index <= l.last() }
 
 func (l *groupLog) at(index uint64) place { return l.entries[index-l.Begins.Index-1] }
@@ -130,7 +128,7 @@ func (l *groupLog) truncate(p Position) {
 	}
 }
 
-// settle notes that the disk says what the log is.
+// settle records that the log on disk matches the log in memory.
 func (l *groupLog) settle() {
 	l.dropped, l.needs = l.Begins.Index, math.MaxUint64
 	if len(l.entries) > 0 {
@@ -138,8 +136,7 @@ func (l *groupLog) settle() {
 	}
 }
 
-// put adds an entry in the place of those from its index on. It returns an error if some are
-// missing before it.
+// put adds an entry, replacing those from its index on. It returns an error if that would leave a gap.
 func (l *groupLog) put(index uint64, p place) error {
 	if index <= l.Begins.Index || index > l.last()+1 {
 		return fmt.Errorf("entry %d of group %d follows those from %d to %d", index, l.id, l.Begins.Index+1, l.last())
@@ -160,8 +157,7 @@ func Open(cfg Config) (*Files, error) {
 	return f, nil
 }
 
-// Close closes the files.
-// REQUIRES: nobody uses them.
+// Close closes the files. REQUIRES: no other call is in progress.
 func (f *Files) Close() error {
 	var err error
 	if f.w.file != nil {
@@ -176,15 +172,15 @@ func (f *Files) Close() error {
 // Written returns how many bytes were written.
 func (f *Files) Written() int64 { return f.written.Load() }
 
-// Size returns how many bytes the segments have.
+// Size returns the total size of the segments.
 func (f *Files) Size() int64 { return f.size.Load() }
 
-// search returns where the log of a group is, or would be.
+// search returns the index in f.groups at which a group's log is or belongs.
 func (f *Files) search(id mvcc.GroupID) (i int, found bool) {
 	return slices.BinarySearchFunc(f.groups, id, func(l *groupLog, id mvcc.GroupID) int { return int(l.id) - int(id) })
 }
 
-// group returns the log of a group, and makes it if it is new.
+// group returns the log of a group, creating it if needed.
 func (f *Files) group(id mvcc.GroupID) *groupLog {
 	i, found := f.search(id)
 	if !found {
@@ -212,8 +208,7 @@ func (f *Files) Groups() []mvcc.GroupID {
 	return all
 }
 
-// Load calls entry for each entry that there is of a group's log, in their order. begun is
-// false if the log was never written.
+// Load calls entry for each entry of a group's log, in order. begun is false if the log was never written.
 func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s Stored, begun bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -229,8 +224,8 @@ func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s
 	return l.Stored, true, nil
 }
 
-// Behind returns how many bytes the segments have that can't be overwritten or removed as long as an
-// entry is kept. The newest one can't be in any case.
+// Behind returns the size of the segments that cannot be freed while an entry is kept. The newest segment does not
+// count, because it never can be.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -247,7 +242,7 @@ func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	return bytes
 }
 
-// Read calls fn for the entries from lo on, and before hi, until it returns false.
+// Read calls fn for the entries in [lo, hi) until it returns false.
 func (f *Files) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error {
 	for ; lo < hi; lo++ {
 		e, err := f.readEntry(g, lo)
@@ -282,8 +277,7 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	return e, nil
 }
 
-// hold returns where an entry is, in a segment that stays as it is until it is released: nobody
-// who writes waits for who reads.
+// hold locates an entry and pins its segment until release. So writers never wait for readers.
 func (f *Files) hold(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -300,8 +294,7 @@ func (f *Files) hold(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	return f.segments[i], p, nil
 }
 
-// reader returns the file of a segment, to read from until the segment is released.
-// REQUIRES: the segment is held.
+// reader returns the open file of a segment, valid until release. REQUIRES: the segment is held.
 func (f *Files) reader(s *segment) (engine.File, error) {
 	f.mu.Lock()
 	file := s.reader
@@ -331,9 +324,8 @@ func (f *Files) release(s *segment) {
 	s.readers--
 }
 
-// Write writes changes, and makes them durable if sync is set. Without it they may be written
-// later. It returns an error, and writes nothing, if an entry is too long. If the disk fails it
-// calls Config.Fatal and ends the goroutine.
+// Write writes changes. With sync they are durable when it returns; without, the write may be deferred. It returns an
+// error, and writes nothing, if an entry is too long. If the disk fails, it calls Config.Fatal and exits the goroutine.
 func (f *Files) Write(changes []Change, sync bool) error {
 	for i := range changes {
 		if err := changes[i].check(); err != nil {
@@ -345,7 +337,7 @@ func (f *Files) Write(changes []Change, sync bool) error {
 	if f.failed {
 		runtime.Goexit() // Fatal was called.
 	}
-	f.failed = true // as it stays if this fails
+	f.failed = true // Stays set if the write fails.
 	if err := f.write(changes, sync); err != nil {
 		f.cfg.Fatal(fmt.Errorf("raftlog: write to %s: %w", f.cfg.Dir, err))
 		runtime.Goexit()
@@ -354,7 +346,7 @@ func (f *Files) Write(changes []Change, sync bool) error {
 	return nil
 }
 
-// check returns an error for what has no place in the format.
+// check returns an error if the change does not fit the format.
 func (c *Change) check() error {
 	if len(c.HardState) > math.MaxUint16 {
 		return fmt.Errorf("raftlog: a hard state of %d bytes is too long", len(c.HardState))
@@ -369,11 +361,11 @@ func (c *Change) check() error {
 
 func (f *Files) write(changes []Change, sync bool) error {
 	if !sync && !slices.ContainsFunc(changes, isMore) {
-		f.truncate(changes) // The next record says it.
+		f.truncate(changes) // The next record includes the truncation.
 		return nil
 	}
 	if f.unsynced {
-		// Only the last record may not be whole.
+		// Only the last record may be incomplete after a crash.
 		if err := f.w.file.SyncData(); err != nil {
 			return err
 		}
@@ -413,10 +405,10 @@ func (f *Files) write(changes []Change, sync bool) error {
 	return f.removeNeedless()
 }
 
-// isMore says whether a change does more than to truncate a log.
+// isMore reports whether a change does more than truncate a log.
 func isMore(c Change) bool { return c.Restart != nil || len(c.Entries) > 0 || c.HardState != nil }
 
-// truncate notes what was dropped.
+// truncate applies truncations in memory.
 func (f *Files) truncate(changes []Change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -444,7 +436,7 @@ func (f *Files) writeChange(at *segment, c *Change) {
 	}
 }
 
-// note takes in a record that was written.
+// note applies a written record to the state in memory.
 func (f *Files) note(at *segment, changes []Change) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// readBytes is how much is read at once.
+	// readBytes is the size of the read buffer.
 	readBytes = 256 << 10
-	// maxEntries is more than a log ever has.
+	// maxEntries exceeds the length of any valid log.
 	maxEntries = 1 << 28
 )
 
@@ -68,16 +68,15 @@ func (f *Files) load() error {
 	return f.goOn(last, end)
 }
 
-// goOn opens the newest segment to write behind what it has, the last record of which is from last
-// to end.
+// goOn opens the newest segment for appending. Its last record is at the offsets [last, end).
 func (f *Files) goOn(last, end int64) error {
 	s := f.segments[len(f.segments)-1]
 	var err error
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// What was found may not be on disk yet, neither the file nor its name. It is written again,
-	// because a sync does not write what one that has failed was to write.
+	// The last record and the file's name may not be durable yet. Write the record again, because
+	// after a failed sync the kernel does not retry the dirty pages.
 	buf := make([]byte, readBytes)
 	for f.w.offset = last; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
@@ -91,9 +90,9 @@ func (f *Files) goOn(last, end int64) error {
 	return errors.Join(f.w.file.Sync(), engine.SyncDir(f.cfg.FS, f.cfg.Dir))
 }
 
-// firstNeeded returns which segment is the first that is needed, by the first record of the
-// newest one that has any. Some of those from there on may have gone since: not always the oldest
-// ones, because a crash may undo the removal of one and not that of the next.
+// firstNeeded returns the index of the first needed segment, according to the first record of the
+// newest segment that has one. Some of the segments that it names may have been removed since.
+// Those need not be the oldest, because a crash may undo one removal and not the next.
 func (f *Files) firstNeeded() (int, error) {
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
@@ -117,11 +116,11 @@ func (f *Files) firstNeeded() (int, error) {
 	return 0, nil
 }
 
-// errEnough ends eachRecord.
+// errEnough stops eachRecord early.
 var errEnough = errors.New("enough")
 
-// replay takes in the records of a segment, and returns where the last one is. What the first one that
-// is read says of all logs is taken for granted.
+// replay applies the records of a segment, and returns the offsets of the last one. In the first
+// segment the recorded states of the logs are trusted; in later ones they are checked.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 	return f.eachRecord(s, func(items []item) error {
 		for i := range items {
@@ -170,8 +169,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 	return nil
 }
 
-// eachRecord calls fn for the records of a segment, and returns where the last one is. It returns
-// an error if whole ones are behind one that is not.
+// eachRecord calls fn for each record of a segment, and returns the offsets of the last one. It
+// returns an error if a complete record follows an incomplete one.
 func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, err error) {
 	file, err := f.cfg.FS.Open(f.path(s))
 	if err != nil {
@@ -199,7 +198,7 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 	return last, end, err
 }
 
-// hasRecord says whether a whole record begins somewhere from an offset on.
+// hasRecord reports whether a complete record begins at or after offset.
 func hasRecord(file io.ReaderAt, s *segment, offset int64) (bool, error) {
 	id := binary.BigEndian.AppendUint64(nil, s.id)
 	buf := make([]byte, readBytes)

@@ -27,23 +27,23 @@ const (
 	idBytes = 8
 	// entryBytes is the length of an entry's item without its data.
 	entryBytes = 3 + 8 + 8 + 1 + 4 + 4
-	// bufferBytes is about how much is gathered before it is written. Data as long as this is
-	// written from where it is.
+	// bufferBytes is the approximate size of the write buffer. Data of that size or more is written
+	// without a copy.
 	bufferBytes = 64 << 10
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errNotWhole says that a record ends too early, or is not one.
+// errNotWhole means that a record is incomplete or invalid.
 var errNotWhole = errors.New("raftlog: the record is not whole")
 
-// recordWriter writes records to a segment. Errors come from end.
+// recordWriter writes records to a segment. end returns any error.
 type recordWriter struct {
 	file engine.File
-	// offset is where the next byte goes in the file.
+	// offset is the file offset of the next write.
 	offset int64
 	buf    []byte
-	// summed is up to where sum covers buf.
+	// summed is the length of the part of buf that sum covers.
 	summed int
 	sum    uint32
 	err    error
@@ -70,7 +70,7 @@ func (w *recordWriter) hardState(row []byte) {
 	w.buf = append(w.buf, row...)
 }
 
-// entry adds an entry, and returns where its item is.
+// entry adds an entry, and returns the offset of its item.
 func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 	offset = w.offset + int64(len(w.buf))
 	w.item(itemEntry, g)
@@ -93,7 +93,7 @@ func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 	return offset
 }
 
-// addSum has the checksum cover what was added.
+// addSum extends the checksum to the end of buf.
 func (w *recordWriter) addSum() {
 	w.sum = crc32.Update(w.sum, castagnoli, w.buf[w.summed:])
 	w.summed = len(w.buf)
@@ -111,7 +111,7 @@ func (w *recordWriter) write(p []byte) {
 	w.offset += int64(len(p))
 }
 
-// end writes what is left of the record.
+// end finishes the record and writes the rest of it.
 func (w *recordWriter) end() error {
 	w.buf = append(w.buf, itemEnd)
 	w.addSum()
@@ -120,24 +120,24 @@ func (w *recordWriter) end() error {
 	return w.err
 }
 
-// item is one that was read.
+// item is a decoded item of a record.
 type item struct {
 	kind  byte
 	group mvcc.GroupID
-	// position is that of the item; last is of a state alone. from is of an itemFrom.
+	// last is set only for an itemState, and from only for an itemFrom.
 	position  Position
 	last      Position
 	from      uint64
 	hardState []byte
-	// entry is where an entry is.
+	// entry is the location of an itemEntry.
 	entry place
 }
 
-// recordReader reads records from a segment. A record that is not whole is errNotWhole.
+// recordReader reads records from a segment. It returns errNotWhole for an incomplete one.
 type recordReader struct {
 	in io.Reader // buffered
 	id uint64
-	// offset is behind what was read.
+	// offset is the file offset of the next read.
 	offset int64
 	sum    uint32
 	items  []item
@@ -259,7 +259,7 @@ func (r *recordReader) uint64() (uint64, error) {
 	return binary.BigEndian.Uint64(b), nil
 }
 
-// take reads what the checksum covers. It is valid until the next call.
+// take reads n bytes and adds them to the checksum. They are valid until the next call.
 func (r *recordReader) take(n int) ([]byte, error) {
 	b, err := r.bytes(n)
 	r.sum = crc32.Update(r.sum, castagnoli, b)

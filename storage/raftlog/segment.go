@@ -13,23 +13,22 @@ import (
 )
 
 const (
-	// carriedAge is how many segments a log may keep before it is carried along, and carriedShare
-	// how much of a segment carried logs may take, at most.
+	// A log that begins carriedAge segments back is copied to the new segment. Such copies take at most carriedShare of
+	// a segment.
 	carriedAge   = 4
 	carriedShare = 1. / 16
-	// spareSegments bounds the segments that are kept to be overwritten.
+	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is by how much a new segment grows, with zeros: writing to what is there takes
-	// half the time.
+	// fillBytes is the step in which a new segment is filled with zeros. Overwriting takes half the time of appending.
 	fillBytes = 1 << 20
-	// diskWriteCategory is what the file system counts these writes under.
+	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
 )
 
 // segment is one file.
 type segment struct {
 	number, id uint64
-	// size is that of the file. It changes only while the segment is the newest; Files.writing guards it then.
+	// size is the file's size. It changes only while the segment is the newest, under Files.writing.
 	size int64
 	// reader is nil before the first read. readers counts the reads that use it or open it; until they end the
 	// segment is neither overwritten nor removed. Files.mu guards both.
@@ -50,15 +49,15 @@ func (f *Files) path(s *segment) string {
 	return f.cfg.FS.PathJoin(f.cfg.Dir, fmt.Sprintf("%016x-%016x.log", s.number, s.id))
 }
 
-// parseName reads what path writes.
+// parseName is the inverse of path.
 func parseName(name string) (*segment, bool) {
 	s := &segment{}
 	n, err := fmt.Sscanf(name, "%016x-%016x.log", &s.number, &s.id)
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord begins a record that has about so many bytes, in a new segment if there is none or
-// it is full. It says what was dropped since the last.
+// beginRecord begins a record of about the given size, in a new segment if needed. The record starts with the deferred
+// truncations.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -83,7 +82,7 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	return s, nil
 }
 
-// writeStates says what all logs are.
+// writeStates writes the state of every log.
 func (f *Files) writeStates() {
 	f.mu.Lock()
 	from := f.segments[f.needless()].number
@@ -98,14 +97,14 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill has zeros where a record will be, unless it is long: then it is written only once.
+// fill extends the segment with zeros ahead of a short record. A long record is not worth writing twice.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Page by page: the kernel counts what was written at once as written again whenever a part
-	// of it is.
+	// Write page by page. The kernel caches a large write as one unit, and counts all of it as written again whenever a
+	// part changes.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
@@ -116,7 +115,7 @@ func (f *Files) fill(s *segment, bytes int64) error {
 	return nil
 }
 
-// beginSegment makes a segment, of one that is not needed any more if there is one.
+// beginSegment starts a segment, reusing an obsolete one if possible.
 func (f *Files) beginSegment() error {
 	if f.w.file != nil {
 		err := f.w.file.Close()
@@ -151,9 +150,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// carried returns the entries of logs that are short and begin in an old segment, to be written again
-// to a new one. Else a few entries of a group that is seldom written to would keep all that the
-// others write.
+// carried returns the entries of short logs that begin in an old segment, to be copied to a new one. Otherwise a few
+// entries of a quiet group would pin everything that the others write.
 func (f *Files) carried(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * carriedShare)
 	for _, l := range f.groups {
@@ -175,7 +173,7 @@ func (f *Files) carried(to *segment) (changes []Change) {
 			return true
 		})
 		if err != nil {
-			continue // Who needs them will meet it.
+			continue // A reader that needs them reports the error.
 		}
 		changes = append(changes, c)
 		left -= bytes
@@ -183,8 +181,7 @@ func (f *Files) carried(to *segment) (changes []Change) {
 	return changes
 }
 
-// needless returns how many of the oldest segments have no entry that is needed, or is being
-// read. The newest is not among them.
+// needless returns the number of oldest segments that are obsolete and not being read. The newest never counts.
 // REQUIRES: mu is held.
 func (f *Files) needless() int {
 	needed := uint64(math.MaxUint64)
@@ -199,8 +196,8 @@ func (f *Files) needless() int {
 	return 0
 }
 
-// takeNeedless removes the oldest segment from the list if more than spare are not needed, and returns it; else nil.
-// The caller alone uses its file from then on.
+// takeNeedless removes the oldest segment from the list and returns it, if more than spare are obsolete. Otherwise it
+// returns nil. The caller then owns the file.
 func (f *Files) takeNeedless(spare int) *segment {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -212,7 +209,7 @@ func (f *Files) takeNeedless(spare int) *segment {
 	return s
 }
 
-// removeNeedless removes segments that are not needed, but for a few to be overwritten.
+// removeNeedless removes obsolete segments, except for a few spares.
 func (f *Files) removeNeedless() error {
 	for {
 		spare := spareSegments
