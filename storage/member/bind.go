@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -32,7 +33,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	if known, isOld := dir.Identity(); isOld {
 		if err == nil && !cfg.PresumedCluster && !known.Joined && initial.ID != known.ClusterID {
 			cfg.Logger.Warn("the data directory belongs to another cluster than the one --initial-cluster describes; the flag has no effect",
-				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID))
+				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
+				"remedy", "if the first start had wrong flags and this member has never served clients, stop it and delete its data directory")
 		}
 		_, _, err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version)
 		if err != nil {
@@ -104,7 +106,40 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
+	if answer.ClusterID != initial.ID {
+		if err := checkNotMeantToJoin(answer, self, others); err != nil {
+			return err
+		}
+	}
 	return sameRoutes(cfg, answer)
+}
+
+// checkNotMeantToJoin returns an error if the flags of a first start describe a new cluster, but the
+// other members belong to a running one. It refuses only if the new cluster cannot form: a single
+// member with wrong flags must not keep the others from starting.
+func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string) error {
+	if !slices.ContainsFunc(running.Members, hasServed) {
+		return nil
+	}
+	cluster := FormatID(running.ClusterID)
+	var pairs []string
+	for _, m := range running.Members {
+		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
+			return nil // The new cluster replaces the running one, member by member.
+		}
+		for _, u := range m.PeerURLs {
+			pairs = append(pairs, cmp.Or(m.Name, self.Name)+"="+u)
+		}
+	}
+	if running.has(self.PeerURLs) {
+		return fmt.Errorf("cluster %s is running and expects this member, but the flags describe a new cluster: start with --initial-cluster-state=existing --initial-cluster=%s",
+			cluster, strings.Join(pairs, ","))
+	}
+	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
+		return nil
+	}
+	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",
+		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
 // sameRoutes returns an error if the flags say other routes than the cluster has.

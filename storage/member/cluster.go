@@ -733,7 +733,7 @@ func (m *Member) publish(ctx context.Context) {
 		// in use that it knows.
 		if r := m.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 			if err := m.maybeRaiseFormats(ctx); err != nil {
-				m.cfg.Logger.Debug("the level of formats stays", "level", m.Formats(), "error", err)
+				m.cfg.Logger.Debug("the level of formats stays", "formats", m.Formats(), "error", err)
 			}
 		}
 		m.published.Store(true)

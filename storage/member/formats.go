@@ -86,7 +86,7 @@ func (m *Member) raiseFormats(ctx context.Context) {
 		news, changed := m.news.wait(), m.cluster.changed.wait()
 		if m.isSequencer.Load() {
 			if err := m.maybeRaiseFormats(ctx); err != nil {
-				m.cfg.Logger.Debug("the level of formats stays", "level", m.Formats(), "error", err)
+				m.cfg.Logger.Debug("the level of formats stays", "formats", m.Formats(), "error", err)
 			}
 		}
 		timer := m.cfg.Clock.NewTimer(m.cfg.electionTimeout())
@@ -132,7 +132,7 @@ func (m *Member) maybeRaiseFormats(ctx context.Context) error {
 	row := []byte(strconv.Itoa(int(level)))
 	_, err = m.WriteRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevel, Value: row}})
 	if err == nil {
-		m.cfg.Logger.Info("all members read newer formats, which are written from now on", "level", level)
+		m.cfg.Logger.Info("all members read newer formats, which are written from now on", "formats", level)
 	}
 	return err
 }

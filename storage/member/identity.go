@@ -221,6 +221,14 @@ func normalizeHost(hostPort string) string {
 	return net.JoinHostPort(host, port)
 }
 
+// ParseURL is url.Parse with a clear error for an address that lacks its scheme.
+func ParseURL(s string) (*url.URL, error) {
+	if _, _, err := net.SplitHostPort(s); err == nil && !strings.Contains(s, "/") && !strings.HasPrefix(s, "unix") {
+		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %[1]q has none; write http://%[1]s or https://%[1]s", s)
+	}
+	return url.Parse(s)
+}
+
 // ParseURLs checks URLs of listeners and members as etcd does, and returns them
 // normalized and sorted.
 func ParseURLs(given []string) ([]string, error) {
@@ -230,7 +238,7 @@ func ParseURLs(given []string) ([]string, error) {
 	urls := make([]string, len(given))
 	for i, s := range given {
 		s = strings.TrimSpace(s)
-		u, err := url.Parse(s)
+		u, err := ParseURL(s)
 		if err != nil {
 			return nil, err
 		}

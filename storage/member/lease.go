@@ -125,10 +125,16 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.space.LeaseKeys(id)
 }
 
-// Leases returns the ids of all leases, those that expire first coming first.
+// Leases returns the IDs of all leases, in the order of their expiry. A member that has no leader
+// after the time of an election lists the leases that it has applied, as etcd always does.
 func (m *Member) Leases(ctx context.Context) ([]int64, error) {
-	if _, err := m.readRevision(ctx, mvcc.OnlyCore, false); err != nil {
-		return nil, err
+	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
+	defer cancel()
+	_, err := m.readRevision(election, mvcc.OnlyCore, false)
+	if err != nil && (m.Leader() != 0 || errors.Is(err, group.ErrStopped)) {
+		if _, err := m.readRevision(ctx, mvcc.OnlyCore, false); err != nil {
+			return nil, err
+		}
 	}
 	return m.leases.Leases(), nil
 }

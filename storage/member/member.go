@@ -395,6 +395,8 @@ func (m *Member) openReplicas() error {
 			rows = nil
 		} else if err := m.loadOrigin(r); err != nil {
 			return err
+		} else if err := m.checkRestored(r); err != nil {
+			return err
 		}
 		switch {
 		case r.log.Bootstrapped():

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -88,4 +89,24 @@ func (m *Member) loadOrigin(core *replica) error {
 		return fmt.Errorf("member: can't read %s; every member of the cluster has a copy: %w", m.dir.path(originName), err)
 	}
 	return nil
+}
+
+// checkRestored refuses the first start after a restore if this member has already served in the
+// cluster that began with the same restore. It would have forgotten its votes and the writes that it
+// acknowledged. This happens if a volume is lost while an init container still restores.
+// REQUIRES: loadOrigin.
+func (m *Member) checkRestored(core *replica) error {
+	others := othersOf(InitialCluster{Members: m.id.Voters}, InitialMember{ID: m.id.MemberID})
+	if core.log.Bootstrapped() || m.id.Joined || m.origin == emptyOrigin() || len(others) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(m.stopCtx, newTimeout)
+	defer cancel()
+	answer, err := askFirst(ctx, m.cfg, others, knownMembers, nil)
+	self, _ := find(answer.Members, m.id.MemberID)
+	if err != nil || answer.ClusterID != m.id.ClusterID || answer.Origin != m.origin || !hasServed(self) {
+		return nil //nolint:nilerr // If no member answers, the cluster is new.
+	}
+	return fmt.Errorf("member %[1]s has already served in the running cluster, and its data directory was restored again: delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it anew",
+		FormatID(self.ID), m.cfg.Dir)
 }

@@ -14,6 +14,10 @@ const (
 	callbackVersion = 2
 )
 
+// wrongClusterRemedy is logged by both sides, because neither knows which has the wrong flags.
+const wrongClusterRemedy = "if one of the two is new and has never served clients, stop it, correct its --initial-cluster, " +
+	"--initial-cluster-token and --initial-cluster-state, and delete its data directory, which keeps the flags of the first start"
+
 // hello is what the dialing side says first.
 type hello struct {
 	newest, oldest    byte
@@ -67,7 +71,7 @@ func (h hello) check(cluster, member uint64) *failure {
 	case h.newest < oldestVersion || h.oldest > version:
 		return refuse(classVersion, "%d to %d here, %d to %d there", oldestVersion, version, h.oldest, h.newest)
 	case h.cluster != cluster:
-		return refuse(classCluster, "%x, and member %s is of %x", h.cluster, formatID(member), cluster)
+		return refuse(classCluster, "%x, and member %s is of %x; "+wrongClusterRemedy, h.cluster, formatID(member), cluster)
 	case h.to != member:
 		return refuse(classMember, "member %s, and not %s", formatID(member), formatID(h.to))
 	case h.from == 0 || h.from == member:

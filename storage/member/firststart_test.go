@@ -1,0 +1,84 @@
+package member_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// A member that is started as new beside a running cluster is refused before it writes its data
+// directory, so correcting the flags is enough.
+func TestJoinWithoutStateExisting(t *testing.T) {
+	c := newCluster(t, 1, steady)
+	first, second := c.nodes[0], c.add(false)
+	second.refused("etcdctl member add b --peer-urls=" + second.url)
+
+	_, _, err := first.MemberAdd(t.Context(), []string{second.url}, true)
+	require.NoError(t, err)
+	second.refused("expects this member, but the flags describe a new cluster: start with --initial-cluster-state=existing")
+
+	second.join = true
+	c.open(second)
+	require.Equal(t, first.Status().ClusterID, second.Status().ClusterID)
+}
+
+// One member that was started alone by mistake does not keep the other two from forming the cluster.
+func TestFirstStartBesideAStranger(t *testing.T) {
+	c := newCluster(t, 1, nil)
+	second, third := c.add(false), c.add(false)
+	c.open(second, third)
+	require.NotEqual(t, c.nodes[0].Status().ClusterID, second.Status().ClusterID)
+}
+
+// A restored member may start late, but must not be restored again once it has served.
+func TestRestoredTwice(t *testing.T) {
+	source := newCluster(t, 1, nil)
+	file := save(t, source.nodes[0].Member)
+	c := newCluster(t, 0, nil)
+	for range 3 {
+		c.add(false)
+	}
+	restore := func(n *node) {
+		n.fs = engine.NewMem()
+		cfg := restoreConfig(t, file, n.fs, c.routes)
+		cfg.Name, cfg.PeerURLs, cfg.InitialCluster = n.name, []string{n.url}, n.config().InitialCluster
+		_, err := member.Restore(t.Context(), cfg)
+		require.NoError(t, err)
+	}
+	for _, n := range c.nodes {
+		restore(n)
+	}
+	late := c.nodes[2]
+	c.open(c.nodes[:2]...)
+	c.open(late)
+	for _, n := range c.nodes[:2] {
+		c.eventually(func() bool {
+			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
+		}, "a member is not known to have served")
+	}
+	late.close()
+	restore(late)
+	late.refused("was restored again")
+	late.refused("was restored again")
+}
+
+func TestLeasesWithoutQuorum(t *testing.T) {
+	c := newCluster(t, 3, nil)
+	last := c.nodes[0]
+	last.do(&evaluate.LeaseGrant{ID: 5, TTL: 600})
+	c.eventually(func() bool {
+		ids, err := last.Leases(t.Context())
+		return err == nil && len(ids) == 1
+	}, "the lease is not applied")
+	c.nodes[1].close()
+	c.nodes[2].close()
+	c.eventually(func() bool { return last.Leader() == 0 }, "the last member keeps a leader")
+	ids, err := last.Leases(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []int64{5}, ids)
+}
