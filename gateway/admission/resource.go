@@ -25,6 +25,8 @@ type resource struct {
 	whole, part estimate
 
 	counts [classes]counts
+	// swept is the number of requests at the last sweep. It is guarded by Limiter.mu.
+	swept int64
 }
 
 // counts are the requests of a resource and class.
@@ -65,6 +67,26 @@ func (l *Limiter) addResource(name string, limit int) *resource {
 	grown[name] = r
 	l.resources.Store(&grown)
 	return r
+}
+
+// Sweep forgets the resources that had no request since the previous call, such as those of deleted
+// CRDs. That frees their metrics and their places among maxResources. A resource with a limit stays.
+func (l *Limiter) Sweep() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	kept := maps.Clone(*l.resources.Load())
+	maps.DeleteFunc(kept, func(_ string, r *resource) bool {
+		var requests, present int64
+		for class := range r.counts {
+			n := &r.counts[class]
+			requests += n.dispatched.Load() + n.rejectedAll()
+			present += n.executing.Load() + n.waiting.Load()
+		}
+		idle := requests == r.swept && present == 0
+		r.swept = requests
+		return idle && r.gate == nil
+	})
+	l.resources.Store(&kept)
 }
 
 // isWhole says whether a list that begins at key is of all keys of its resource.

@@ -1,7 +1,12 @@
 package watchcache
 
 import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
 	"sync/atomic"
+	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -96,15 +101,8 @@ func (m *resourceMetrics) Describe(descs chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
-	told := 0
-	for _, r := range *m.of.byPath.Load() {
+	for _, r := range m.reported() {
 		hits, misses := r.hits.Load(), r.misses.Load()
-		if hits+misses == 0 && r.history.end.Load() == 0 {
-			continue
-		}
-		if told++; told > maxTold {
-			return
-		}
 		tell := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
 			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // It can't see what d is.
 		}
@@ -116,6 +114,25 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 		tell(descObjects, prometheus.GaugeValue, objects)
 		tell(descLag, prometheus.GaugeValue, lag)
 	}
+}
+
+// reported returns the resources that have metrics, the same in every scrape: Kubernetes' own
+// first, then custom resources, each in the order of their first use.
+func (m *resourceMetrics) reported() []*resource {
+	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
+	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
+		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
+	})
+	// Keys can be anything, but a label must be valid and unique.
+	named := map[string]bool{}
+	all = slices.DeleteFunc(all, func(r *resource) bool {
+		if r.activity() == 0 || named[r.name] || !utf8.ValidString(r.name) {
+			return true
+		}
+		named[r.name] = true
+		return false
+	})
+	return all[:min(len(all), maxTold)]
 }
 
 // lag returns how many revisions the hub's goroutine is behind, or 0 without watchers.

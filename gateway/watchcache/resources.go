@@ -53,6 +53,11 @@ type resource struct {
 	// used is the time of the last read, by resources.clock.
 	used    atomic.Int64
 	loading atomic.Bool
+
+	// serial numbers the resources in the order of their creation.
+	serial int64
+	// swept is the result of activity at the last sweep. It is guarded by resources.mu.
+	swept int64
 }
 
 // resources holds the caches of all resources, and limits their total memory.
@@ -80,6 +85,8 @@ type resources struct {
 	mu     sync.Mutex
 	// Invariant: a resource without a history has no events above origin.
 	origin int64
+	// created counts the resources that were created.
+	created int64
 
 	// ctx ends with the hub, and loads tracks its goroutines. loadsMu is held to start one. loadMu
 	// lets one load run at a time, because its memory is counted only when it finishes.
@@ -128,7 +135,8 @@ func (rs *resources) at(path []byte) *resource {
 	if r := all[string(path)]; r != nil {
 		return r
 	}
-	r := &resource{path: string(path), name: rs.of.ResourceName(string(path))}
+	rs.created++
+	r := &resource{path: string(path), name: rs.of.ResourceName(string(path)), serial: rs.created, swept: -1}
 	r.history.maxEvents, r.history.start = size, rs.origin
 	r.history.total, r.history.allEvents, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
 	r.objects.history = &r.history

@@ -1,0 +1,29 @@
+package app
+
+import (
+	"context"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// sweepInterval is how long a resource must be unused before it is forgotten. kube-apiserver counts
+// the objects of every resource that it serves about once a minute.
+const sweepInterval = 30 * time.Minute
+
+// sweep calls the functions once in every sweepInterval, until ctx ends.
+func sweep(ctx context.Context, c clock.Clock, sweepers ...func()) {
+	timer := c.NewTimer(sweepInterval)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C():
+		}
+		for _, sweep := range sweepers {
+			sweep()
+		}
+		timer.Reset(sweepInterval)
+	}
+}

@@ -1,0 +1,37 @@
+package watchcache
+
+import "math"
+
+// Sweep forgets the resources that had no event and no read since the previous call, such as those
+// of deleted CRDs. That frees their memory, their metrics and their places among maxResources.
+func (h *Hub) Sweep() {
+	h.publishMu.Lock()
+	defer h.publishMu.Unlock()
+	rs := &h.resources
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	kept := map[string]*resource{}
+	for path, r := range *rs.byPath.Load() {
+		if now := r.activity(); now != r.swept {
+			r.swept, kept[path] = now, r
+			continue
+		}
+		// A later resource of this path starts at origin, and lacks the events that are dropped here.
+		rs.origin = max(rs.origin, r.history.retire())
+		r.objects.empty()
+	}
+	rs.byPath.Store(&kept)
+}
+
+// activity counts the events and reads of r.
+func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.history.end.Load() }
+
+// retire drops all events, and returns a revision that is not below the last of them. Readers that
+// still hold the history get no answer from it, because it misses all later events.
+func (h *history) retire() (last int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.dropLocked(len(h.events) - h.head)
+	last, h.start = h.start, math.MaxInt64
+	return last
+}

@@ -1,0 +1,68 @@
+package watchcache
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// scrape returns the resources that have metrics.
+func scrape(t *testing.T, reg *prometheus.Registry) (names []string) {
+	t.Helper()
+	families, err := reg.Gather()
+	require.NoError(t, err)
+	for _, f := range families {
+		if f.GetName() == "pebbledash_watchcache_resource_events" {
+			for _, m := range f.GetMetric() {
+				names = append(names, m.GetLabel()[0].GetValue())
+			}
+		}
+	}
+	return names
+}
+
+func TestMetricsOfManyResources(t *testing.T) {
+	reg := prometheus.NewPedanticRegistry()
+	r := newRig(t, Config{Registerer: reg, Resources: route.Prefix("/registry")})
+	r.put("/registry/\xff/a=1", "/registry/nodes/a=1", "/registry/minions/a=1")
+	for i := range 2 * maxTold {
+		r.put(fmt.Sprintf("/registry/example.com/r%d/a=1", i))
+	}
+	r.put("/registry/pods/default/a=1")
+	first := scrape(t, reg)
+	require.Len(t, first, maxTold)
+	require.Contains(t, first, "pods")
+	r.put("/registry/a.example.com/late/a=1")
+	require.Equal(t, first, scrape(t, reg))
+
+	r.hub.Sweep()
+	r.put("/registry/pods/default/a=2", "/registry/a.example.com/late/a=2")
+	r.hub.Sweep()
+	require.Equal(t, []string{"a.example.com/late", "pods"}, scrape(t, reg))
+	require.Len(t, *r.hub.resources.byPath.Load(), 2)
+}
+
+// A watch from before a sweep gets the events that the sweep has dropped.
+func TestSweepLosesNoEvent(t *testing.T) {
+	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
+	r.put("p/a=1")
+	held := r.hub.resources.get([]byte("p/"))
+	r.hub.Sweep()
+	r.hub.Sweep()
+	require.Nil(t, r.hub.resources.get([]byte("p/")))
+	require.Zero(t, r.hub.resources.bytes.Load())
+	r.put("p/a=2")
+	_, ok := held.history.read(3, 1, nil)
+	require.False(t, ok, "the retired history lacks revision 3")
+	for range 2 * segmentBatches {
+		r.put("x=0")
+	}
+	s := r.hub.NewStream()
+	r.add(s, "p/", "p0", 2)
+	require.Equal(t, []string{fmt.Sprintf("p/@%d: 2:p/a=1 3:p/a=2", r.store.Revision())}, r.drain(s))
+	require.Positive(t, r.hub.caughtUpStore.Load())
+}
