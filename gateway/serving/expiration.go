@@ -36,13 +36,33 @@ func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first ti
 	return first
 }
 
-// sayExpired logs each expired certificate in use, once.
+// validFrom returns when the last certificate of a chain becomes valid, and zero if there is none.
+func validFrom(pair *dynamiccertificates.DynamicCertKeyPairContent) (last time.Time) {
+	if pair == nil {
+		return last
+	}
+	content, _ := pair.CurrentCertKeyContent()
+	chain, _ := cert.ParseCertsPEM(content) // It was loaded, so it can be parsed.
+	for _, c := range chain {
+		if c.NotBefore.After(last) {
+			last = c.NotBefore
+		}
+	}
+	return last
+}
+
+// sayExpired logs once for each certificate in use that it has expired, or is not valid yet.
 func (t *TLS) sayExpired() {
 	for i := range t.sources {
 		s := &t.sources[i]
 		if end := expirationOf(s.pair); !end.IsZero() && t.clock.Now().After(end) && !end.Equal(s.expired) {
 			s.expired = end
 			t.logger.Error("a certificate has expired, and others refuse to connect: renew the file", "file", s.file, "expired", end)
+		}
+		if from := validFrom(s.pair); t.clock.Now().Before(from) && !from.Equal(s.premature) {
+			s.premature = from
+			t.logger.Error("a certificate is not valid yet, and others refuse to connect: check the clocks of this machine and of the issuer",
+				"file", s.file, "valid_from", from)
 		}
 	}
 }

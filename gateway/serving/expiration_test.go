@@ -56,4 +56,10 @@ func TestExpired(t *testing.T) {
 	require.Equal(t, 1, log.count(said))
 	open(now.AddDate(2, 0, 0)) // at the start
 	require.Equal(t, 2, log.count(said))
+
+	const early = "a certificate is not valid yet"
+	require.Zero(t, log.count(early))
+	s, _ = open(now.AddDate(0, 0, -7))
+	s.check(t.Context())
+	require.Equal(t, 1, log.count(early))
 }

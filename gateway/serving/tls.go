@@ -88,6 +88,8 @@ type source struct {
 	// was last logged.
 	pair    *dynamiccertificates.DynamicCertKeyPairContent
 	expired time.Time
+	// premature is the start of validity that was last logged as being in the future.
+	premature time.Time
 	// broken is the error of the last check. The goroutine of Run owns it.
 	broken string
 }
