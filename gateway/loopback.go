@@ -15,10 +15,12 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 )
 
@@ -284,11 +286,15 @@ func asCaller[R any](
 	return r, because(ctx, err)
 }
 
-// because is the error of a call that callAs was for: the server's end explains
-// what came of it.
+// because translates the error of a call that callAs served. etcd's client strips the gRPC status from
+// errors, which makes them Unknown. Temporary errors get their code back, so that clients retry.
 func because(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is our own.
 		return rpctypes.ErrGRPCStopped
+	}
+	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok &&
+		(e.Code() == codes.Unavailable || e.Code() == codes.DeadlineExceeded || e.Code() == codes.ResourceExhausted) {
+		return status.Error(e.Code(), e.Error())
 	}
 	return err
 }

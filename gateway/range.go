@@ -72,8 +72,6 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		return err
 	}
 	op := toRange(r)
-	// checkRangeStream passes a target without an order; see there.
-	op.SortTarget = evaluate.SortByKey
 
 	part := listPart{pool: &s.codec.buffers, most: s.cfg.StreamChunkBytes}
 	defer part.drop()
@@ -86,7 +84,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		}
 		return nil
 	}
-	res, err := s.store.RangeStream(stream.Context(), &op, r.Serializable, member.TableVersion{}, &evaluate.Walk{
+	res, err := s.walk(stream.Context(), &op, r.Serializable, &evaluate.Walk{
 		Take: func(kv *mvccpb.KeyValue) error {
 			if part.add(kv) {
 				return nil
@@ -109,4 +107,16 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		return sending.error
 	}
 	return toGRPC(err)
+}
+
+// walk passes the keys of a range to w. A range with a sort target is read and sorted in memory first.
+func (s *kvServer) walk(ctx context.Context, op *evaluate.Range, serializable bool, w *evaluate.Walk) (evaluate.Result, error) {
+	if op.SortTarget == evaluate.SortByKey {
+		return s.store.RangeStream(ctx, op, serializable, member.TableVersion{}, w)
+	}
+	res, err := s.store.Read(ctx, op, serializable, member.TableVersion{})
+	for i := 0; err == nil && i < len(res.KVs); i++ {
+		err = w.Take(res.KVs[i])
+	}
+	return res, err
 }

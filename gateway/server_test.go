@@ -156,7 +156,7 @@ func TestRangeStream(t *testing.T) {
 			chunks = append(chunks, m.RangeResponse)
 		}
 	}
-	req := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), SortTarget: pb.RangeRequest_VALUE}
+	req := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}
 
 	chunks, err := receive(req)
 	require.NoError(t, err)
@@ -192,6 +192,16 @@ func TestRangeStream(t *testing.T) {
 
 	_, err = receive(&pb.RangeRequest{Key: []byte("a"), SortOrder: pb.RangeRequest_DESCEND})
 	requireRPC(t, errStreamSorted, err)
+
+	store.read = func(_ context.Context, op evaluate.Op, _ bool) (evaluate.Result, error) {
+		require.Equal(t, evaluate.SortByValue, op.(*evaluate.Range).SortTarget)
+		return evaluate.Result{Revision: fakeRevision, KVs: keys("d", "b", "a"), Count: 3}, nil
+	}
+	chunks, err = receive(&pb.RangeRequest{Key: []byte("a"), SortTarget: pb.RangeRequest_VALUE})
+	require.NoError(t, err)
+	require.Len(t, chunks, 2)
+	require.Equal(t, "d", string(chunks[0].Kvs[0].Key))
+	require.EqualValues(t, 3, chunks[1].Count)
 }
 
 // lockedBuffer is a log that may be read while it is written.

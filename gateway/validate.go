@@ -40,11 +40,8 @@ func checkRange(r *pb.RangeRequest) error {
 	return nil
 }
 
-// checkRangeStream checks a RangeStream: it serves the store's own order only.
-//
-// etcd also lets a target without an order pass, and then sorts each chunk for
-// itself, which repeats some keys and loses others. Here such a request gets
-// the order of its keys, which is what it asks for: no order.
+// checkRangeStream refuses the sort orders and filters that etcd refuses. A sort target without an
+// order passes, as in etcd, and means ascending order.
 func checkRangeStream(r *pb.RangeRequest) error {
 	if err := checkRange(r); err != nil {
 		return err

@@ -287,9 +287,8 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 	require.Equal(t, whole, m.drain(t, rs, first.RangeResponse), "the same keys under the header of the beginning")
 }
 
-// The API says that no order is no sorting. etcd sorts each chunk of a stream
-// for itself and so loses its place: keys come twice. Refusing is right, and so
-// is any order, as long as each key comes once.
+// A sort target without an order means ascending order, as for Range. etcd sorts each
+// chunk of a stream by itself and so loses its place: keys come twice.
 func TestRangeStreamTargetWithoutOrder(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -301,25 +300,22 @@ func TestRangeStreamTargetWithoutOrder(t *testing.T) {
 	}
 	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), sorted(pb.RangeRequest_MOD, pb.RangeRequest_NONE, 0))
 	require.NoError(t, err)
-	seen := map[string]int{}
+	var seen []string
 	for {
 		chunk, err := rs.Recv()
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if status.Code(err) == codes.Unimplemented {
-			return
-		}
 		require.NoError(t, err)
 		for _, kv := range chunk.RangeResponse.Kvs {
-			seen[string(kv.Key)]++
+			seen = append(seen, string(kv.Key))
 		}
 		if chunk.RangeResponse.Header != nil {
 			require.Equal(t, int64(keys), chunk.RangeResponse.Count)
 		}
 	}
 	require.Len(t, seen, keys)
-	for key, n := range seen {
-		require.Equal(t, 1, n, key)
+	for i, key := range seen {
+		require.Equal(t, fmt.Sprintf("k%04d", keys-1-i), key)
 	}
 }

@@ -1,0 +1,38 @@
+package gateway
+
+import (
+	"context"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/gateway/electionpb"
+	"github.com/pebbledash/pebbledash/gateway/lockpb"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+)
+
+// Clients retry a call that fails with Unavailable, but not one that fails with Unknown.
+func TestLocksWithoutQuorum(t *testing.T) {
+	store := newFakeStore()
+	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
+		return evaluate.Result{}, group.ErrTimeout
+	}
+	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
+		return evaluate.Result{}, group.ErrTimeout
+	}
+	_, addr := serve(t, Config{}, store)
+	cc, ctx, name := dial(t, addr), within(t), []byte("door")
+	locks, elections := lockpb.NewLockClient(cc), electionpb.NewElectionClient(cc)
+	leader := &electionpb.LeaderKey{Name: name, Key: name, Rev: 2, Lease: 7}
+	timedOut := func(_ any, err error) {
+		t.Helper()
+		requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+	}
+	timedOut(locks.Lock(ctx, &lockpb.LockRequest{Name: name, Lease: 7}))
+	timedOut(locks.Unlock(ctx, &lockpb.UnlockRequest{Key: name}))
+	timedOut(elections.Campaign(ctx, &electionpb.CampaignRequest{Name: name, Lease: 7}))
+	timedOut(elections.Proclaim(ctx, &electionpb.ProclaimRequest{Leader: leader}))
+	timedOut(elections.Resign(ctx, &electionpb.ResignRequest{Leader: leader}))
+	timedOut(elections.Leader(ctx, &electionpb.LeaderRequest{Name: name}))
+}
