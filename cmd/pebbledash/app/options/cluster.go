@@ -91,7 +91,13 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 	if len(o.AdvertisePeerURLs) == 0 || name == "" || o.InitialCluster == "" {
 		return nil // for it cannot be right, or the members are discovered
 	}
+	if strings.ContainsAny(name, ",=") {
+		return []error{fmt.Errorf("--name %q must not contain a comma or an equals sign", name)}
+	}
 	initial, err := member.ParseInitialCluster(o.InitialCluster, o.ClusterToken)
+	if err != nil && o.presumed {
+		return []error{fmt.Errorf("--initial-advertise-peer-urls: %w", err)}
+	}
 	if err != nil {
 		return []error{fmt.Errorf("--initial-cluster: %w", err)}
 	}

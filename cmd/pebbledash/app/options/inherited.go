@@ -2,6 +2,8 @@ package options
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -15,6 +17,8 @@ type inherited struct {
 	standard any
 	// why says why the flag has no effect, as the end of a sentence.
 	why string
+	// values are the values that etcd 3.4 to 3.7 accept; nil for any.
+	values []string
 }
 
 const (
@@ -30,7 +34,7 @@ var inheritedFlags = []inherited{
 	{name: "bootstrap-defrag-threshold-megabytes", standard: uint(0), why: "there is nothing to defragment"},
 	{name: "compaction-batch-limit", standard: 1000, why: "a compaction deletes in the background, in steps of its own"},
 	{name: "compaction-sleep-interval", standard: 10 * time.Millisecond, why: "a compaction deletes in the background, and lets requests go first"},
-	{name: "discovery-fallback", standard: "exit", why: "--discovery has no effect either"},
+	{name: "discovery-fallback", standard: "exit", why: "--discovery has no effect either", values: []string{"exit", "proxy"}},
 	{name: "discovery-proxy", standard: "", why: "--discovery has no effect either"},
 	{name: "downgrade-check-time", standard: 5 * time.Second, why: "the store is not downgraded in place"},
 	{name: "max-snapshots", standard: uint(5), why: "there are no snapshot files"},
@@ -41,7 +45,10 @@ var inheritedFlags = []inherited{
 	{name: "socket-reuse-address", standard: false, why: "Go sets this option on every listener"},
 	{name: "socket-reuse-port", standard: false, why: "a second process cannot open the data directory"},
 	{name: "unsafe-no-fsync", standard: false, why: "acknowledged writes are always durable"},
-	{name: "v2-deprecation", standard: "write-only", why: "there is no v2 store"},
+	{
+		name: "v2-deprecation", standard: "write-only", why: "there is no v2 store",
+		values: []string{"not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"},
+	},
 	{name: "wal-dir", standard: "", why: "the log is in --data-dir; put that on the faster disk"},
 	{name: "warning-apply-duration", standard: 100 * time.Millisecond, why: "--warning-unary-request-duration logs slow requests"},
 }
@@ -72,6 +79,20 @@ func (o *InheritedOptions) AddFlags(fs *pflag.FlagSet) {
 			panic(fmt.Sprintf("options: --%s of %T", f.name, standard))
 		}
 	}
+}
+
+// Validate returns an error for each value that etcd refuses.
+func (o *InheritedOptions) Validate() []error {
+	if o.fs == nil {
+		return nil
+	}
+	var errs []error
+	for _, f := range inheritedFlags {
+		if value := o.fs.Lookup(f.name).Value.String(); f.values != nil && value != "" && !slices.Contains(f.values, value) {
+			errs = append(errs, fmt.Errorf("--%s must be one of %s, not %q", f.name, strings.Join(f.values, ", "), value))
+		}
+	}
+	return errs
 }
 
 func (o *InheritedOptions) applyTo(c *CompletedConfig) {

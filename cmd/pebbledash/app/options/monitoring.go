@@ -47,9 +47,6 @@ func (o *MonitoringOptions) Validate() []error {
 	if o.OperatorsKubeconfig != "" && len(o.ListenOperatorsURLs.list()) == 0 {
 		errs = append(errs, errors.New("--operators-kubeconfig needs --listen-operators-urls"))
 	}
-	if o.Metrics != basicMetrics && o.Metrics != extensiveMetrics {
-		errs = append(errs, fmt.Errorf("--metrics must be %s or %s, not %q", basicMetrics, extensiveMetrics, o.Metrics))
-	}
 	if o.Console && len(o.ListenOperatorsURLs.list()) == 0 {
 		errs = append(errs, errors.New("--console needs --listen-operators-urls"))
 	}
@@ -69,4 +66,7 @@ func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.Console = o.Console
 	c.EnablePprof = o.EnablePprof
 	c.ExtensiveMetrics = o.Metrics == extensiveMetrics
+	if o.Metrics != basicMetrics && !c.ExtensiveMetrics {
+		c.Warnings = append(c.Warnings, fmt.Sprintf("--metrics=%s means %s, as in etcd; the other value is %s", o.Metrics, basicMetrics, extensiveMetrics))
+	}
 }

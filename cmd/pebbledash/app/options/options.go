@@ -162,6 +162,7 @@ func (c CompletedOptions) Validate() []error {
 	errs = append(errs, c.o.Tracing.Validate()...)
 	errs = append(errs, c.o.Logging.Validate()...)
 	errs = append(errs, c.o.Checks.Validate()...)
+	errs = append(errs, c.o.Inherited.Validate()...)
 	errs = append(errs, c.validateListeners()...)
 	return errs
 }

@@ -153,9 +153,6 @@ func (o *sideOptions) validate() []error {
 	if o.ClientCertAuth && o.TrustedCAFile == "" && o.hasCert() {
 		complain("%s needs %s", "client-cert-auth", "trusted-ca-file")
 	}
-	if o.TrustedCAFile != "" && !o.hasCert() {
-		complain("%s has no effect without %s and %s", "trusted-ca-file", "cert-file", "key-file")
-	}
 	if len(o.AllowedNames) > 0 && len(o.AllowedHosts) > 0 {
 		complain("%s and %s cannot be given together", o.flag("cert-allowed-cn"), o.flag("cert-allowed-hostname"))
 	}
@@ -190,6 +187,9 @@ func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
 	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // nothing here connects to itself
+	if !o.Client.hasCert() {
+		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // As in etcd, they are not even read.
+	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
 		// As in etcd the system's authorities vouch for the domain, and not for its hosts.
@@ -228,6 +228,9 @@ func (o *SecurityOptions) config(side *sideOptions) serving.TLSConfig {
 func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 	if o.ClientCertAuth && !o.hasCert() {
 		c.Warnings = append(c.Warnings, fmt.Sprintf("--%sclient-cert-auth has no effect without TLS", o.prefix))
+	}
+	if o.TrustedCAFile != "" && !o.hasCert() {
+		c.Warnings = append(c.Warnings, fmt.Sprintf("--%[1]strusted-ca-file does not protect this member without --%[1]scert-file and --%[1]skey-file: anybody can connect", o.prefix))
 	}
 	if o.AutoTLS && o.CertFile != "" {
 		c.Warnings = append(c.Warnings, fmt.Sprintf("--%sauto-tls has no effect beside --%scert-file", o.prefix, o.prefix))

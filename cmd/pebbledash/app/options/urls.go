@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // URLs is a flag's list of URLs, sorted and without repetitions, as etcd keeps
@@ -123,7 +125,7 @@ func parseURLs(s string) (URLs, error) {
 }
 
 func parseURL(s string) (*url.URL, error) {
-	u, err := url.Parse(s)
+	u, err := member.ParseURL(s)
 	if err != nil {
 		return nil, err
 	}
