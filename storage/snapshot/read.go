@@ -89,7 +89,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return 0, false, fmt.Errorf("can't read the snapshot: %w", err)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
-		return 0, false, fmt.Errorf("%s: %w: its hash is %x, it says %x; take the snapshot again, or copy it again", path, ErrDamaged, got, want)
+		return 0, false, fmt.Errorf("%s: %w: its hash is %x, it says %x; copy it again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, only the hash may be wrong: --skip-hash-check checks its pages instead", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
 }
