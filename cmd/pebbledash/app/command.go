@@ -173,9 +173,13 @@ ETCD_DATA_DIR. A flag wins over its variable.`,
 	cliflag.SetUsageAndHelpFunc(cmd, sections, terminalWidth())
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand())
+	for _, parent := range []string{"snapshot", "backup"} {
+		restore, _, _ := cmd.Find([]string{parent, "restore"})
+		addSkipExisting(restore)
+	}
 	cmd.AddCommand(newInspectCommands(environ)...)
 	cmd.AddCommand(newFrontCommands()...)
-	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections))
+	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)
 	return cmd
 }

@@ -39,6 +39,10 @@ func TestVersion(t *testing.T) {
 	require.Equal(t, "Go Version: "+runtime.Version(), lines[2])
 	require.Equal(t, "Go OS/Arch: "+runtime.GOOS+"/"+runtime.GOARCH, lines[3])
 	require.Regexp(t, `^Pebbledash Version: .+$`, lines[4])
+
+	code, byCommand, _ := runMain(t, nil, "version")
+	require.Zero(t, code)
+	require.Equal(t, stdout, byCommand)
 }
 
 // What "go install" and "go build" leave in a program that the linker is told nothing of.

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -116,7 +117,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if err := r.discover(ctx, cfg, logger); err != nil {
 		return unlessStopped(ctx, logger, err)
 	}
-	if err := prepareDataDir(ctx, cfg); err != nil {
+	if err := prepareDataDir(ctx, cfg, logger); err != nil {
 		return unlessStopped(ctx, logger, withRemedy(err, cfg.DataDir))
 	}
 	certs, err := newCertificates(cfg, logger, r.clock)
@@ -254,7 +255,7 @@ func (r *runner) notify(logger *slog.Logger, state string) {
 
 // prepareDataDir makes the data directory, for our eyes only. If it holds no
 // member yet, the flags that only a first start reads are checked first.
-func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig) error {
+func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
 	old, err := member.HoldsMember(cfg.DataDir)
 	if err != nil {
 		return fmt.Errorf("--data-dir: %w", err)
@@ -262,6 +263,11 @@ func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig) error {
 	if !old {
 		if err := checkFirstStart(ctx, cfg); err != nil {
 			return err
+		}
+		if cfg.NewCluster && !cfg.ForceNewCluster {
+			dir, _ := filepath.Abs(cfg.DataDir)
+			logger.Warn("the data directory holds no member: starting a new, empty store; if you expected data, stop and check --data-dir",
+				"data_dir", cmp.Or(dir, cfg.DataDir))
 		}
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {

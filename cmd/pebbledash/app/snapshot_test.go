@@ -78,6 +78,7 @@ func TestSnapshotRestoreCommand(t *testing.T) {
 		{[]string{path, "--resource-groups=?"}, exitFailed, "resource-groups"},
 		{[]string{path + "x"}, exitFailed, "no such file"},
 		{[]string{damaged}, exitFailed, "damaged"},
+		{[]string{damaged}, exitFailed, "--skip-hash-check"},
 	} {
 		code, stdout, stderr := runMain(t, nil, append([]string{"snapshot", "restore", "--data-dir=" + dir}, c.args...)...)
 		require.Equal(t, c.code, code, "%v: %s", c.args, stderr)
@@ -97,4 +98,29 @@ func TestSnapshotRestoreCommand(t *testing.T) {
 	code, _, stderr = runMain(t, nil, "snapshot", "restore", path, "--data-dir="+dir)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, stderr, "is not empty")
+}
+
+func TestRestoreSkipsExisting(t *testing.T) {
+	path, dir := snapshotOf36(t), filepath.Join(t.TempDir(), "data")
+	restore := func(file string) (int, string, string) {
+		return runMain(t, nil, "snapshot", "restore", file, "--data-dir="+dir+"/", "--skip-existing")
+	}
+	// Files that are not a member's stay.
+	stray := filepath.Join(dir, "notes")
+	require.NoError(t, os.Mkdir(dir, 0o700))
+	require.NoError(t, os.WriteFile(stray, nil, 0o600))
+	code, _, _ := restore(path)
+	require.Equal(t, exitFailed, code)
+	require.NoError(t, os.Remove(stray))
+
+	// A killed restore has left this behind.
+	require.NoError(t, os.MkdirAll(dir+restoringSuffix+"/state", 0o700))
+	code, stdout, stderr := restore(path)
+	require.Zero(t, code, stderr)
+	require.Contains(t, stdout, "revision 69,")
+	require.NoDirExists(t, dir+restoringSuffix)
+
+	code, stdout, stderr = restore(path + "-is-gone")
+	require.Zero(t, code, stderr)
+	require.Equal(t, dir+" holds a member: nothing is restored\n", stdout)
 }

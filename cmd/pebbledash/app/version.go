@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"runtime/debug"
 
+	"github.com/spf13/cobra"
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 )
 
@@ -45,6 +46,13 @@ func recorded(info *debug.BuildInfo) (ver, commit string) {
 		}
 	}
 	return ver, commit
+}
+
+func newVersionCommand() *cobra.Command {
+	cmd := newOffline("version", "Print the version, as --version does")
+	cmd.Args = noArguments
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return printVersion(cmd.OutOrStdout()) }
+	return cmd
 }
 
 // printVersion prints what etcd prints, line by line, because programs read it,

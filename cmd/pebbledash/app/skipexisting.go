@@ -1,0 +1,66 @@
+package app
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// restoringSuffix names the directory beside --data-dir that --skip-existing restores into.
+const restoringSuffix = ".restoring"
+
+// addSkipExisting adds --skip-existing to a restore command, so that it can run before every start of
+// a member. The data directory appears by a rename, so a restore that was killed starts over.
+func addSkipExisting(cmd *cobra.Command) {
+	flags, restore := cmd.Flags(), cmd.RunE
+	skip := flags.Bool("skip-existing", false,
+		"Succeed without a restore if --data-dir holds a member, as an init container must. Restores into ${data-dir}"+restoringSuffix+", and renames it.")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !*skip {
+			return restore(cmd, args)
+		}
+		dir := filepath.Clean(cmp.Or(flags.Lookup("data-dir").Value.String(), flags.Lookup("name").Value.String()+".etcd"))
+		holds, err := member.HoldsMember(dir)
+		if err != nil {
+			return fmt.Errorf("--data-dir: %w", err)
+		}
+		if holds {
+			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s holds a member: nothing is restored\n", dir)
+			return err
+		}
+		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("--skip-existing needs a --data-dir that is missing or empty, and not a mount point: %w", err)
+		}
+		staging := dir + restoringSuffix
+		if err := errors.Join(os.RemoveAll(staging), flags.Set("data-dir", staging)); err != nil {
+			return err
+		}
+		if err := restore(cmd, args); err != nil {
+			return err
+		}
+		if err := renameDurably(staging, dir); err != nil {
+			return err
+		}
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "renamed %s to %s\n", staging, dir)
+		return err
+	}
+}
+
+// renameDurably renames a file within its directory, and syncs the directory.
+func renameDurably(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	parent, err := os.Open(filepath.Dir(to))
+	if err != nil {
+		return err
+	}
+	return errors.Join(parent.Sync(), parent.Close())
+}
