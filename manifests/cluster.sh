@@ -9,8 +9,8 @@
 #   DATA     a folder for the members' data and logs; data/cluster if not set.
 #            What is there goes on as the cluster that it was.
 #
-# Member m1 serves clients at 2379 and other members at 2380, m2 at 12379 and
-# 12380, m3 at 22379 and 22380, and so on.
+# Member m1 serves clients at 2379, other members at 2380 and the console at 2383;
+# m2 at 12379, 12380 and 12383; and so on.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -23,6 +23,7 @@ data=${DATA:-data/cluster}
 
 client() { echo "http://127.0.0.1:$((2379 + 10000 * ($1 - 1)))"; }
 peer() { echo "http://127.0.0.1:$((2380 + 10000 * ($1 - 1)))"; }
+operators() { echo "http://127.0.0.1:$((2383 + 10000 * ($1 - 1)))"; }
 join() { local IFS=,; echo "$*"; }
 
 # ready asks a member whether it serves.
@@ -58,6 +59,7 @@ for ((i = 1; i <= members; i++)); do
 	bin/pebbledash --log-format=console --name="m$i" --data-dir="$data/m$i" \
 		--listen-client-urls="$(client "$i")" --advertise-client-urls="$(client "$i")" \
 		--cors="$(client "$i")" --host-whitelist=localhost,127.0.0.1 \
+		--listen-operators-urls="$(operators "$i")" --console \
 		--listen-peer-urls="$(peer "$i")" --initial-advertise-peer-urls="$(peer "$i")" \
 		--initial-cluster="$(join "${initial[@]}")" --initial-cluster-token=local "$@" >"$log" 2>&1 &
 	pids+=($!)
@@ -71,6 +73,7 @@ for ((i = 1; i <= members; i++)); do
 	echo "m$i  process ${pids[i - 1]}  $(client "$i")  $data/m$i.log"
 done
 echo
+echo "console: $(operators 1)/console/"
 echo "export ETCDCTL_ENDPOINTS=$(join "${endpoints[@]}")"
 echo "kube-apiserver --etcd-servers=$(join "${endpoints[@]}")"
 

@@ -139,7 +139,10 @@ func compressed(content []byte) ([]byte, error) {
 	if _, err := z.Write(content); err != nil {
 		return nil, err
 	}
-	return b.Bytes(), z.Close()
+	if err := z.Close(); err != nil {
+		return nil, err
+	}
+	return b.Bytes(), nil
 }
 
 // units returns manifests/systemd/pebbledash@.service with the program where packages have it,

@@ -269,3 +269,13 @@ func TestPackageVersion(t *testing.T) {
 		require.Equal(t, want, (&release{version: version, time: at}).packageVersion(), version)
 	}
 }
+
+func TestCompressed(t *testing.T) {
+	packed, err := compressed([]byte(".TH pebbledash"))
+	require.NoError(t, err)
+	z, err := gzip.NewReader(strings.NewReader(string(packed)))
+	require.NoError(t, err)
+	page, err := io.ReadAll(z)
+	require.NoError(t, err)
+	require.Equal(t, ".TH pebbledash", string(page))
+}

@@ -29,6 +29,7 @@ systemctl enable --now pebbledash
 [[ $(stat --format=%U "/proc/$(property MainPID)") == pebbledash ]]
 [[ $(stat --format=%U:%a /var/lib/pebbledash) == pebbledash:700 ]]
 man --where pebbledash
+gzip -dc "$(man --where pebbledash)" | grep -c data.*dir
 
 # A second member has variables of its own, as in manifests/systemd.
 sed -e 's/2379/3379/; s/=default/=m1/; s|pebbledash/data|pebbledash/m1|' /etc/pebbledash/pebbledash.env >/etc/pebbledash/m1.env
