@@ -5,20 +5,20 @@ import (
 	"errors"
 )
 
-// ErrAnswerTooLong says that the answer to a request would be longer than WithMaxAnswer allows. It
-// had no effect.
+// ErrAnswerTooLong means that the answer would exceed the limit of WithMaxAnswer. The request had
+// no effect.
 var ErrAnswerTooLong = errors.New("evaluate: the answer to the request is too long")
 
 type maxAnswerKey struct{}
 
-// WithMaxAnswer has a request fail if its answer has more than so many bytes of keys and values: who
-// asks has another way to read that much, or could not be told that something was changed. Ranges that
-// are sorted or filtered pass, if they are no part of such a change.
+// WithMaxAnswer makes a request fail if its answer has more than the given bytes of keys and
+// values. Callers use it if they have another way to read that much, or could not deliver the
+// answer to a write. Sorted and filtered ranges are exempt, unless they are part of a write.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }
 
-// MaxAnswer returns what WithMaxAnswer has set, 0 if there is no bound.
+// MaxAnswer returns the limit set by WithMaxAnswer, or 0.
 func MaxAnswer(ctx context.Context) int {
 	most, _ := ctx.Value(maxAnswerKey{}).(int)
 	return most
@@ -26,14 +26,14 @@ func MaxAnswer(ctx context.Context) int {
 
 type againKey struct{}
 
-// Again marks what is read for a request that has read the same before: it is no sign that somebody
-// wants it again and again.
+// Again marks a read that repeats an earlier read of the same request, so that caches do not count
+// it as demand.
 func Again(ctx context.Context) context.Context { return context.WithValue(ctx, againKey{}, true) }
 
-// IsAgain says whether Again has marked ctx.
+// IsAgain reports whether Again has marked ctx.
 func IsAgain(ctx context.Context) bool { return ctx.Value(againKey{}) != nil }
 
-// answers says whether res is not too long.
+// answers reports whether res is within the limit of WithMaxAnswer.
 func (r *request) answers(res *Result) bool {
 	if !r.steps && len(res.PrevKVs) < 2 {
 		return true // One key and value always fit.
@@ -42,7 +42,7 @@ func (r *request) answers(res *Result) bool {
 	return most == 0 || res.Bytes() <= most
 }
 
-// Bytes is about how long the result is for another member.
+// Bytes returns the approximate encoded size of the result.
 func (r *Result) Bytes() int {
 	const fixed = 64
 	n := fixed

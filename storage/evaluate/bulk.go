@@ -9,31 +9,31 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A request may delete any number of keys, and others wait while it is evaluated. So only few
-// are looked at then, Limits.Listed. If there are more:
+// A request may delete any number of keys, and other requests wait while it is evaluated. So
+// evaluation lists at most Limits.Listed keys. If there are more:
 //
 //  1. Do returns an Uncounted. The request had no effect.
-//  2. Who has asked counts the keys (Uncounted.Count), while the group goes on, and tries again
-//     with what this returns in the context.
-//  3. Evaluation looks at what has changed since they were counted, and the request becomes an
-//     effect that does not name its keys (mvcc.BulkDelete). If much has changed it is counted
-//     again, which takes less each time.
+//  2. The caller counts the keys (Uncounted.Count) while the group continues, and retries with the
+//     counts in the context.
+//  3. Evaluation corrects the counts for the changes since, and produces an effect that does not
+//     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again, which is
+//     faster each time.
 
-// Uncounted says that a request deletes many keys, which are to be counted before it is tried
-// again. It had no effect.
+// Uncounted is the error of a request that deletes many keys, which must be counted before it is
+// retried. The request had no effect.
 type Uncounted struct{ need []*counted }
 
 // Error implements error.
 func (*Uncounted) Error() string { return "evaluate: keys that are to be deleted have to be counted" }
 
-// counted is what a selection of a store had when it was counted; At is 0 before that.
+// counted is the count of a selection in one store. At is 0 until it has been counted.
 type counted struct {
 	store *mvcc.Store
 	mvcc.Selection
 	mvcc.Selected
 }
 
-// countedKey names a selection. An end that is not there is "\x00", which no end is.
+// countedKey identifies a selection. An unbounded end is "\x00", which is never a real end.
 type countedKey struct {
 	group      mvcc.GroupID
 	lease      int64
@@ -48,12 +48,12 @@ func (c *counted) name() countedKey {
 	return k
 }
 
-// Counts is what was counted for a request.
+// Counts holds the counts for one request.
 type Counts map[countedKey]*counted
 
 type countsKey struct{}
 
-// With returns ctx for another try of the request.
+// With returns a context that carries the counts to a retry of the request.
 func (c Counts) With(ctx context.Context) context.Context {
 	return context.WithValue(ctx, countsKey{}, c)
 }
@@ -63,14 +63,14 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts what is missing, besides what ctx has from the tries before.
+// Count counts the missing selections, and returns them with the counts from earlier tries in ctx.
 func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
 	for _, c := range u.need {
 		n, err := c.count(ctx)
 		if errors.Is(err, mvcc.ErrUnsettled) {
-			continue // The next try finds it missing.
+			continue // The next try asks for it again.
 		}
 		if err != nil {
 			return nil, err
@@ -80,7 +80,7 @@ func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled says whether Count has left something out of counts: it can't be counted now.
+// Unsettled reports whether Count had to skip a selection that cannot be counted yet.
 func (u *Uncounted) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *counted) bool { return counts[c.name()] == before[c.name()] })
@@ -96,16 +96,16 @@ func (c *counted) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is how many changes there may have been since keys were counted.
+	// maxRecounted limits the changes for which evaluation corrects a count.
 	maxRecounted = 4096
 	// maxBulk bounds the BulkDeletes of one request.
 	maxBulk = 256
-	// maxDeadSteps is how many times a walk may ask for patience before it has found what there
-	// is to delete: for keys that were deleted before and are still on the disk.
+	// maxDeadSteps limits the context checks of a scan that lists keys. Deleted keys that are still
+	// on disk can make such a scan long.
 	maxDeadSteps = 16
 )
 
-// errMany says that there are more keys than may be listed.
+// errMany means that there are too many keys to list.
 var errMany = errors.New("evaluate: too many keys to be listed")
 
 // mayList returns how many keys the request may still delete one by one, or -1 for any number.
@@ -113,11 +113,11 @@ func (r *request) mayList() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Many small ranges do not become many BulkDeletes.
+	// The minimum keeps many small ranges from becoming many BulkDeletes.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
-// hurried is a patient context that ends a walk which takes long.
+// hurried wraps a patient context, and ends a scan after a number of checks.
 type hurried struct {
 	context.Context
 	steps int
@@ -131,8 +131,8 @@ func (h *hurried) Err() error {
 	return h.Context.Err()
 }
 
-// mustList says whether the keys of a span have to be deleted one by one, however many they
-// are: because the request has changed some of them itself, or will.
+// mustList reports whether the keys of a span must be deleted one by one, however many there are.
+// That is so if the request itself changes some of them, or has too many BulkDeletes.
 func (r *request) mustList(span mvcc.Span) bool {
 	if r.bulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -150,7 +150,7 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst returns an *Uncounted if a step of a transaction would, with what all steps need.
+// countFirst returns one *Uncounted for all the deletes of a transaction that need counts.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -177,7 +177,7 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew says whether the keys of all spans may be deleted one by one, beside the other steps.
+// areFew reports whether the keys of all spans can be listed, together with the other ops.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -193,8 +193,8 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteMany deletes what a selection has without a look at each key, and returns how many
-// there were. The error is an *Uncounted if that is not known.
+// deleteMany deletes a selection in bulk and returns its number of keys. It returns an *Uncounted
+// if that number is unknown.
 func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.countAll(sel)
 	if err != nil {
@@ -210,7 +210,8 @@ func (r *request) deleteMany(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll returns what a selection has, in the order of keys, or what has to be counted.
+// countAll returns a BulkDelete for each counted part of a selection, in key order, and the parts
+// that still need counting.
 func (r *request) countAll(sel mvcc.Selection) (need []*counted, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.takesPart(sel.Lease, seg.Store.Group()) {
@@ -232,8 +233,8 @@ func (r *request) countAll(sel mvcc.Selection) (need []*counted, found []*mvcc.B
 	return need, found, nil
 }
 
-// recount sets what c has now, by what was counted and what has changed since; ok is false if
-// that is not known.
+// recount updates c from its earlier count and the changes since. ok is false if it must be counted
+// again.
 func (r *request) recount(c *counted) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -250,7 +251,7 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// The keys over the store come before those in it: see working.scan.
+	// Collect the unapplied keys before reading the store; see working.scan.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
@@ -274,7 +275,8 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Nothing of it changes until it is deleted, or its keys must be listed.
+	// The count stays valid for this request. If the request changed these keys, they would be
+	// listed.
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -282,7 +284,7 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 	return true, nil
 }
 
-// changeMany notes that d deletes its keys.
+// changeMany adds a bulk delete to the request's changes.
 func (r *request) changeMany(d *mvcc.BulkDelete) {
 	r.assumeRevision()
 	d.Rev = mvcc.Revision{Main: r.main, Sub: r.sub}
@@ -299,11 +301,11 @@ type bulkInFlight struct {
 	entry uint64
 }
 
-// hasBulk says whether there is a BulkDelete that is not applied yet.
+// hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *working) hasBulk() bool { return len(w.bulk)+len(w.over.bulk) > 0 }
 
-// deletedInBulk says whether a BulkDelete that is not applied yet has deleted a version of key
-// that was made at revision mod. head returns the rest of the version.
+// deletedInBulk reports whether an unapplied BulkDelete deletes the version of key from revision
+// mod. head returns that version's metadata, if it is needed.
 func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {
@@ -328,7 +330,7 @@ func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, e
 	return false, nil
 }
 
-// hides says whether a version that is there otherwise was deleted so.
+// hides reports whether an unapplied BulkDelete deletes a version.
 func (w *working) hides(key []byte, h mvcc.Head) bool {
 	if !w.hasBulk() {
 		return false

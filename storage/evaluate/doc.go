@@ -6,12 +6,12 @@
 // is being built. A request that changes nothing adds none. An entry can be applied without the
 // request, and without any other state.
 //
-// A request that changes a key takes the next revision when it can't fail any more, so that none is
-// missing. Until then it is evaluated with one that is assumed.
+// A request that changes a key takes the next revision only when it can no longer fail, so that no
+// revision is skipped. Until then it is evaluated with a provisional revision.
 //
-// A MultiGroup evaluates requests whose keys are in several groups (Needs), and those about leases
-// in which several take part (ErrMultiGroup). It works on the states of all groups
-// (storage/keyspace) while the groups concerned stand still. The code is the same; only the scope
+// A MultiGroup evaluates requests whose keys are in several groups (Needs), and requests about
+// leases in which several groups take part (ErrMultiGroup). It works on the states of all groups
+// (storage/keyspace) while the groups concerned are held. The code is the same; only the scope
 // differs (stage.go).
 //
 // The same code answers reads, from the applied state at one revision.
@@ -22,8 +22,8 @@
 // Answers, revisions and events do not show how many groups there are: storage/sim compares four
 // groups with the model of a single etcd (TestGroups).
 //
-// storage/group orders, logs and applies.
+// storage/group orders, logs and applies the requests.
 //
-// An Evaluator and a MultiGroup are for one goroutine at a time. Read, ReadTxn and Stream may be
-// called concurrently, also beside them.
+// An Evaluator and a MultiGroup are not safe for concurrent use. Read, ReadTxn and Stream may be
+// called concurrently with each other and with them.
 package evaluate

@@ -10,94 +10,89 @@ import (
 )
 
 var (
-	// ErrDrain says that a request can only be evaluated when nothing is in
-	// flight: it reads at a revision that is not applied yet. Try again then.
+	// ErrDrain means that a request reads at a revision that is not applied yet. The caller must
+	// retry when nothing is in flight.
 	ErrDrain = errors.New("evaluate: wait until nothing is in flight")
-	// ErrMultiGroup says that a request can't be evaluated by one group: others
-	// take part in the lease that it is about. It is for a MultiGroup.
+	// ErrMultiGroup means that a request needs a MultiGroup, because other groups take part in its
+	// lease.
 	ErrMultiGroup = errors.New("evaluate: the request needs other groups")
 )
 
-// Leases is what evaluation asks about the leases that are applied.
+// Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined says whether group g may attach keys to the lease.
+	// Joined reports whether group g may attach keys to the lease.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups other than core that take part in the lease.
 	Groups(id int64) []mvcc.GroupID
 }
 
-// Config is what evaluation needs to know of a member. A group's Evaluator and the
-// MultiGroup have the same one, but for Next, NextAt and Meanwhile. What may be
-// nil has no effect then.
+// Config connects evaluation to its member. The Evaluators and the MultiGroup share one, except for
+// Next, NextAt and Meanwhile. Optional functions may be nil.
 type Config struct {
 	Leases Leases
-	// MinTTL is the least TTL that a lease is granted, in seconds.
+	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Present is the greatest revision that may be shown now; nil if no other
-	// group can have made one that is greater than all that is applied here.
+	// Present returns the greatest revision that may be shown. It may be nil if there are no other
+	// groups.
 	Present func() int64
-	// Compacted is the revision of the last compaction that core has applied
-	// here, effective or not; nil if that is the state's.
-	// NB: with one that is effective alone, a compaction below one that is applied
-	// and not yet effective would be logged, which no replica can apply.
+	// Compacted returns the revision of the last compaction that core has applied here, even if it
+	// is not in effect yet. If it is nil, the state's compacted revision is used. NB: checking only
+	// the effective revision could log a compaction below a pending one, which no replica can
+	// apply.
 	Compacted func() int64
-	// Mirroring says that another cluster is being mirrored, as is applied: then nothing
-	// else may be changed.
+	// Mirroring reports whether the applied state mirrors another cluster. No other writes are
+	// allowed then.
 	Mirroring func() bool
-	// Limits returns what bounds the requests of the next entry.
+	// Limits returns the limits for the requests of the next entry.
 	Limits func() Limits
-	// Panicked is told of a request whose evaluation panicked.
+	// Panicked is called when the evaluation of a request panics.
 	Panicked func(op Op, cause any, stack []byte)
-	// Time returns what time it is, in milliseconds since 1970, which entries say of their
-	// revisions; 0 if they must not.
+	// Time returns the current time in Unix milliseconds, or 0 if entries must not record times.
 	Time func() int64
 
-	// Next hands out the next revision. It is called once for each request that
-	// changes a key, when that can't fail any more.
+	// Next hands out the next revision. It is called once for each request that changes a key, when
+	// the request can no longer fail.
 	Next func() int64
-	// NextAt takes a revision, above all before it, that a Mirror says. An Evaluator has
-	// none: a Mirror concerns all groups.
+	// NextAt takes the given revision for a Mirror. It is above all earlier ones. NextAt is nil for
+	// an Evaluator, because a Mirror concerns all groups.
 	NextAt func(revision int64)
-	// Meanwhile is called now and then in the middle of what takes long, a request of many
-	// keys or the end of its entry, so that the caller can do what does not wait. It must
-	// not call back.
+	// Meanwhile is called periodically during long work on many keys, so that the caller can do
+	// urgent work. It must not call the evaluator.
 	Meanwhile func()
 }
 
 // Limits bound what one request may change.
 type Limits struct {
-	// Bytes is how many its changes may take, TooLarge the error of one that has more.
+	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed is how many keys it may delete one by one: if there are more, Do returns an
-	// *Uncounted. 0 is for any number.
+	// Listed limits the keys that are deleted one by one. Beyond it, Do returns an *Uncounted. Zero
+	// means no limit.
 	Listed int
 }
 
-// Evaluator evaluates requests whose keys are all in one group into the group's
-// entries, in the order of its log. It is for one goroutine: the group's.
+// Evaluator evaluates the requests of one group into that group's entries, in log order. Only the
+// group's loop may use it.
 type Evaluator struct {
 	stage
 	group mvcc.GroupID
-	// effects are those of the entry being built, main the revision of the last
-	// of its changes.
+	// effects belongs to the entry being built. main is the revision of its last change.
 	effects *mvcc.Effects
 	main    int64
-	// told is the last time that an entry has said.
+	// told is the last time recorded in an entry.
 	told int64
 }
 
-// New makes the Evaluator of a group, CoreGroup when there is one group. It stands on the
-// group's applied state.
+// New returns the Evaluator of a group, based on its applied state.
 func New(store *mvcc.Store, group mvcc.GroupID, cfg Config) *Evaluator {
 	e := &Evaluator{group: group, stage: stage{cfg: cfg, state: store, records: store.RecordsVersion}}
 	e.init(e)
 	return e
 }
 
-// Reset forgets everything in flight and stands on the applied state again.
-// REQUIRES: nothing that was in flight will be applied, or all of it has been.
+// Reset discards everything in flight and returns to the applied state. REQUIRES: every entry in
+// flight has been applied or never will be.
 func (e *Evaluator) Reset() {
 	e.reset()
 	e.effects, e.told = nil, 0
@@ -112,7 +107,7 @@ func (e *Evaluator) Begin(dst []byte) {
 	e.effects, e.main = mvcc.NewEffects(dst), 0
 }
 
-// Len returns how many bytes the entry has by now, with what it was begun with.
+// Len returns the current size of the entry, including the bytes passed to Begin.
 func (e *Evaluator) Len() int { return len(e.effects.Bytes()) }
 
 // Seal ends the entry and returns its encoding; ok is false, and the entry is
@@ -127,13 +122,13 @@ func (e *Evaluator) Seal(prefix int) (encoded []byte, ok bool) {
 	return encoded, true
 }
 
-// Applied tells that the oldest entry in flight has been applied.
+// Applied records that the oldest entry in flight has been applied.
 func (e *Evaluator) Applied() {
 	done := e.entries[0]
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > keptKeys || done.bulk
 	if many {
-		// They would push out what is asked for, or may have been deleted.
+		// So many keys would flush the cache, and a bulk delete invalidates it.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -163,8 +158,8 @@ func (e *Evaluator) Applied() {
 	}
 }
 
-// mayAttach implements scope. A group other than core attaches keys to leases
-// that it has joined, and those are there; that it joins is for a MultiGroup.
+// mayAttach implements scope. A group other than core may attach keys only to leases that it has
+// joined, which therefore exist. Joining needs a MultiGroup.
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
@@ -197,11 +192,11 @@ func (e *Evaluator) change(c *change) {
 	c.encode(e.effects)
 }
 
-// timeStep is for how many milliseconds revisions have the time of one before them.
+// timeStep is the minimum interval between two recorded times, in milliseconds.
 const timeStep = 1000
 
-// tellTime has the entry say when its first revision is made, if the last that did is old,
-// or of a clock that was ahead.
+// tellTime records the current time in the entry, unless the last recorded time is recent and not
+// in the future.
 func (e *Evaluator) tellTime() {
 	now := e.cfg.Time()
 	if now != 0 && (now >= e.told+timeStep || now < e.told) {

@@ -6,22 +6,21 @@ import "github.com/pebbledash/pebbledash/storage/mvcc"
 // keys of the length that Kubernetes uses.
 const headsBytes = 16 << 20
 
-// headOverhead is about what an entry takes beside its key.
+// headOverhead is the approximate memory of a cache entry without its key.
 const headOverhead = 96
 
-// heads remembers the newest applied versions of keys that were lately written
-// or looked at, without their values: most writes ask for nothing else of the
-// store, and looking there costs more than the rest of their evaluation.
+// heads caches the newest applied versions of recently used keys, without their values. Most writes
+// need nothing else from the store, and a lookup there costs more than the rest of their
+// evaluation.
 //
-// Every write of a group passes through its evaluator, or is followed by Reset, so what is
-// remembered stays true. It has two generations: when the younger is full it becomes the
-// elder, and the elder before it is forgotten.
+// Every write to a group passes through its evaluator or is followed by Reset, so the cache stays
+// valid. It has two generations: when the young one is full, it replaces the old one.
 type heads struct {
 	young, old map[string]headOrNone
 	bytes      int
 }
 
-// headOrNone is a head, or the knowledge that the key is not there.
+// headOrNone is a head, or the fact that the key does not exist.
 type headOrNone struct {
 	head mvcc.Head
 	ok   bool

@@ -10,39 +10,35 @@ import (
 )
 
 var (
-	// ErrMirroring says that the cluster takes over what another one does, and that
-	// nobody else may change anything until that ends.
+	// ErrMirroring refuses writes while the cluster mirrors another one.
 	ErrMirroring = errors.New("evaluate: another cluster is being mirrored")
-	// ErrNotMirroring refuses a Mirror while nothing is to be mirrored.
+	// ErrNotMirroring refuses a Mirror while no migration is running.
 	ErrNotMirroring = errors.New("evaluate: no cluster is being mirrored")
-	// ErrMirrorGap says that a Mirror does not follow on what is there: something of
-	// the source is missing between them.
+	// ErrMirrorGap means that changes of the source are missing between the state and a Mirror.
 	ErrMirrorGap = errors.New("evaluate: changes of the mirrored cluster are missing before these")
 )
 
-// Mirror takes over what another cluster, the source, has done, at the revisions that
-// it did it at: the revision jumps there. Nothing is decided here, but which group a
-// change is for. All of it happens, in the order of the fields, or nothing.
+// Mirror replays the changes of another cluster, the source, at their original revisions. It
+// decides only which group each change belongs to. It is atomic, and its fields take effect in
+// order.
 //
-// To mirror the same a second time changes nothing, however often, and in whatever
-// pieces: revisions that are there are left out.
+// Mirroring is idempotent, however the changes are batched: existing revisions are skipped.
 type Mirror struct {
-	// After is the revision that Revisions follow on: of the source's changes none is
-	// missing between it and the first.
+	// After is the revision that Revisions follow. The source has no changes between it and the
+	// first of them.
 	After int64
-	// Grants are leases that there are, or that have another TTL.
+	// Grants are leases to create, or to give a new TTL.
 	Grants []LeaseGrant
-	// Revisions are in their order.
+	// Revisions is in increasing order.
 	Revisions []MirrorRevision
-	// Revokes are leases that are gone. One that has keys here yet stays: the source
-	// has deleted them at a revision that is to come.
+	// Revokes are leases that have ended. A lease that still has keys here stays, because their
+	// deletion is in a later revision.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
 }
 
-// MirrorRevision is one revision of the source. It may have no changes: then the
-// revision counts on.
+// MirrorRevision is one revision of the source. One without changes only advances the revision.
 type MirrorRevision struct {
 	Revision int64
 	Changes  []MirrorChange
@@ -50,18 +46,18 @@ type MirrorRevision struct {
 
 // MirrorChange is one version of a key, or its deletion.
 type MirrorChange struct {
-	// Sub is the change's place in its revision. The places before it may be empty:
-	// the source has compacted them.
+	// Sub is the change's sub-revision. Lower ones may be missing because the source has compacted
+	// them.
 	Sub                    int64
 	Key, Value             []byte
 	Create, Version, Lease int64
 	Deleted                bool
 }
 
-// maxMirrorSub bounds the places in one revision.
+// maxMirrorSub is the greatest valid sub-revision.
 const maxMirrorSub = 1<<32 - 2
 
-// Check returns what makes no sense in m, whatever the state is.
+// Check returns an error if m is invalid regardless of the state.
 func (m *Mirror) Check() error {
 	if m.After < mvcc.FirstRevision {
 		return fmt.Errorf("evaluate: a mirror after revision %d", m.After)
@@ -92,7 +88,7 @@ func (m *Mirror) Check() error {
 	return nil
 }
 
-// mayRun says whether a request of that kind may be run now.
+// mayRun returns an error if op is not allowed in the current state of migration.
 func (s *stage) mayRun(op Op) error {
 	mirroring := s.cfg.Mirroring != nil && s.cfg.Mirroring()
 	switch op.(type) {
@@ -108,10 +104,10 @@ func (s *stage) mayRun(op Op) error {
 	return nil
 }
 
-// mirror gathers what is to be taken over.
+// mirror evaluates a Mirror.
 func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 	if r.s.cfg.NextAt == nil {
-		return ErrMultiGroup // all groups must stand still
+		return ErrMultiGroup // All groups must be held.
 	}
 	if err := m.Check(); err != nil {
 		return err
@@ -163,7 +159,7 @@ func (r *request) mirrorGrant(g LeaseGrant) {
 	r.lease(g.ID, true)
 }
 
-// mirrorRevoke ends a lease that has no keys, with what is gathered.
+// mirrorRevoke revokes a lease if it has no keys after the request's changes.
 func (r *request) mirrorRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil
@@ -194,8 +190,7 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// takeMirrored takes the revisions that are mirrored: from the first of them on nothing
-// is closed.
+// takeMirrored takes the mirrored revisions, so that none of them is closed before it is applied.
 func (r *request) takeMirrored() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

@@ -14,27 +14,25 @@ type Space interface {
 	Router
 }
 
-// MultiGroup evaluates batches of requests over several groups, core being one of
-// them always. While a batch is evaluated, and until all of its effects are applied,
-// the groups that it touches evaluate nothing themselves and have nothing in
-// flight. It is for one goroutine.
+// MultiGroup evaluates batches of requests over several groups, always including core. The groups
+// that a batch touches are held, with nothing in flight, until all its effects are applied. A
+// MultiGroup is not safe for concurrent use.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*building
-	// joined has the groups, other than core, that take part in a lease once the
-	// batch is applied, for the leases for which the batch changes that.
+	// joined maps each lease whose groups the batch changes to its new groups other than core.
 	joined map[int64][]mvcc.GroupID
 }
 
-// building is what a batch does to one group, so far.
+// building collects the effects of a batch on one group.
 type building struct {
 	group     mvcc.GroupID
 	effects   *mvcc.Effects
 	revisions []int64
 }
 
-// GroupEffects is what a batch does to one group.
+// GroupEffects holds the effects of a batch on one group.
 type GroupEffects struct {
 	Group   mvcc.GroupID
 	Effects []byte
@@ -53,14 +51,13 @@ func NewMultiGroup(space Space, cfg Config) *MultiGroup {
 // Needs returns the groups that a request touches. It may be called concurrently.
 func (c *MultiGroup) Needs(op Op) mvcc.GroupSet { return Needs(op, c.router, c.cfg.Leases) }
 
-// Begin starts a batch.
-// REQUIRES: the batch before is applied, or will never be.
+// Begin starts a batch. REQUIRES: the previous batch is applied or never will be.
 func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: a group that is not held may have applied what nobody is shown yet. Of those
-		// that are held everything is.
+		// NB: a group that is not held may have applied revisions that are not shown yet. All
+		// revisions of the held groups are shown.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()
@@ -68,7 +65,7 @@ func (c *MultiGroup) Begin() {
 	clear(c.joined)
 }
 
-// Len returns how many bytes of effects the batch has by now.
+// Len returns the current size of the batch's effects.
 func (c *MultiGroup) Len() int {
 	n := 0
 	for _, p := range c.effects {
@@ -77,8 +74,8 @@ func (c *MultiGroup) Len() int {
 	return n
 }
 
-// Groups returns the groups other than core that take part in a lease, as of the
-// requests that were evaluated. It must not be changed.
+// Groups returns the groups other than core that take part in a lease, after the requests evaluated
+// so far. The caller must not modify the result.
 func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
 	if groups, ok := c.joined[id]; ok {
 		return groups
@@ -86,8 +83,7 @@ func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
 	return c.cfg.Leases.Groups(id)
 }
 
-// Seal ends the batch and returns what it does, in the order of the groups; a
-// group that it leaves as it is has none.
+// Seal ends the batch and returns its effects, sorted by group. Unchanged groups are omitted.
 func (c *MultiGroup) Seal() []GroupEffects {
 	slices.SortFunc(c.effects, func(a, b *building) int { return cmp.Compare(a.group, b.group) })
 	out := make([]GroupEffects, 0, len(c.effects))
@@ -135,10 +131,10 @@ func (c *MultiGroup) change(ch *change) {
 	}
 }
 
-// grow implements scope. Which groups the changes are of is not known yet.
+// grow implements scope. It does nothing, because the groups of the changes are not known yet.
 func (c *MultiGroup) grow(int) {}
 
-// at gives what follows its revision, and says the time of the first.
+// at sets the revision of the following effects, and records the time before the first.
 func (c *MultiGroup) at(p *building, main int64) {
 	if len(p.revisions) == 0 && c.cfg.Time != nil {
 		if now := c.cfg.Time(); now != 0 {
@@ -151,10 +147,10 @@ func (c *MultiGroup) at(p *building, main int64) {
 	}
 }
 
-// jump implements scope: it is core that is at a revision without changes.
+// jump implements scope. Core records revisions without changes.
 func (c *MultiGroup) jump(main int64) { c.at(c.of(mvcc.CoreGroup), main) }
 
-// join notes in core that g takes part in a lease, unless it is noted.
+// join records in core that g takes part in a lease, if that is new.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := c.Groups(id)
 	if slices.Contains(before, g) {
@@ -169,7 +165,7 @@ func (c *MultiGroup) takesPart(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 
-// revoked implements scope: nobody takes part in the lease any more.
+// revoked implements scope. All groups leave the lease.
 func (c *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
 		c.core().LeaseLeave(id, g)

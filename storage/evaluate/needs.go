@@ -2,7 +2,7 @@ package evaluate
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// Router says which groups own keys; *route.Table is one.
+// Router maps keys to groups. *route.Table implements it.
 type Router interface {
 	// Of returns the owner of a key.
 	Of(key []byte) mvcc.GroupID
@@ -10,13 +10,12 @@ type Router interface {
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// Needs returns the groups that a request touches. They own the keys that it names:
-// whichever branch of a transaction will be run, all of its compares and of both branches.
-// A lease is revoked in the groups that take part in it. Leases and compaction are core's,
-// as is what names no key.
+// Needs returns the groups that a request touches: the owners of all keys that it names. For a
+// transaction that includes all compares and both branches. A revocation touches the groups that
+// take part in the lease. Leases, compactions and requests without keys belong to core.
 //
-// A put may need core besides, for the first key of a group with a lease: ErrMultiGroup
-// tells of it.
+// A put also needs core if it attaches a group's first key to a lease. Evaluation reports that with
+// ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {
@@ -40,7 +39,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	case *Range:
 		return touches(r, op.Key, op.End)
 	case *Mirror:
-		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0})) // all of them stand still
+		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0})) // All groups are held.
 	case *Txn:
 		for i := range op.Compare {
 			groups |= touches(r, op.Compare[i].Key, op.Compare[i].End)
@@ -55,7 +54,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	return groups
 }
 
-// touches is Router.Touches of a key and an end as requests have them.
+// touches is Router.Touches for a key and a range end in etcd's form.
 func touches(r Router, key, end []byte) mvcc.GroupSet {
 	if len(end) == 0 {
 		return mvcc.GroupSet(0).With(r.Of(key))

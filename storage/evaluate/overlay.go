@@ -17,22 +17,22 @@ type version struct {
 	head    mvcc.Head
 	value   []byte
 	deleted bool
-	// entry is the number of the entry that brings it.
+	// entry is the number of the entry that writes it.
 	entry uint64
 }
 
-// overlay is what lies over the applied state: the newest version of each key
-// that is in flight. It always covers everything that is not applied; it may
-// hold a version that has just been, which is the same as the store's.
+// overlay holds the newest version of each key in flight, on top of the applied state. It covers
+// all unapplied changes. It may also hold a version that was just applied, which equals the
+// store's.
 type overlay struct {
 	keys map[string]*version
-	// attached are the keys whose version in keys names a lease, by lease.
+	// attached indexes keys by the lease of their version.
 	attached map[int64]map[string]struct{}
-	// leases in flight: granted (true) or revoked (false).
+	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
-	// records are the versions of the tables that are changed in flight.
+	// records holds the new versions of the tables changed in flight.
 	records map[string]recordsInFlight
-	// bulk are the BulkDeletes in flight. They lie over the versions in keys that are older.
+	// bulk holds the BulkDeletes in flight. They hide older versions in keys.
 	bulk []bulkInFlight
 }
 
@@ -52,7 +52,7 @@ func newOverlay() overlay {
 	}
 }
 
-// put has v lie over a key's versions.
+// put makes v the newest version of a key.
 func (o *overlay) put(key string, v *version) {
 	o.detach(key)
 	o.keys[key] = v
@@ -71,7 +71,7 @@ func (o *overlay) remove(key string) {
 	delete(o.keys, key)
 }
 
-// detach forgets that the version of a key names a lease.
+// detach removes a key from attached.
 func (o *overlay) detach(key string) {
 	if len(o.attached) == 0 {
 		return
@@ -86,8 +86,8 @@ func (o *overlay) detach(key string) {
 	}
 }
 
-// keptKeys is how many keys the maps and lists of what is in flight are kept for: to
-// clear a map takes as long as it has ever been large.
+// keptKeys is the size up to which maps and slices are reused. Clearing a map takes time
+// proportional to its peak size.
 const keptKeys = 16 << 10
 
 func (o *overlay) reset() {
@@ -98,16 +98,16 @@ func (o *overlay) reset() {
 	o.bulk = nil
 }
 
-// working is the state in the middle of a request: what is applied, what is in
-// flight over it, and the request's own changes over that.
+// working is the state that a request sees: the applied state, then the changes in flight, then its
+// own changes.
 type working struct {
 	state State
 	heads heads
-	// over is what is in flight, by the entries, of which the last is being built.
+	// over holds the changes in flight, and entries their entries. The last entry is being built.
 	over    *overlay
 	entries *[]entry
 	own     map[string]*version
-	// changed are the keys of own.
+	// changed lists the keys of own.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
@@ -115,13 +115,13 @@ type working struct {
 	gone *version
 }
 
-// note has the steps of the request that follow see a change.
+// note makes a change visible to the request's later ops.
 func (w *working) note(key string, v *version) {
 	w.own[key] = v
 	w.changed.add(key)
 }
 
-// forget forgets the request's own changes.
+// forget discards the request's own changes.
 func (w *working) forget() {
 	w.bulk = nil
 	if len(w.own) == 0 {
@@ -135,7 +135,7 @@ func (w *working) forget() {
 	w.changed.reset()
 }
 
-// unapplied returns the key's newest version over the store, nil for none.
+// unapplied returns the key's newest unapplied version, or nil.
 func (w *working) unapplied(key []byte) *version {
 	v, ok := w.own[string(key)]
 	if !ok {
@@ -177,7 +177,7 @@ func (w *working) get(key []byte) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// show returns what a reader sees of the version; key is kept.
+// show returns the version as a KeyValue that aliases key, or nil if it is a deletion.
 func (v *version) show(key []byte) *mvccpb.KeyValue {
 	if v.deleted {
 		return nil
@@ -189,8 +189,8 @@ func (v *version) show(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// The keys over the store are collected before the store is looked at: a
-	// key can leave the overlay only on this goroutine, after it was applied.
+	// Collect the unapplied keys before opening the store. A key leaves the overlay only on this
+	// goroutine, after it was applied, so none is missed.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {
@@ -199,7 +199,7 @@ func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 	return &merged{w: w, base: base, over: over}, nil
 }
 
-// knownCount and noteCount: counts are kept for settled revisions only.
+// The working state caches no counts. They are valid only at applied revisions.
 func (w *working) knownCount(mvcc.Span) (int64, bool) { return 0, false }
 func (w *working) noteCount(mvcc.Span, int64)         {}
 
@@ -213,7 +213,7 @@ func (w *working) keysIn(span mvcc.Span) []string {
 	return slices.Compact(keys)
 }
 
-// merged walks the store's keys and those over it in one order.
+// merged iterates over the store's keys and the unapplied keys, in key order.
 type merged struct {
 	w    *working
 	base *mvcc.Scanner
@@ -222,14 +222,13 @@ type merged struct {
 	baseKey  []byte
 	baseOK   bool
 	baseRead bool
-	// current is the unapplied version that the cursor stands on, nil when it
-	// stands on base.
+	// current is the unapplied version at the cursor, or nil if the cursor is on base.
 	current    *version
 	currentKey []byte
 	err        error
 }
 
-// Next moves to the next key that is there.
+// Next moves to the next existing key.
 func (m *merged) Next() bool {
 	for {
 		if !m.baseRead {
@@ -269,7 +268,7 @@ func (m *merged) Next() bool {
 	}
 }
 
-// nextBase moves to the store's next key that nothing in flight has deleted in bulk.
+// nextBase moves to the store's next key that no unapplied BulkDelete deletes.
 func (m *merged) nextBase() bool {
 	for m.base.Next() {
 		if !m.w.hasBulk() {
@@ -323,7 +322,7 @@ func (m *merged) MaxSize() int {
 	return proto.Size(m.current.show(m.currentKey))
 }
 
-// CountRest counts the keys from the next one on and ends the walk.
+// CountRest counts the remaining keys and ends the scan.
 func (m *merged) CountRest() (int64, error) {
 	var n int64
 	for m.Next() {
@@ -332,7 +331,7 @@ func (m *merged) CountRest() (int64, error) {
 	return n, m.Err()
 }
 
-// Err returns what ended the walk early.
+// Err returns the error that ended the scan, if any.
 func (m *merged) Err() error {
 	if m.err != nil {
 		return m.err
@@ -340,5 +339,5 @@ func (m *merged) Err() error {
 	return m.base.Err()
 }
 
-// Close gives the view back.
+// Close releases the read view.
 func (m *merged) Close() error { return m.base.Close() }

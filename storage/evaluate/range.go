@@ -37,8 +37,8 @@ func (s snapshot) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 func (s snapshot) knownCount(span mvcc.Span) (int64, bool) { return s.state.KnownCount(span, s.rev) }
 func (s snapshot) noteCount(span mvcc.Span, n int64)       { s.state.NoteCount(span, s.rev, n) }
 
-// at returns the snapshot that a Range at revision rev reads; head is what the
-// revision "now" stands for. The order of the checks is etcd's.
+// at returns the snapshot for a Range at revision rev, where head is the current revision. The checks are in etcd's
+// order.
 func at(state Reader, rev, head int64) (snapshot, error) {
 	switch {
 	case rev > head:
@@ -49,9 +49,8 @@ func at(state Reader, rev, head int64) (snapshot, error) {
 	return snapshot{state, rev}, nil
 }
 
-// Read answers a Range from the state at revision head or at the one that r
-// names; head must be a revision that readers may see, and nothing up to it may
-// be missing in the groups that r touches. The result shows head.
+// Read answers a Range at the revision that r names, or else at head. The result's revision is head. REQUIRES: head may
+// be shown, and the groups that r touches have applied everything up to it.
 func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {
 	src, err := at(state, r.Revision, head)
 	if err != nil {
@@ -62,30 +61,28 @@ func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, erro
 	return res, err
 }
 
-// MaxExcess is by how much Extent.Bytes is too high at most, for each key.
+// MaxExcess is the maximum overestimate of Extent.Bytes per key.
 const MaxExcess = 5
 
-// Extent is how much a range has.
+// Extent is the size of a range's result.
 type Extent struct {
-	// Revision is the one that the result will show.
+	// Revision is the revision of the result.
 	Revision int64
-	// Keys are those that will be taken, Bytes what they take at most as fields of a protobuf
-	// message whose numbers fit into a byte. Count is the result's.
+	// Keys is the number of keys that will be passed to Take. Bytes is an upper bound of their size as protobuf fields
+	// with one-byte tags. Count is the result's count.
 	Keys, Bytes, Count int64
 }
 
-// Walk is who takes the keys of a range one after the other.
+// Walk holds the callbacks that receive the keys of a range.
 type Walk struct {
-	// Begin is told before the first key how much there is. nil does not ask, which saves a walk over
-	// the keys.
+	// Begin, if set, receives the extent before the first key. That costs an extra scan.
 	Begin func(Extent) error
-	// Take takes a key. kv is valid until it returns, and so is what kv refers to.
+	// Take receives one key. kv and its bytes are valid only during the call.
 	Take func(kv *mvccpb.KeyValue) error
 }
 
-// Stream is Read for who takes the keys one by one, in ascending order. What a function of w returns
-// ends it. The result has the count and no keys. A range with a sort or revision filters can't be
-// streamed and must be refused before.
+// Stream is like Read, but passes the keys to w one by one, in ascending order. An error from w ends it. The result has
+// the count and no keys. REQUIRES: r has no sort and no revision filters.
 func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (Result, error) {
 	res := Result{Revision: head}
 	src, err := at(state, r.Revision, head)
@@ -97,7 +94,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 		res.Count, err = countAll(ctx, src, span)
 		return res, err
 	}
-	// It is opened before the range is measured: after Begin the revision can't be refused any more.
+	// Open the cursor before measuring, so that a compaction cannot fail the read after Begin.
 	cur, err := src.scan(ctx, span)
 	if err != nil {
 		return res, err
@@ -138,7 +135,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	return res, err
 }
 
-// measure says how much a range has, without reading values.
+// measure returns the extent of a range without reading its values.
 func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent, error) {
 	var e Extent
 	cur, err := src.scan(ctx, span)
@@ -161,19 +158,18 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is how many keys a list reads before others have their turn. The
-// scheduler would take a processor away only after some milliseconds, in which a
-// write of ten microseconds waits at each of the goroutines that it passes.
+// yieldEvery is the number of keys after which a list yields the processor. The scheduler preempts only after some
+// milliseconds, and a write of ten microseconds would wait that long at each goroutine that it passes.
 const yieldEvery = 64
 
-// Yield lets others run, now and then, after n keys of a list.
+// Yield yields the processor periodically. n is the number of keys listed so far.
 func Yield(n int) {
 	if n%yieldEvery == yieldEvery-1 {
 		runtime.Gosched()
 	}
 }
 
-// runRange answers r from src, whatever revision it names.
+// runRange answers r from src, ignoring r.Revision.
 func runRange(ctx context.Context, src source, r *Range) (Result, error) {
 	if len(r.End) == 0 {
 		return runGet(src, r)
@@ -210,10 +206,10 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect gathers the keys of a range, of so many bytes at most if that is not 0. A sort or a filter needs all of them
-// before the limit can be applied, as in etcd.
+// collect reads the keys of a range, up to most bytes unless that is 0. As in etcd, a sort or a filter needs all keys
+// before the limit applies.
 func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (Result, error) {
-	// etcd sorts by another target than the key even when no order is given.
+	// etcd sorts by a target other than the key even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
 	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
 	limit := r.Limit
@@ -265,8 +261,8 @@ func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (R
 	return res, nil
 }
 
-// countFrom returns the number of keys in span of which cur has given n, the
-// last being last, and keeps what a next page will ask for. It ends the walk.
+// countFrom returns the number of keys in span, and caches the count for the next page. cur has returned n keys, ending
+// with last. countFrom ends the scan.
 func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, last []byte) (int64, error) {
 	total, known := src.knownCount(span)
 	if !known {
@@ -325,9 +321,8 @@ func sortKVs(kvs []*mvccpb.KeyValue, r *Range) {
 	slices.SortStableFunc(kvs, by)
 }
 
-// ErrInternal says that evaluating a request failed by a fault of ours. Nothing
-// was changed.
+// ErrInternal means that a bug made the evaluation fail. The request had no effect.
 var ErrInternal = errors.New("evaluate: internal error, the request had no effect")
 
-// ErrKeyNotFound says that a put with ignore_value or ignore_lease found no key.
+// ErrKeyNotFound means that a put with ignore_value or ignore_lease found no key.
 var ErrKeyNotFound = errors.New("evaluate: key not found")

@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// An Op is one request for a group, or one step of a Txn. It is immutable once
-// it has been handed over: the byte slices in it may be shared with the log.
+// An Op is one request for a group, or one op of a Txn. It is immutable once it has been submitted,
+// because the byte slices in it may be shared with the log.
 type Op interface{ isOp() }
 
 // SortTarget names the field by which a Range sorts.
@@ -37,7 +37,7 @@ const (
 // "\x00" for every key from Key on, anything else for [Key, End).
 type Range struct {
 	Key, End []byte
-	// Limit bounds the number of keys in the answer; 0 is no bound.
+	// Limit limits the number of keys in the answer. Zero means no limit.
 	Limit int64
 	// Revision is the revision to read at; 0 or less is the head.
 	Revision   int64
@@ -45,8 +45,8 @@ type Range struct {
 	SortOrder  SortOrder
 	KeysOnly   bool
 	CountOnly  bool
-	// MinMod, MaxMod, MinCreate and MaxCreate drop keys outside the bounds
-	// from the answer (not from the count); 0 is no bound.
+	// MinMod, MaxMod, MinCreate and MaxCreate drop keys outside the bounds from the answer (not
+	// from the count); 0 means no bound.
 	MinMod, MaxMod, MinCreate, MaxCreate int64
 }
 
@@ -65,7 +65,7 @@ type DeleteRange struct {
 	PrevKV   bool
 }
 
-// CompareTarget names what a Compare looks at.
+// CompareTarget names the field that a Compare tests.
 type CompareTarget int8
 
 // The targets, in etcd's order.
@@ -88,9 +88,8 @@ const (
 	CompareNotEqual
 )
 
-// Compare is one condition of a Txn. With End set it must hold for every key
-// of the range; a range without keys counts as one key that is not there: its
-// numbers are 0, and a comparison of its value never holds.
+// Compare is one condition of a Txn. With End set it must hold for every key of the range. An empty
+// range counts as one missing key: its numbers are 0, and a comparison of its value never holds.
 type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult
@@ -116,21 +115,21 @@ type LeaseGrant struct{ ID, TTL int64 }
 // LeaseRevoke ends a lease and deletes its keys, all at one revision.
 type LeaseRevoke struct{ ID int64 }
 
-// LeaseCheckpoint records what remains of leases' time to live, so that a new
-// leader does not begin again with the full one.
+// LeaseCheckpoint records the remaining time of leases, so that a new leader does not restart them
+// with the full TTL.
 type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 
-// Records changes a table of the cluster's records (mvcc.RecordWrite), all rows or
-// none. Names of tables hold no 0x00.
+// Records atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name
+// must not contain 0x00.
 type Records struct {
 	Table string
-	// Version is the table's as the writer has seen it; ErrRecordsChanged if it is
-	// another. The change makes it one more.
+	// Version is the table version that the writer has seen. The request fails with
+	// ErrRecordsChanged if the table has another, and increments it otherwise.
 	Version int64
 	Writes  []mvcc.RecordWrite
 }
 
-// LeaseRemaining is one lease of a LeaseCheckpoint; Seconds is what remains.
+// LeaseRemaining is the remaining time of one lease in a LeaseCheckpoint.
 type LeaseRemaining struct{ ID, Seconds int64 }
 
 func (*Range) isOp()           {}
@@ -144,8 +143,7 @@ func (*LeaseCheckpoint) isOp() {}
 func (*Records) isOp()         {}
 func (*Mirror) isOp()          {}
 
-// Result is the answer to an Op: of the fields below Revision those are set
-// that belong to its kind.
+// Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
 type Result struct {
 	// Revision is the store's revision when the op was evaluated: the op's own
 	// if it changed something. It is what the response header shows.
@@ -162,18 +160,16 @@ type Result struct {
 	// Deleted counts the keys that a DeleteRange deleted.
 	Deleted int64
 
-	// Succeeded says which branch of a Txn ran; Responses has a Result for
-	// each op of that branch.
+	// Succeeded is set if a Txn ran its Success branch. Responses has a Result for each op of the
+	// branch that ran.
 	Succeeded bool
 	Responses []Result
 
-	// TTL answers a LeaseGrant, in seconds: not less than the least that the
-	// server grants.
+	// TTL answers a LeaseGrant, in seconds. It is at least Config.MinTTL.
 	TTL int64
 }
 
-// Size returns about how many bytes the effects of an op can take, those that
-// only its evaluation shows left out.
+// Size estimates the size of an op's effects, excluding those that only evaluation reveals.
 func Size(op Op) int {
 	const fixed = 32
 	switch op := op.(type) {

@@ -130,11 +130,11 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 	return nil
 }
 
-// list returns the keys of a range, or errMany if they are too many to be deleted one by one.
+// list returns the keys of a range, or errMany if there are too many to delete one by one.
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.mayList(); most >= 0 && !d.PrevKV {
-		kvs, err := []*mvccpb.KeyValue(nil), errMany // It has not fitted the last time.
+		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, the keys are known to be too many.
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&hurried{r.patient(), maxDeadSteps}, d, span, most)
 		}
@@ -161,7 +161,7 @@ func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, 
 			return nil, err
 		}
 		kvs = append(kvs, kv)
-		// No more is listed than may be changed.
+		// Stop as soon as the change is too large.
 		if size += changeBytes(kv.Key, nil); size > r.s.limits.Bytes {
 			return nil, r.s.limits.TooLarge
 		}
@@ -200,13 +200,12 @@ func (r *request) delete(kv *mvccpb.KeyValue, prev bool, res *Result) {
 	}
 }
 
-// checkRange is etcd's check of a Range within a transaction, before any of it
-// is run.
+// checkRange checks a Range as etcd does before it runs a transaction.
 func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// No change up to head is to come but what is in flight here.
+	// The only unapplied changes up to head are those in flight here.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -215,7 +214,7 @@ func (r *request) checkRange(g *Range) error {
 
 func checkRange(g *Range, head, compacted int64) error {
 	if compacted == 0 {
-		compacted = -1 // as etcd has it before the first compaction
+		compacted = -1 // etcd's value before the first compaction
 	}
 	switch {
 	case g.Revision == 0:
@@ -246,15 +245,15 @@ func (r *request) rang(g *Range, res *Result) error {
 	return nil
 }
 
-// limited is a range whose bounds on revisions can't be applied yet to the versions that the request itself
-// has made: their revision is only assumed.
+// limited is a range whose revision filters cannot be applied yet to the request's own versions, because their revision
+// is provisional.
 type limited struct {
 	op  *Range
 	res *Result
 }
 
-// loosen returns g with bounds that the request's own versions pass, and with a limit that leaves room for
-// those that finish removes.
+// loosen returns g with filters that the request's own versions pass, and a limit that leaves room for the keys that
+// finish removes.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
@@ -264,7 +263,7 @@ func (r *request) loosen(g *Range) *Range {
 	return &loose
 }
 
-// finish applies the bounds and the limit of the range, now that the revision is known.
+// finish applies the range's filters and limit once the revision is known.
 func (l *limited) finish() {
 	res := l.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !passes(l.op, kv) })
@@ -304,7 +303,7 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 	return nil
 }
 
-// revoke deletes the lease's keys, in their order, and the lease.
+// revoke deletes the lease's keys, in key order, and then the lease.
 func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 	if !r.s.leaseExists(g.ID) {
 		return lease.ErrNotFound
@@ -329,21 +328,20 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 	return nil
 }
 
-// someLeaseKeys is leaseKeys, or errMany if they are too many to be deleted one by one.
+// someLeaseKeys is like leaseKeys, but returns errMany if there are too many keys to delete one by one.
 func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	most := r.mayList()
 	switch {
 	case most < 0:
 		return r.leaseKeys(r.patient(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // They have not fitted the last time.
+		return nil, errMany // On a retry, the keys are known to be too many.
 	default:
 		return r.leaseKeys(&hurried{r.patient(), maxDeadSteps}, id, most)
 	}
 }
 
-// leaseKeys returns the keys of a lease, or errMany if there are more than most; -1 is for any
-// number.
+// leaseKeys returns the keys of a lease, or errMany if there are more than most. If most is -1, there is no limit.
 func (r *request) leaseKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	w := &r.s.w
 	keys, err := r.s.state.AttachedKeys(ctx, id, most+1)
@@ -391,8 +389,7 @@ func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 	return nil
 }
 
-// ErrRecordsChanged says that somebody else has changed the records in the meantime:
-// look at them again.
+// ErrRecordsChanged means that the table has changed since the writer read it. The writer should read it again.
 var ErrRecordsChanged = errors.New("evaluate: the records were changed by another")
 
 func (r *request) records(c *Records, res *Result) error {

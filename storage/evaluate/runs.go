@@ -6,11 +6,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keyRuns are keys in the order in which they were changed. What a range or a lease has
-// changed is in order, so that a span of many is found by looking at few.
+// keyRuns holds keys in the order of their changes. A range delete or a revocation adds a sorted
+// run, which a binary search can query.
 type keyRuns struct {
 	keys []string
-	// starts are the places at which a key does not come after the one before it.
+	// starts holds the index at which each sorted run begins.
 	starts []int
 }
 
@@ -21,7 +21,7 @@ func (k *keyRuns) add(key string) {
 	k.keys = append(k.keys, key)
 }
 
-// reset forgets the keys. It keeps the memory of few.
+// reset empties k. It keeps the memory if that is small.
 func (k *keyRuns) reset() {
 	if len(k.keys) > keptKeys {
 		*k = keyRuns{}

@@ -13,66 +13,63 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Reader is a state in which nothing changes any more at the revisions that are
-// asked for. *mvcc.Store and *keyspace.Space are Readers. The KeyValues that it and
-// its cursors return must not be changed.
+// Reader is a state that is immutable at the revisions that are read. *mvcc.Store and
+// *keyspace.Space implement it. The caller must not modify the KeyValues that it and its cursors
+// return.
 type Reader interface {
-	// Get returns the key at revision rev, nil if it is not there.
+	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
-	// KnownCount and NoteCount keep the counts that one page of a list finds for
-	// the next.
+	// KnownCount and NoteCount cache the count from one page of a list for the next.
 	KnownCount(span mvcc.Span, rev int64) (int64, bool)
 	NoteCount(span mvcc.Span, rev, n int64)
 	Compacted() int64
 }
 
-// State is an applied state that evaluation stands on.
+// State is the applied state on which evaluation is based.
 type State interface {
 	Reader
-	// Revision is the greatest revision that is applied.
+	// Revision returns the greatest applied revision.
 	Revision() int64
-	// Head, Latest and ScanLatest are of everything applied so far.
+	// Head, Latest and ScanLatest read the newest applied state.
 	Head(key []byte) (mvcc.Head, bool, error)
 	Latest(key []byte) (*mvccpb.KeyValue, error)
 	ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, error)
-	// AttachedKeys returns the keys that are attached to a lease, in order, so many at most; 0
-	// is for all.
+	// AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
 	AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error)
-	// StoresOf returns who has the keys of a span, in the order of keys.
+	// StoresOf returns the stores that hold the keys of a span, in key order.
 	StoresOf(span mvcc.Span) []mvcc.Segment
 }
 
-// scope is what differs between the requests of one group and those of several:
-// which leases they may touch, and where their effects go.
+// scope is the difference between single-group and multi-group evaluation: which leases a request
+// may touch, and where its effects go.
 type scope interface {
-	// mayAttach says whether key may be attached to the lease.
+	// mayAttach returns an error unless key may be attached to the lease.
 	mayAttach(lease int64, key []byte) error
-	// mayRevoke says whether the lease, which exists, may be revoked.
+	// mayRevoke returns an error unless the lease, which exists, may be revoked.
 	mayRevoke(lease int64) error
-	// change takes the effect of a change. The order of calls is that of revisions.
+	// change encodes the effect of a change. Calls are in revision order.
 	change(c *change)
-	// grow makes room for changes of so many bytes.
+	// grow reserves space for changes of the given size.
 	grow(bytes int)
-	// jump has the revision be main, at which nothing is changed.
+	// jump advances the revision to main without a change.
 	jump(main int64)
-	// core returns where the effects go that are not about keys.
+	// core returns the destination of effects that are not about keys.
 	core() *mvcc.Effects
-	// revoked follows on the effect of a revocation.
+	// revoked is called after the effect of a revocation.
 	revoked(lease int64)
-	// takesPart says whether keys of a group may be attached to the lease.
+	// takesPart reports whether keys of a group may be attached to the lease.
 	takesPart(lease int64, group mvcc.GroupID) bool
 }
 
-// stage is where requests are evaluated one after another: the applied state,
-// what is in flight over it, and what has been evaluated for the entry that is
-// being built.
+// stage evaluates requests one after another. It holds the applied state, the changes in flight,
+// and those of the entry being built.
 type stage struct {
 	cfg   Config
 	state State
-	// records returns the version of a table; nil where there are none.
+	// records returns the version of a table. It is nil for a MultiGroup.
 	records func(table string) (int64, error)
-	// steps counts the keys since Config.Meanwhile was called; it is called after pace.
+	// steps counts the keys since the last call of Config.Meanwhile, which is due after pace keys.
 	steps, pace int
 	scope       scope
 	// limits are those of the entry that is being built.
@@ -80,27 +77,27 @@ type stage struct {
 
 	overlay overlay
 	w       working
-	// newest is the greatest revision that was applied, or taken here. A MultiGroup counts
-	// there only what may be shown, and keeps in base what any group had applied. compact is
-	// the greatest compaction that was evaluated here, 0 if none was.
+	// newest is the greatest revision that was applied or taken here. For a MultiGroup it counts
+	// only revisions that may be shown, and base is the greatest that any group had applied.
+	// compact is the greatest compaction evaluated here, or 0.
 	newest, base, compact int64
-	// entries are those in flight and the one being built, number that of the
+	// entries holds the entries in flight and the one being built. number is the number of the
 	// last.
 	number  uint64
 	entries []entry
-	// changes is the memory for those of a request.
+	// changes is a buffer that requests reuse.
 	changes []change
 }
 
 // entry remembers what an entry put into the overlay.
 type entry struct {
 	number uint64
-	// first is its least revision, 0 if it has none.
+	// first is the entry's lowest revision, or 0.
 	first  int64
 	keys   keyRuns
 	leases []int64
 	tables []string
-	// bulk says that it has BulkDeletes.
+	// bulk is set if the entry has BulkDeletes.
 	bulk bool
 }
 
@@ -131,17 +128,17 @@ func (s *stage) begin() {
 	}
 }
 
-// keptChanges is how many changes of a request there is memory for in advance.
+// keptChanges is the capacity up to which stage.changes is reused.
 const keptChanges = 128
 
 // defaultPace is how many keys are changed between two calls of Config.Meanwhile: some
 // tenths of a millisecond.
 const defaultPace = 256
 
-// SetPace has Config.Meanwhile called after n keys.
+// SetPace sets the number of keys between two calls of Config.Meanwhile.
 func (s *stage) SetPace(n int) { s.pace = n }
 
-// step is called for each key of what may be many.
+// step counts one key of a long operation, and calls Config.Meanwhile when it is due.
 func (s *stage) step() {
 	if s.steps++; s.steps >= s.pace {
 		s.steps = 0
@@ -151,7 +148,7 @@ func (s *stage) step() {
 	}
 }
 
-// unsettled says whether a change up to revision rev is in flight.
+// unsettled reports whether a change up to revision rev is in flight.
 func (s *stage) unsettled(rev int64) bool {
 	for i := range s.entries {
 		if first := s.entries[i].first; first != 0 {
@@ -168,11 +165,11 @@ func (s *stage) leaseExists(id int64) bool {
 	return s.cfg.Leases.Exists(id)
 }
 
-// Do evaluates a request. Its changes are in the entry that is being built, and later
-// requests see them; an error means that it changed nothing. The answer may be given only
-// when everything in flight at its time is committed.
-// REQUIRES: all keys and ranges of op are in the Evaluator's group, or in groups that are
-// held for the MultiGroup, as are, for a LeaseRevoke, the Groups of the lease (see Needs).
+// Do evaluates a request and adds its changes to the entry being built, where later requests see
+// them. After an error nothing has changed. The caller may send the answer only when everything now
+// in flight is committed.
+//
+// REQUIRES: all groups that op Needs are the Evaluator's group, or are held for the MultiGroup.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{s: s, ctx: ctx, head: s.newest, compacted: max(s.compact, s.cfg.Compacted()), changes: s.changes}
 	if s.cfg.Present != nil {
@@ -201,22 +198,22 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	return res, nil
 }
 
-// forget gives back the memory of the request's changes.
+// forget returns the buffer of the request's changes to the stage.
 func (r *request) forget() {
 	if cap(r.changes) > keptChanges {
-		r.changes = r.s.changes[:cap(r.s.changes)] // The first were there before there were so many.
+		r.changes = r.s.changes[:cap(r.s.changes)] // Keep the small buffer, which still holds the first changes.
 	}
 	clear(r.changes)
 	r.s.changes = r.changes[:0]
 }
 
-// takeRevision takes the request's revision, now that nothing can fail any more: one that is taken
-// and not used would be missing, because other groups may have taken the next. The changes and the
-// answer get it in the place of the one that was assumed.
+// takeRevision takes the request's revision and replaces the provisional one in the changes and the
+// answer. It runs only when the request can no longer fail: an unused revision would leave a gap,
+// because other groups may have taken the next.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Next may return less if the epoch has ended and nobody was told yet: then the state may
-	// have the next sequencer's changes, and what is evaluated will be dropped.
+	// NB: Next may return less if the epoch has ended unnoticed. The state may then have the next
+	// sequencer's changes, and this entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -242,9 +239,9 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// settle sets the revisions that an answer shows. Those of a transaction's steps before its first
-// change are the one before the transaction's own, as if there were one group. The revisions
-// between head and that one are other groups'; a caller that is told main may be told of them.
+// settle sets the revisions in an answer. The ops of a transaction before its first change show the
+// revision before the transaction's own, as they would with one group. The revisions between head
+// and that one belong to other groups, and may be shown to a caller that sees main.
 func (r *request) settle(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
@@ -273,46 +270,44 @@ func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 	}
 }
 
-// request is one request in evaluation: changes are gathered here, and reach
-// the entry and the overlay together in commit.
+// request is a request under evaluation. It collects changes, which commit then adds to the entry
+// and the overlay together.
 type request struct {
 	s   *stage
 	ctx context.Context
-	// head is what the request sees as the current revision, compacted as that of
-	// the last compaction.
+	// head and compacted are the current and the compacted revision as the request sees them.
 	head, compacted int64
-	// main is the request's own revision, 0 before its first change. It is assumed until
-	// takeRevision: greater than all that the request can see. A Mirror has none: its changes say
-	// theirs.
+	// main is the request's own revision, or 0 before its first change. Until takeRevision it is
+	// provisional, and greater than every revision that the request can see. A Mirror has none,
+	// because its changes carry their own.
 	main int64
 	// last is the revision that a Mirror jumps to, 0 for none.
 	last    int64
 	changes []change
-	// size is about what the changes take in an entry.
+	// size is the approximate encoded size of the changes.
 	size int
-	// steps says that the request has several, of which the later see the changes of
-	// the ones before.
+	// steps is set if the request has several ops, which see each other's changes.
 	steps bool
 	// limited are the ranges that wait for the request's revision.
 	limited []limited
-	// sub is the next change's place in the revision.
+	// sub is the sub-revision of the next change.
 	sub int64
 	// bulk is the number of its BulkDeletes.
 	bulk int
-	// ops are the steps of a transaction that are run, those of nested ones among them. They are
-	// there only if Limits.Listed is not 0.
+	// ops lists the ops that a transaction runs, including nested ones. It is set only if the
+	// transaction may need bulk deletes.
 	ops []Op
-	// counts is what its selections have.
+	// counts holds the current counts of its selections.
 	counts Counts
-	// deleted is the version of all keys that the request deletes.
+	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// before and after are the effects of leases, compaction and records, before those
-	// of the changes and after.
+	// before and after hold the effects on leases, compaction and records that precede and follow
+	// the changes of keys.
 	before, after []func(*mvcc.Effects)
-	// leases are those that are granted or revoked.
+	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
-	// table gets the version, where one is changed.
+	// table and version are the changed table of records, if any, and its new version.
 	table   string
 	version int64
 }
@@ -320,11 +315,11 @@ type request struct {
 type change struct {
 	main, sub int64
 	key       []byte
-	// name is the key, for maps.
+	// name is key as a string.
 	name        string
 	v           *version
 	leaseBefore int64
-	// bulk, if not nil, is the deletion of many keys, of which key is one.
+	// bulk is set for a bulk delete. key is then its first key.
 	bulk *mvcc.BulkDelete
 }
 
@@ -339,7 +334,7 @@ func (c *change) encode(e *mvcc.Effects) {
 	}
 }
 
-// evaluate runs the request. A panic is an error of the one request.
+// evaluate runs the request. A panic fails only this request.
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
@@ -359,7 +354,7 @@ func (r *request) evaluate(op Op) (res Result, err error) {
 	return res, err
 }
 
-// gone is the version of a key that the request deletes.
+// gone returns the request's tombstone.
 func (r *request) gone() *version {
 	if r.deleted == nil {
 		r.deleted = &version{deleted: true}
@@ -367,8 +362,8 @@ func (r *request) gone() *version {
 	return r.deleted
 }
 
-// patient returns the request's context for a walk over what may be many keys: the walk
-// asks it now and then whether to go on, and gives others their turn by that.
+// patient returns the request's context for a long scan. Each time the scan checks it, it calls
+// Config.Meanwhile.
 func (r *request) patient() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
@@ -387,8 +382,8 @@ func (p patient) Err() error {
 	return p.Context.Err()
 }
 
-// commit writes the request's effects, and makes its changes visible to the
-// requests after it. Nothing can go wrong any more: what does ends the process.
+// commit writes the request's effects, and makes its changes visible to later requests. It cannot
+// fail: a panic here ends the process.
 func (r *request) commit() {
 	s := r.s
 	in := &s.entries[len(s.entries)-1]
@@ -398,7 +393,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.take(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // For one, append takes memory that is not cleared first.
+			s.scope.grow(r.size) // For a single change, append avoids zeroing the memory.
 		}
 	}
 	for i := range r.changes {
@@ -443,7 +438,7 @@ func (r *request) commitLeases(in *entry) {
 	}
 }
 
-// take notes that the entry has changes from one revision on, up to another.
+// take records that the entry has changes in the revisions [first, last].
 func (s *stage) take(in *entry, first, last int64) {
 	if first <= s.newest {
 		panic(fmt.Sprintf("evaluate: revision %d follows %d", first, s.newest))
@@ -454,7 +449,7 @@ func (s *stage) take(in *entry, first, last int64) {
 	}
 }
 
-// now is the revision that an answer shows at this point of the request.
+// now returns the revision that an answer shows at this point of the request.
 func (r *request) now() int64 {
 	if r.main != 0 {
 		return r.main
@@ -462,7 +457,7 @@ func (r *request) now() int64 {
 	return r.head
 }
 
-// change notes a change; later steps of the request see it.
+// change records a change. The request's later ops see it.
 func (r *request) change(key []byte, v *version, leaseBefore int64) {
 	r.assumeRevision()
 	if !v.deleted {
@@ -475,14 +470,14 @@ func (r *request) change(key []byte, v *version, leaseBefore int64) {
 	r.sub++
 }
 
-// assumeRevision gives the request a revision to be evaluated with, unless it has one.
+// assumeRevision gives the request a provisional revision, unless it has one.
 func (r *request) assumeRevision() {
 	if r.main == 0 {
 		r.main = max(r.head, r.s.base) + 1
 	}
 }
 
-// add notes a change that has its revision.
+// add records a change whose revision is set.
 func (r *request) add(c change) {
 	r.s.step()
 	r.changes = append(r.changes, c)
@@ -492,7 +487,7 @@ func (r *request) add(c change) {
 	}
 }
 
-// changeBytes is about what a change takes in an entry.
+// changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
 // lease notes that a lease is granted or revoked.

@@ -11,10 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A transaction is evaluated in etcd's three passes: all compares, those of
-// nested transactions too, see the state before it; then every op of the
-// branches taken is checked, so that nothing can fail half-way; then the ops run
-// in order, each seeing the ones before.
+// A transaction is evaluated in etcd's three passes. First, all compares, including nested ones,
+// run on the state before the transaction. Then every op of the chosen branches is checked, so that
+// nothing can fail halfway. Finally the ops run in order, each seeing the earlier ones.
 
 // branches is the outcome of a transaction's compares, and of those nested in
 // the branch taken, in the order of its ops.
@@ -54,7 +53,7 @@ func decide(t *Txn, holds func(*Compare) (bool, error)) (branches, error) {
 	return b, nil
 }
 
-// all appends the ops that are run to dst, those of nested transactions in their places.
+// all appends the ops that will run to dst, with nested transactions flattened.
 func (b *branches) all(t *Txn, dst []Op) []Op {
 	nested := b.nested
 	for _, op := range b.ops(t) {
@@ -89,7 +88,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 	return nil
 }
 
-// holds says whether a condition holds. Most are about one key, and need nothing but its head.
+// holds reports whether a condition holds. Most conditions need only the head of one key.
 func (r *request) holds(c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := r.s.w.head(c.Key)
@@ -145,8 +144,8 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds says whether a condition holds in src. head is a cheaper way to a key
-// without its value.
+// holds reports whether a condition holds in src. head reads a key without its value, which is
+// cheaper.
 func holds(ctx context.Context, src source, head func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := head(c.Key)
@@ -184,7 +183,7 @@ func holds(ctx context.Context, src source, head func([]byte) (mvcc.Head, bool, 
 	if err := cur.Err(); err != nil || found {
 		return found && err == nil, err
 	}
-	// No key: a value can't be compared, a number is compared with 0.
+	// The range is empty: a comparison of values fails, and numbers count as 0.
 	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result), nil
 }
 
@@ -226,8 +225,8 @@ func relation(order int, want CompareResult) bool {
 	return true
 }
 
-// ReadTxn answers a transaction of Ranges only, nested ones included, from the
-// state at revision head, which must be as for Read.
+// ReadTxn answers a transaction that contains only Ranges, at any depth, from the state at revision
+// head. The requirements on head are those of Read.
 func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, error) {
 	src := snapshot{state, head}
 	b, err := decide(t, func(c *Compare) (bool, error) {
@@ -273,7 +272,7 @@ func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches,
 	return nil
 }
 
-// DeletesRanges says whether a request may delete any number of keys.
+// DeletesRanges reports whether a request may delete any number of keys.
 func DeletesRanges(op Op) bool {
 	switch op := op.(type) {
 	case *DeleteRange:

@@ -1,11 +1,11 @@
 // Package keyspace shows the states of all groups as one key space: reads, events and checksums
-// over any keys, whichever groups own them. storage/route says which group owns a key, and
+// over any keys, whichever groups own them. storage/route determines which group owns a key, and
 // storage/mvcc keeps the state of each group.
 //
 // A [Space] does not choose revisions. It must be read at a revision up to which everything is
 // applied here, in all groups that the read touches. That is the member's closed revision, or one
 // that the sequencer has named (docs/protocol.md, 5). Evaluation also reads the newest state, of
-// groups that stand still meanwhile.
+// groups that are held meanwhile.
 //
 // # Invariants
 //
@@ -13,8 +13,8 @@
 //     with the rows of all groups.
 //  2. A compaction takes effect in all groups at once: Compacted is raised before that of any
 //     store, and every read checks it before it reads a store. Once a revision is refused, or
-//     Compacted was told, that revision is refused in every group.
-//  3. No row is deleted that an accepted read needs: the store checks again after it has fixed its
+//     Compacted has returned a higher one, that revision is refused in every group.
+//  3. No row is deleted that an accepted read needs: the store checks again after it has opened its
 //     view.
 //
 // All methods may be called concurrently.

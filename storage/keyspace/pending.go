@@ -12,8 +12,8 @@ type Pending struct {
 	revisions []int64
 }
 
-// Add adds a compaction, unless one at its revision or later was added. If there are most of them, it
-// replaces the newest.
+// Add adds a compaction, unless one at the same or a later revision was added. If the queue already has most entries,
+// it replaces the newest.
 func (p *Pending) Add(rev int64, most int) {
 	if rev <= p.Decided {
 		return
@@ -25,7 +25,7 @@ func (p *Pending) Add(rev int64, most int) {
 	p.revisions = append(p.revisions, rev)
 }
 
-// First returns the revision of the first, 0 if there is none.
+// First returns the revision of the first compaction, or 0.
 func (p *Pending) First() int64 {
 	if len(p.revisions) == 0 {
 		return 0
@@ -33,10 +33,10 @@ func (p *Pending) First() int64 {
 	return p.revisions[0]
 }
 
-// Len returns how many there are.
+// Len returns the number of pending compactions.
 func (p *Pending) Len() int { return len(p.revisions) }
 
-// Take removes those up to a revision, and returns the last of them, 0 if there is none.
+// Take removes the compactions up to a revision, and returns the last of them, or 0.
 func (p *Pending) Take(upTo int64) (rev int64) {
 	n := 0
 	for n < len(p.revisions) && p.revisions[n] <= upTo {

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Router says which group owns a key; *route.Table is one.
+// Router maps keys to groups. *route.Table implements it.
 type Router interface {
 	Of(key []byte) mvcc.GroupID
 	Segments(span mvcc.Span, dst []route.Segment) []route.Segment
@@ -28,18 +28,17 @@ const maxGroups = 64
 // Space is the key space of all groups.
 type Space struct {
 	Router
-	// stores has each group's store at the place of its id; all has them in that
-	// order.
+	// stores is indexed by group ID. all lists the same stores in that order.
 	stores [maxGroups]*mvcc.Store
 	all    []*mvcc.Store
 
-	// compacted: see Invariant 2 of the package.
+	// compacted is the compacted revision of all groups (invariant 2).
 	compacted atomic.Int64
 	counts    mvcc.Counts
 }
 
-// New makes the Space of the groups' stores. Every group that the router knows
-// must have one. A compaction that is effective in one of them is so in the Space.
+// New makes the Space of the groups' stores. Every group that the router knows must have one. The
+// compacted revision starts as the greatest of the stores'.
 func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	s := &Space{Router: router}
 	for _, g := range slices.Sorted(maps.Keys(stores)) {
@@ -63,7 +62,7 @@ func (s *Space) Store(g mvcc.GroupID) *mvcc.Store {
 
 func (s *Space) of(key []byte) *mvcc.Store { return s.stores[s.Of(key)] }
 
-// only returns the store that has all keys of the span, nil if several have.
+// only returns the store that holds all keys of the span, or nil if there are several.
 func (s *Space) only(span mvcc.Span) *mvcc.Store {
 	if g, ok := s.Touches(span).Only(); ok {
 		return s.stores[g]
@@ -80,9 +79,8 @@ func (s *Space) Revision() int64 {
 	return rev
 }
 
-// Compacted returns the revision below which reads are refused: that of the last
-// compaction that is effective, or what RaiseFloor was given if that is greater. It
-// is 0 if there is none.
+// Compacted returns the revision below which reads are refused: that of the last effective
+// compaction, or the floor if that is higher. It is 0 if there is neither.
 func (s *Space) Compacted() int64 { return s.compacted.Load() }
 
 // SetCompacted makes a compaction at rev effective in all groups, unless a later
@@ -95,9 +93,8 @@ func (s *Space) SetCompacted(rev int64) {
 	}
 }
 
-// RaiseFloor refuses reads below rev, as Compacted tells from then on, without
-// saying that every group has its changes up to it: a group is about to be given
-// rows of which older versions may be gone.
+// RaiseFloor refuses reads below rev and raises Compacted, without requiring that every group has
+// its changes up to rev. It precedes a snapshot that may lack older versions.
 func (s *Space) RaiseFloor(rev int64) {
 	for {
 		before := s.compacted.Load()
@@ -114,8 +111,8 @@ func (s *Space) checkCompacted(rev int64) error {
 	return nil
 }
 
-// Get returns the key as it was at main revision rev, nil if it was not there.
-// The KeyValue belongs to the caller.
+// Get returns the key as it was at main revision rev, or nil if it did not exist. The KeyValue
+// belongs to the caller.
 func (s *Space) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	if err := s.checkCompacted(rev); err != nil {
 		return nil, err
@@ -123,11 +120,11 @@ func (s *Space) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return s.of(key).Get(key, rev)
 }
 
-// Head returns the key's newest version of those applied so far, without its
-// value; ok says whether the key is there.
+// Head returns the key's newest applied version without its value. ok reports whether the key
+// exists.
 func (s *Space) Head(key []byte) (h mvcc.Head, ok bool, err error) { return s.of(key).Head(key) }
 
-// Latest is Get at the newest of the versions applied so far.
+// Latest is like Get for the newest applied version.
 func (s *Space) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.of(key).Latest(key) }
 
 // Scan walks the keys of a span as they were at main revision rev.
@@ -159,13 +156,13 @@ func (s *Space) StoresOf(span mvcc.Span) []mvcc.Segment {
 	return segments
 }
 
-// ScanLatest is Scan of everything applied so far.
+// ScanLatest is like Scan for the newest applied state.
 func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, error) {
 	return s.scan(ctx, span, mvcc.Latest)
 }
 
-// KnownCount returns the number of keys of span at rev if a page before has
-// counted it. Nothing is known of a compacted revision: who counts is refused.
+// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It
+// returns false for a compacted revision, so that the count fails.
 func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		return 0, false
@@ -181,8 +178,7 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// AttachedKeys returns the first of the keys that are attached to a lease, so many at most; 0
-// is for all.
+// AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
 func (s *Space) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {
@@ -199,10 +195,9 @@ func (s *Space) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte,
 	return keys, nil
 }
 
-// Changes calls fn for every change of a key in span with main revision from
-// up to and including to, in revision order and without PrevKv, until fn
-// returns an error, which it returns. It returns mvcc.ErrCompacted, before the
-// first call, if from is below the compacted revision.
+// Changes calls fn for every change of a key in span in the main revisions [from, to], in revision
+// order and without PrevKv. It stops at fn's first error and returns it. It returns
+// mvcc.ErrCompacted, before the first call, if from is below the compacted revision.
 func (s *Space) Changes(
 	ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -219,8 +214,8 @@ func (s *Space) Changes(
 	return mvcc.Changes(ctx, stores, span, from, to, fn)
 }
 
-// OpenChanges fixes a view of all changes of a main revision. It returns mvcc.ErrCompacted if
-// that is compacted.
+// OpenChanges pins a view of all changes of a main revision. It returns mvcc.ErrCompacted if that
+// is compacted.
 func (s *Space) OpenChanges(rev int64) (*mvcc.ChangesView, error) {
 	v, err := mvcc.OpenChanges(s.all, rev, rev)
 	if err != nil {

@@ -9,12 +9,12 @@
 // # Invariants
 //
 //  1. A revision is handed out once in an epoch, and is greater than the one before.
-//  2. During an epoch of this member, Present is the greatest revision that a group has applied here.
-//     Otherwise it is the greatest that this member has shown, or was told of. It never decreases.
-//  3. Every change with a revision up to Closed is applied here, in all groups, and there will be
-//     no other. Closed never decreases.
-//  4. Events are published once, in the order of their revisions, in whole revisions, and none
-//     above Closed. Otherwise the sink is told that it has missed some.
+//  2. During this member's epoch, Present is the greatest revision that a group has applied here.
+//     Otherwise it is the greatest that this member has shown or learned of. It never decreases.
+//  3. Every change with a revision up to Closed is applied here, in all groups, and no further one
+//     will appear. Closed never decreases.
+//  4. Events are published once, in revision order, in whole revisions, and only up to Closed. If
+//     some cannot be published, the sink is told so.
 //
 // All methods may be called concurrently. Callbacks are called without locks, on the goroutine
 // whose call caused them, and must not block.

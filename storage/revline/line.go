@@ -10,91 +10,83 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Sink takes the merged events of all groups. Its methods must not block.
+// Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish is given events in revision order, whole revisions only, and the
-	// closed revision with them. There may be a revision and no events.
+	// Publish receives events in revision order and in whole revisions, with the closed revision. events may be empty.
 	Publish(events []*mvccpb.Event, revision int64)
-	// PublishBulk is Publish of one revision that has deleted many keys of spans, too: their
-	// events are not among events. They can be read from the stores from now on.
+	// PublishBulk is like Publish for one revision with a bulk delete in spans. events omits those deletions, which can
+	// be read from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
-	// Restored says that the closed revision is now revision, and that events up
-	// to it were not published.
+	// Restored reports that the closed revision has jumped to revision, and that the events up to it were not
+	// published.
 	Restored(revision int64)
 }
 
-// Config of a Line.
+// Config configures a Line.
 type Config struct {
-	// Groups are the groups' ids.
+	// Groups lists the IDs of the groups.
 	Groups []mvcc.GroupID
 	// Applied is how far each group is applied, in the order of Groups.
 	Applied []mvcc.Applied
-	// Closed is a closed revision that is known from before.
+	// Closed is the closed revision from before the start.
 	Closed int64
 	// Sink may be nil.
 	Sink Sink
-	// Advanced is called when the closed revision has grown, before those who wait
-	// for it; may be nil.
+	// Advanced, if set, is called when the closed revision has risen, before its waiters are woken.
 	Advanced func()
-	// Tell is called when there is a new promise to tell the other members; may
-	// be nil.
+	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes bounds the events that wait for the closed revision: 64 MiB
-	// if it is 0, and the largest revision. Past it they are forgotten, and the sink is
-	// told.
+	// MaxHeldBytes limits the events that wait for the closed revision, not counting the largest revision. Past it they
+	// are dropped, and the sink is told. The default is 64 MiB.
 	MaxHeldBytes int
-	// Forgot is called when events were forgotten; may be nil.
+	// Forgot, if set, is called when events are dropped.
 	Forgot func()
 }
 
 const defaultMaxHeldBytes = 64 << 20
 
-// Line is one member's end of the revision line.
+// Line is one member's view of the revision line.
 type Line struct {
 	cfg Config
 	// present and closed are stored under mu, published under publishMu.
 	present, closed, published atomic.Int64
-	// forgotten counts how often held events were forgotten.
+	// forgotten counts how often held events were dropped.
 	forgotten atomic.Int64
 
-	// mu guards the fields below. publishMu may be taken after it.
+	// mu guards the fields below. It is taken before publishMu.
 	mu     sync.Mutex
 	groups []groupLine
-	// epoch is this member's epoch, 0 if it is not the sequencer; last the revision
-	// handed out last in it.
+	// epoch is this member's epoch, or 0 if it is not the sequencer. last is the last revision handed out in it.
 	epoch uint64
 	last  int64
 	// begun is the last epoch that this member has begun.
 	begun uint64
-	// own is 0 during an epoch. After it, own is the greatest revision that was present at its end, or that
-	// it has handed out and that was applied since. A later sequencer begins above it.
+	// own is 0 during an epoch. Afterwards it is the greatest revision of that epoch that has been applied here. A
+	// later sequencer begins above it.
 	own int64
 	// seen is the greatest revision that another sequencer has shown during the epoch.
 	seen int64
-	// multiOutstanding are the outstanding revisions of requests of several groups, which
-	// are those of multiGroups.
+	// multiOutstanding holds the outstanding revisions of multi-group requests. They concern the groups in multiGroups.
 	multiOutstanding []int64
 	multiGroups      mvcc.GroupSet
 	promises         []Promise
 	merge            merge
 	waiters          waiters
 
-	// publishMu makes the calls of the sink one after another, in the order in
-	// which mu was held. Nothing is taken after it.
+	// publishMu serializes the calls of the sink, in the order in which mu was held. No other lock is taken while it is
+	// held.
 	publishMu sync.Mutex
 }
 
-// groupLine is what the line knows of one group here.
+// groupLine is the local state of one group.
 type groupLine struct {
 	id mvcc.GroupID
-	// index and revision are those of what is applied, epoch what it is fenced
-	// with.
+	// index and revision are the last applied ones. epoch is that of the last fence.
 	index    uint64
 	revision int64
 	epoch    uint64
-	// outstanding are the revisions that were handed out and are not applied,
-	// increasing. After the epoch they are kept until the next sequencer's fence: until
-	// then they may be applied, and answered.
+	// outstanding holds the revisions that were handed out and are not applied, in increasing order. They are kept
+	// after the epoch until the next sequencer's fence, because they may still be applied and answered.
 	outstanding []int64
 }
 
@@ -123,7 +115,7 @@ func (l *Line) Present() int64 { return l.present.Load() }
 // Closed returns the greatest revision up to which everything is applied here.
 func (l *Line) Closed() int64 { return l.closed.Load() }
 
-// Published returns the revision up to which the sink was told of everything; it is at most Closed.
+// Published returns the revision up to which the sink has received everything. It is at most Closed.
 func (l *Line) Published() int64 { return l.published.Load() }
 
 // Epoch returns the epoch in which this member is the sequencer, 0 if it is not.
@@ -133,7 +125,7 @@ func (l *Line) Epoch() uint64 {
 	return l.epoch
 }
 
-// place returns the place of g in Config.Groups.
+// place returns the index of g in Config.Groups.
 func (l *Line) place(g mvcc.GroupID) int {
 	for i := range l.groups {
 		if l.groups[i].id == g {
@@ -152,11 +144,9 @@ func (l *Line) revisionLocked() int64 {
 	return rev
 }
 
-// Begin begins this member's epoch: it hands out revisions from now on, above
-// everything that is applied here. It refuses if a group is fenced with another
-// epoch: then this one has ended before it began.
-// REQUIRES: epoch is greater than every one before, and nothing that core has
-// decided is missing in a group.
+// Begin begins this member's epoch. The line then hands out revisions above everything that is applied here. It returns
+// false if a group is fenced with another epoch, which means that this one has already ended. REQUIRES: epoch is
+// greater than every earlier one, and all groups have completed core's decisions.
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
 		if epoch <= l.epoch {
@@ -170,12 +160,12 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		ok = true
 		l.epoch, l.begun, l.last = epoch, epoch, l.revisionLocked()
 		l.promises = nil
-		l.clearLocked() // what a group took after the last epoch ended here
+		l.clearLocked() // Drops revisions that a group took after the last epoch had ended.
 	})
 	return ok
 }
 
-// End ends this member's epoch. What was outstanding may or may not come.
+// End ends this member's epoch. Outstanding revisions may or may not be applied.
 func (l *Line) End() { l.update(l.endLocked) }
 
 func (l *Line) endLocked() {
@@ -200,24 +190,23 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.last++
-	// A group evaluates until it is told of the next sequencer's fence. What it takes behind that is
-	// never made, and the same revision is another's.
+	// A group keeps evaluating until it learns of the next sequencer's fence. A revision that it takes after that fence
+	// is never applied, and the next sequencer may reuse it.
 	if s := &l.groups[l.place(g)]; s.epoch == l.begun {
 		s.outstanding = append(s.outstanding, l.last)
 	}
 	return l.last
 }
 
-// BeginMultiGroup says which groups the transactions of several groups that follow
-// may change.
+// BeginMultiGroup sets the groups that the following multi-group requests may change.
 func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.multiGroups = groups
 }
 
-// NextMultiGroup hands out the next revision, to a request of several groups. It
-// is outstanding in those of BeginMultiGroup until SettleMultiGroup.
+// NextMultiGroup hands out the next revision to a multi-group request. It is outstanding in the groups of
+// BeginMultiGroup until SettleMultiGroup.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -226,10 +215,8 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.last
 }
 
-// TakeMultiGroup takes a revision that a request of several groups says itself, and has
-// the line count on from there. It is outstanding as those of NextMultiGroup are.
-// REQUIRES: nothing is outstanding in any group, and revision is greater than what is
-// applied.
+// TakeMultiGroup is like NextMultiGroup for a revision that the request chooses. The line continues from there.
+// REQUIRES: nothing is outstanding in any group, and revision is above the applied one.
 func (l *Line) TakeMultiGroup(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -239,8 +226,7 @@ func (l *Line) TakeMultiGroup(revision int64) {
 	}
 }
 
-// SettleMultiGroup says that what NextMultiGroup has given is applied in every group, and will be
-// answered.
+// SettleMultiGroup records that the multi-group revisions are applied in every group, and will be answered.
 func (l *Line) SettleMultiGroup() {
 	l.update(func() {
 		if n := len(l.multiOutstanding); n > 0 && l.epoch == 0 {
@@ -250,9 +236,8 @@ func (l *Line) SettleMultiGroup() {
 	})
 }
 
-// Applied tells what group g has applied: it can be read, and nobody was
-// answered yet.
-// REQUIRES: if a fence is among it that changes the epoch, nothing comes before that.
+// Applied records a batch that group g has applied. The batch is readable, and its callers have not been answered yet.
+// REQUIRES: a fence that changes the epoch is the first entry of its batch.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
 	at := l.place(g)
@@ -260,7 +245,7 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 	l.settleAndUnlock(at, out)
 }
 
-// Restored tells that group g was given a snapshot: its events were not seen.
+// Restored records that group g was restored from a snapshot, whose events were not seen.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
 		l.appliedLocked(&l.groups[l.place(g)], applied)
@@ -272,13 +257,12 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: before anything is counted: what was applied may be the next
-		// sequencer's, of whose other revisions this member knows nothing.
+		// NB: end the epoch first. The batch may be the next sequencer's, whose other revisions this member does not
+		// know.
 		l.endLocked()
 	}
 	if fenced {
-		// The fence comes first in what is applied with it. So all of these are lost, and the same
-		// revisions may be another's.
+		// The fence is first in its batch, so all outstanding revisions are lost. The next sequencer may reuse them.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -302,15 +286,15 @@ func (l *Line) answeredLocked(revision int64) {
 	l.own = max(l.own, revision)
 }
 
-// update changes something, and settles it.
+// update runs change under mu, and then settles the line.
 func (l *Line) update(change func()) {
 	l.mu.Lock()
 	change()
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock finds the closed revision anew, and tells everybody who waits for what
-// follows. out is what the group at that place has changed.
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. out holds the
+// changes of the group at index at.
 func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -359,8 +343,7 @@ func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	}
 }
 
-// publish tells the sink of what is closed.
-// REQUIRES: publishMu.
+// publish passes a publication to the sink. REQUIRES: publishMu is held.
 func (l *Line) publish(p publication) {
 	if p.restored > 0 {
 		l.cfg.Sink.Restored(p.restored)
@@ -374,8 +357,7 @@ func (l *Line) publish(p publication) {
 	}
 }
 
-// Saw tells that the sequencer has shown revision, so that this member does not
-// show less from then on.
+// Saw records that the sequencer has shown revision, so that this member never shows a lower one.
 func (l *Line) Saw(revision int64) {
 	if revision <= l.present.Load() {
 		return
@@ -383,8 +365,8 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// A later sequencer has shown it, and its fences are on their way here. Until then
-		// present must not be above what is applied: closed follows from it.
+		// A later sequencer has shown it, and its fences have not arrived yet. Until they do, present must not exceed
+		// the applied revision, because closed derives from it.
 		l.seen = max(l.seen, revision)
 		return
 	}
@@ -397,8 +379,8 @@ func (l *Line) raisePresent(rev int64) {
 	}
 }
 
-// findClosedLocked returns the closed revision as it follows from what is
-// outstanding, or from the promises.
+// findClosedLocked derives the closed revision from the outstanding revisions at the sequencer, and from the promises
+// elsewhere.
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
 		return l.reachedLocked()

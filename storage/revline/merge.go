@@ -10,37 +10,35 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// merge holds the events that the groups have applied, until the closed revision
-// reaches them, and gives them out in revision order.
+// merge holds the events that the groups have applied, until the closed revision reaches them, and
+// releases them in revision order.
 type merge struct {
 	queues []eventQueue
-	// held are the bytes of all events in queues. maxBytes bounds them, but for those
-	// of the largest revision, so that one that is larger than the bound still comes
-	// through.
+	// held is the size of all events in queues. maxBytes limits it, not counting the largest
+	// revision, so that a revision above the limit still gets through.
 	held, maxBytes int
-	// largest is the largest revision that is held, as far as that is known; last is
-	// that of the last event that came.
+	// largest is the largest held revision, as far as it is known. last is the revision of the
+	// latest event.
 	last, largest heldRevision
-	// bulk are the deletions of many keys, in the order of revisions. Their events are not here.
+	// bulk holds the bulk deletes in revision order. They have no events here.
 	bulk []mvcc.BulkDelete
-	// missing, if not 0, is the greatest revision whose events were not all kept;
-	// none up to it are.
+	// missing, if not 0, is the greatest revision that lacks events. No events up to it are held.
 	missing int64
 }
 
-// heldRevision is what the events of one revision take.
+// heldRevision is the size of one revision's events.
 type heldRevision struct {
 	revision int64
 	bytes    int
 }
 
-// eventQueue are one group's events, in revision order.
+// eventQueue holds one group's events, in revision order.
 type eventQueue struct {
 	events []*mvccpb.Event
 	subs   []uint32
 }
 
-// eventOverhead is about what an event takes beside its key and value.
+// eventOverhead is the approximate memory of an event without its key and value.
 const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
@@ -64,12 +62,12 @@ func (m *merge) missed(revision, closed int64) {
 	m.gone(m.missing)
 }
 
-// pass takes a group's next events, and gives out what is closed, in the order of revisions.
-// forgot is as bound returns it.
+// pass adds a group's next events, and returns the publications up to the closed revision, in
+// order. forgot is the result of bound.
 func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, forgot bool) {
 	n := len(out.Events)
 	if m.held == 0 && m.missing == 0 && len(m.bulk)+len(out.Bulk) == 0 && (n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
-		// Most often nothing has to wait for another group.
+		// Usually nothing has to wait for another group.
 		return []publication{{events: out.Events, revision: closed}}, false
 	}
 	m.add(group, out)
@@ -81,8 +79,8 @@ func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publicat
 	return all, m.bound()
 }
 
-// add takes a group's next events. What is closed with them must be taken before bound
-// is called: one revision may have more than the bound.
+// add queues a group's next events. The caller must take the closed events before it calls bound,
+// because one revision may exceed the limit.
 func (m *merge) add(group int, out *mvcc.Outcome) {
 	for _, d := range out.Bulk {
 		if d.Rev.Main > m.missing {
@@ -103,7 +101,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold counts an event that has come.
+// hold accounts for a new event.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.held += n
@@ -115,14 +113,14 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// gone notes that nothing is held of what lies up to revision.
+// gone records that no events up to revision are held.
 func (m *merge) gone(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}
 	}
 }
 
-// bound forgets everything if too much is held, and says whether it did.
+// bound drops all events if they exceed the limit, and reports whether it did.
 func (m *merge) bound() (forgot bool) {
 	if m.held-m.largest.bytes <= m.maxBytes {
 		return false
@@ -141,16 +139,16 @@ func (m *merge) bound() (forgot bool) {
 	return true
 }
 
-// publication is what the sink is told at once: events up to a revision, and the spans of
-// which that revision has deleted many keys. restored is as take returns it.
+// publication is one update for the sink: the events up to revision, and the spans of that
+// revision's bulk deletes. restored is as in take.
 type publication struct {
 	events             []*mvccpb.Event
 	bulk               []mvcc.Span
 	revision, restored int64
 }
 
-// takeBulk takes what lies before the end of the last closed revision that has deleted many keys:
-// each such revision is a publication of its own.
+// takeBulk takes the events up to the last closed revision with a bulk delete. Each such revision
+// gets its own publication.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -177,7 +175,7 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
 			m.missing = 0
 		}
 	}
-	// Most often one group has events, and all of them can go.
+	// Usually one group has events, and all of them are closed.
 	for {
 		q, upTo := m.next(closed)
 		if q == nil {
@@ -207,7 +205,7 @@ func (p place) less(q place) bool { return p.main < q.main || p.main == q.main &
 
 func (q *eventQueue) at(i int) place { return place{q.events[i].Kv.ModRevision, q.subs[i]} }
 
-// upTo returns how many of the events lie before a place.
+// upTo returns the number of events before a place.
 func (q *eventQueue) upTo(end place) int {
 	n := 0
 	for n < len(q.events) && q.at(n).less(end) {
@@ -216,7 +214,7 @@ func (q *eventQueue) upTo(end place) int {
 	return n
 }
 
-// drop takes the first n events out.
+// drop removes the first n events.
 func (q *eventQueue) drop(m *merge, n int) {
 	for _, e := range q.events[:n] {
 		m.held -= eventBytes(e)
@@ -228,8 +226,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the least event, nil if that is not closed, and
-// the place up to which its events may go before those of the others.
+// next returns the queue with the lowest event, or nil if that event is not closed. upTo is the
+// place at which another queue's events, or unclosed ones, begin.
 func (m *merge) next(closed int64) (least *eventQueue, upTo place) {
 	upTo = place{closed + 1, 0}
 	for i := range m.queues {

@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Register registers the metrics of the line, which are read when somebody asks.
+// Register registers the line's metrics.
 func (l *Line) Register(reg prometheus.Registerer) {
 	auto := promauto.With(reg)
 	gauge := func(name, help string, value func() int64) {

@@ -6,22 +6,21 @@ import (
 	"slices"
 )
 
-// Promise says that whoever has applied the index of each group has every change
-// with a revision up to Closed (docs/protocol.md, 4).
+// Promise states that a member that has applied Indexes has every change up to revision Closed
+// (docs/protocol.md, 4).
 type Promise struct {
-	// Epoch is that of the sequencer that gives it.
+	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64
 	Closed int64
 	// Indexes are in the order of Config.Groups.
 	Indexes []uint64
 }
 
-// maxPromises bounds the promises that are not reached yet. Past it the newest
-// takes the place of the one before it: the older ones are reached first, so
-// that a member that never catches up wholly still gets on.
+// maxPromises limits the promises that are not reached yet. Past it, a new promise replaces the
+// newest. The older ones are kept, so that a member that never quite catches up still advances.
 const maxPromises = 64
 
-// Promise returns what may be promised now; false if this member is not the sequencer.
+// Promise returns the current promise, or false if this member is not the sequencer.
 func (l *Line) Promise() (Promise, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -35,7 +34,7 @@ func (l *Line) Promise() (Promise, bool) {
 	return p, true
 }
 
-// Promised takes a promise of the sequencer.
+// Promised records a promise from the sequencer.
 func (l *Line) Promised(p Promise) {
 	if len(p.Indexes) != len(l.groups) {
 		return
@@ -51,8 +50,8 @@ func (l *Line) Promised(p Promise) {
 	})
 }
 
-// reachedLocked returns the greatest promise that the groups have reached, and
-// forgets what lies below it.
+// reachedLocked returns the greatest promised revision that the groups have reached, and drops the
+// promises up to it.
 func (l *Line) reachedLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {
@@ -87,7 +86,7 @@ func (p Promise) Append(dst []byte) []byte {
 
 var errBadPromise = errors.New("revline: bad promise")
 
-// DecodePromise reads what Append has written, for so many groups.
+// DecodePromise decodes the result of Append for the given number of groups.
 func DecodePromise(data []byte, groups int) (Promise, error) {
 	p := Promise{Indexes: make([]uint64, groups)}
 	var closed uint64

@@ -8,11 +8,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrEnded says that the epoch that was waited on has ended.
+// ErrEnded means that the epoch ended during the wait.
 var ErrEnded = errors.New("revline: the epoch has ended")
 
-// Point is where to read: at Revision, once the groups that are read have applied
-// Indexes, which are in the order of Config.Groups.
+// Point is the position for a read: at Revision, once the groups that are read have applied
+// Indexes. Indexes is in the order of Config.Groups.
 type Point struct {
 	Revision int64
 	Indexes  []uint64
@@ -20,12 +20,12 @@ type Point struct {
 	Compacted int64
 }
 
-// waiters are those who wait for the line to get on.
+// waiters holds the callers that wait for the line to advance.
 type waiters struct{ list []*waiter }
 
-// waiter waits until ready says so.
+// waiter is a callback that waits for a condition.
 type waiter struct {
-	// ready says whether the wait is over, under the line's lock, and may set err.
+	// ready reports whether the wait is over. It runs under the line's lock, and may set err.
 	ready func(w *waiter) bool
 	fn    func(error)
 	err   error
@@ -34,7 +34,7 @@ type waiter struct {
 
 func (w *waiter) call() { w.fn(w.err) }
 
-// take returns those whose wait is over.
+// take removes and returns the waiters that are ready.
 func (ws *waiters) take() (due []*waiter) {
 	if len(ws.list) == 0 {
 		return nil
@@ -51,7 +51,7 @@ func (ws *waiters) take() (due []*waiter) {
 	return due
 }
 
-// when calls fn once ready says so: at once, if it does already.
+// when calls fn once ready is true, which may be immediately.
 func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: ready, fn: fn}
 	l.mu.Lock()
@@ -66,7 +66,7 @@ func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
 	return w
 }
 
-// wait is when for a caller that may wait.
+// wait is the blocking form of when.
 func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
 	done := make(chan error, 1)
 	w := l.when(ready, func(err error) { done <- err })
@@ -86,9 +86,8 @@ func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
 	}
 }
 
-// Settled calls fn once nothing at or below revision is outstanding in the
-// groups, with where to read; or with ErrEnded if that epoch has
-// ended.
+// Settled calls fn with a read point once nothing at or below revision is outstanding in the
+// groups, or with ErrEnded if the epoch ends first.
 func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -107,7 +106,7 @@ func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn fu
 	}, func(err error) { fn(p, err) })
 }
 
-// IsSettled says whether this member is the sequencer and nothing at or below revision is
+// IsSettled reports whether this member is the sequencer and nothing at or below revision is
 // outstanding in the groups.
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
@@ -161,7 +160,7 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint returns when the groups have applied what p asks for.
+// WaitPoint blocks until the groups have applied p.Indexes.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {
 		for i, index := range p.Indexes {

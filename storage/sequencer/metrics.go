@@ -10,16 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// counts are the numbers behind the metrics, read when somebody asks.
+// counts holds the values of the metrics.
 type counts struct {
 	begun, points atomic.Int64
 	rounds, calls atomic.Int64
 	heldMicros    atomic.Int64
 }
 
-// subsystem is the released name of these metrics: dashboards and alerts ask for
-// pebbledash_reign_*, also those with "crossing", which are about requests of several
-// groups. So the names stay.
+// subsystem is the released prefix of these metrics, on which dashboards and alerts depend. For the
+// same reason the metrics of multi-group requests keep the word "crossing".
 const subsystem = "reign"
 
 // Register registers the metrics of this member as the sequencer.
@@ -73,15 +72,14 @@ func (s *Sequencer) noteRoundLocked(rd *round) {
 	}
 }
 
-// noteReleaseLocked notes that a round has let its groups go, or that the end of
-// the epoch has.
+// noteReleaseLocked records how long a round held its groups.
 func (s *Sequencer) noteReleaseLocked(rd *round) {
 	if s.cfg.Clock != nil {
 		s.counts.heldMicros.Add(int64(s.cfg.Clock.Since(rd.began) / time.Microsecond))
 	}
 }
 
-// mark notes a step of those calls that are traced.
+// mark records a step of the traced calls.
 func (rd *round) mark(s tracing.Step) {
 	for _, c := range rd.calls {
 		c.trace.Mark(s)

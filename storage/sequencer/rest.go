@@ -7,10 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Rest stops evaluation in all groups, and returns nil once nothing is in flight: who
-// hands the epoch over then leaves no request whose outcome nobody knows. What arrives
-// from then on waits; it is answered with group.ErrNotSequencer when the epoch ends, and
-// served when resume is called. After an error there is nothing to resume.
+// Rest pauses evaluation in all groups, and returns once nothing is in flight. Handing the epoch
+// over then leaves no request with an unknown outcome. New requests wait: they fail with
+// group.ErrNotSequencer when the epoch ends, or are served after resume. After an error there is
+// nothing to resume.
 func (s *Sequencer) Rest(ctx context.Context) (resume func(), err error) {
 	c := &call{ctx: ctx, done: make(chan struct{}), rests: true}
 	s.mu.Lock()

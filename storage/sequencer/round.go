@@ -14,14 +14,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Bounds of what waits for, and goes into, one round of transactions over
-// several groups.
+// Limits on the queue and on one round of multi-group requests.
 const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// maxRoundChanges bounds the bytes of what a round changes, unless one request changes
-	// more: while a round lasts, others wait for its groups.
+	// maxRoundChanges is the size of changes at which a round takes no more requests, because other
+	// requests wait for its groups.
 	maxRoundChanges = 1 << 20
 )
 
@@ -36,7 +35,7 @@ type call struct {
 	err  error
 	// trace is nil if the request is not traced.
 	trace *tracing.Request
-	// rests says that it is no request, but Rest.
+	// rests is set for a call of Rest.
 	rests bool
 }
 
@@ -45,28 +44,27 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round are the requests that are run together, while the groups that they touch
-// are held.
+// round is a batch of requests that run together while their groups are held.
 type round struct {
 	epoch uint64
-	// groups are those that the requests touch, and that are still held for them.
+	// groups is the set of groups that are still held for the round.
 	groups mvcc.GroupSet
-	// calls are those that were not answered.
+	// calls holds the unanswered calls.
 	calls []*call
-	// waiting counts what the present step waits for.
+	// waiting counts the callbacks that the current step waits for.
 	waiting int
 	effects []evaluate.GroupEffects
-	// own are core's effects of a decision, others those on the other groups, and
-	// encoded those as core's log has them.
+	// own holds a decision's effects on core, and others those on the other groups. encoded is
+	// others in the format of core's log.
 	own, encoded []byte
 	others       []evaluate.GroupEffects
 	// evaluating ends when the round does.
 	evaluating context.Context
 	stop       context.CancelFunc
-	// began is when the groups were begun to be held, if there is a clock.
+	// began is the time at which the round began to hold groups, if there is a clock.
 	began time.Time
-	// rest is the call of a round that holds all groups until it is resumed, or the end
-	// of the epoch.
+	// rest is the call of Rest, if this round is one. It holds all groups until it is resumed or
+	// the epoch ends.
 	rest *call
 }
 
@@ -140,14 +138,14 @@ func (s *Sequencer) stepLocked() {
 		if c.rests {
 			break
 		}
-		// NB: not before: the groups that take part in a lease are changed by rounds,
-		// and by nothing else.
+		// NB: not earlier, because a round may change the groups that take part in a lease. Nothing
+		// else changes them.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Core comes last: it has work for the time that the others take.
+	// Hold core last, so that it keeps working while the others drain.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -166,7 +164,7 @@ func (s *Sequencer) holdCoreLocked(rd *round) {
 	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
 }
 
-// next goes on with step once everything that the round waits for has come.
+// next runs step once the last callback of the current step has arrived.
 func (s *Sequencer) next(rd *round, step func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -178,8 +176,8 @@ func (s *Sequencer) next(rd *round, step func(*round)) {
 	}
 }
 
-// evaluateLocked has the round evaluated: nothing is in flight in its groups. That may
-// take long, and the loop that has called must go on.
+// evaluateLocked starts the round's evaluation once its groups are held. It uses another goroutine,
+// because evaluation may take long and the calling loop must not block.
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.rest != nil {
 		rd.answer()
@@ -192,14 +190,14 @@ func (s *Sequencer) evaluateLocked(rd *round) {
 	s.cfg.Evaluate(func() { s.evaluate(rd, calls) })
 }
 
-// outcome is what evaluation says to a call.
+// outcome is the result of evaluating a call.
 type outcome struct {
 	res evaluate.Result
 	err error
 }
 
-// evaluate evaluates the calls of a round.
-// REQUIRES: r.evaluating was set for it, so that nobody else uses the MultiGroup.
+// evaluate evaluates the calls of a round. REQUIRES: s.evaluating is set for it, which reserves the
+// MultiGroup.
 func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.cfg.MultiGroup.Begin()
 	var done []outcome
@@ -209,7 +207,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		}
 		o := s.evaluateCall(rd, c)
 		if errors.Is(o.err, evaluate.ErrDrain) {
-			break // it reads what one before it has written
+			break // It reads a revision that this round has written.
 		}
 		done = append(done, o)
 	}
@@ -232,7 +230,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch has ended. The next may wait for this.
+		// The epoch has ended, and the next may be waiting for the MultiGroup.
 		if s.counted {
 			s.maybeBeginLocked()
 		}
@@ -260,7 +258,7 @@ func (s *Sequencer) evaluateCall(rd *round, c *call) (o outcome) {
 	return o
 }
 
-// proposeLocked has what the round changes logged.
+// proposeLocked proposes the round's effects.
 func (s *Sequencer) proposeLocked(rd *round) {
 	if len(rd.effects) == 0 {
 		rd.mark(tracing.Confirming)
@@ -284,7 +282,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing, once the epoch
 // is confirmed.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// The round stays, so that the end of the epoch would answer it.
+	// The round stays current, so that the end of the epoch answers it.
 	s.groups[0].Confirm(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -323,8 +321,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets core go on, which has its part of the decision, while the other groups
-// complete theirs. The revisions stay outstanding, and the next round waits.
+// releaseCoreLocked releases core, which has applied its part of the decision, while the other
+// groups complete theirs. The revisions stay outstanding, and the next round waits.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	s.cfg.Line.BeginMultiGroup(rd.groups)
@@ -351,9 +349,9 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	s.stepLocked()
 }
 
-// A decision's effects on the other groups, as core's log and state have them: for each the
-// group, the length of its effects, and the effects; numbers are varints. Part
-// of the log's format, and should not be changed.
+// encodeEffects encodes a decision's effects on the other groups, for core's log and state. Each
+// item is a group and a length, as varints, followed by the effects. Part of the log's format, and
+// should not be changed.
 func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	var dst []byte
 	for _, p := range effects {

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// Config of a Sequencer. All fields are required unless said.
+// Config configures a Sequencer. All fields are required unless noted.
 type Config struct {
 	Line *revline.Line
 	// Core is core's state.
@@ -20,49 +20,48 @@ type Config struct {
 	// MultiGroup evaluates over all groups.
 	MultiGroup *evaluate.MultiGroup
 	Logger     *slog.Logger
-	// Begun and Ended are told of the epochs; they may be nil, must not block, and
-	// must not call back.
+	// Begun and Ended, if set, are called when an epoch begins and ends. They must not block or
+	// call the Sequencer.
 	Begun func(epoch uint64)
 	Ended func()
-	// Fatal is told of a state that can't be gone on from.
+	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
-	// Traced says that the contexts of requests may have a tracing.Request.
+	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Clock measures for how long groups are held; nil not to.
+	// Clock, if set, measures how long groups are held.
 	Clock clock.Clock
-	// Go runs something on a goroutine of its own; nil for the statement. With it a
-	// simulation says when.
+	// Go runs a function on a new goroutine. It defaults to the go statement; simulations replace
+	// it.
 	Go func(func())
-	// Evaluate is Go for the evaluation of a round; nil for Go.
+	// Evaluate is like Go, for the evaluation of a round. It defaults to Go.
 	Evaluate func(func())
 }
 
 // Sequencer is this member as the sequencer. Methods may be called concurrently.
 type Sequencer struct {
 	cfg Config
-	// groups are in the order of the line's; core is the first. Set by Start.
+	// groups is in the order of the line's groups, with core first. Start sets it.
 	groups []*group.Group
-	// all has the ids of groups.
+	// all is the set of all groups.
 	all mvcc.GroupSet
 
-	// mu guards the fields below. The locks of the line and of the groups' inboxes
-	// may be taken after it.
+	// mu guards the fields below. The locks of the line and of the groups' inboxes may be taken
+	// while it is held.
 	mu sync.Mutex
-	// epoch is set from its first fence on; 0 for none.
+	// epoch is set when its fences are proposed, and is 0 outside an epoch.
 	epoch uint64
 	begun bool
-	// fenced are the groups that have applied the epoch's fence, and completed the
-	// last decision that each had completed then.
+	// fenced is the set of groups that have applied the epoch's fence. completed holds the last
+	// decision that each had completed then.
 	fenced    mvcc.GroupSet
 	completed []uint64
 	// missing counts the groups in which the last decision is being completed.
 	missing int
-	// counted says that missing has all that are.
+	// counted is set once missing includes all such groups.
 	counted bool
 	queue   []*call
 	round   *round
-	// evaluating says that the MultiGroup is in use, by a round of this epoch or of the one
-	// before.
+	// evaluating is set while a round of this or an earlier epoch uses the MultiGroup.
 	evaluating bool
 
 	counts counts
@@ -79,7 +78,7 @@ func New(cfg Config) *Sequencer {
 	return &Sequencer{cfg: cfg}
 }
 
-// Start gives it the groups, in the order of the line's, before anything else.
+// Start sets the groups, in the order of the line's. It must be called before any other method.
 func (s *Sequencer) Start(groups []*group.Group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,16 +89,16 @@ func (s *Sequencer) Start(groups []*group.Group) {
 	s.completed = make([]uint64, len(groups))
 }
 
-// Epoch returns the epoch in which this member is the sequencer, and whether revisions are
-// handed out already; 0 if it is not the sequencer.
+// Epoch returns this member's epoch, or 0 if it is not the sequencer, and whether it already hands
+// out revisions.
 func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.epoch, s.begun
 }
 
-// Lead tells that this member leads core in a term, and has applied all of
-// earlier terms; 0 that it does not lead any more.
+// Lead records that this member leads core in a term, and has applied all entries of earlier terms.
+// A term of 0 means that it no longer leads.
 func (s *Sequencer) Lead(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,8 +115,8 @@ func (s *Sequencer) Lead(term uint64) {
 	}
 }
 
-// Fenced tells that the group at place i has applied the fence of an epoch;
-// completed is the id of the last decision that it has completed.
+// Fenced records that the group at index i has applied the fence of an epoch. completed is the ID
+// of the last decision that the group has completed.
 func (s *Sequencer) Fenced(i int, epoch, completed uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,8 +137,8 @@ func (s *Sequencer) Fenced(i int, epoch, completed uint64) {
 	}
 }
 
-// completeLocked proposes what is missing of the last decision, and begins once
-// that is applied.
+// completeLocked proposes the missing completions of the last decision, and begins the epoch once
+// they are applied.
 func (s *Sequencer) completeLocked() {
 	id, blob, err := s.cfg.Core.Decision()
 	if err == nil {
@@ -191,7 +190,7 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		return // another epoch is on its way to Fenced
+		return // Fenced is about to report a newer epoch.
 	}
 	s.begun = true
 	s.counts.begun.Add(1)
@@ -235,8 +234,8 @@ func (s *Sequencer) endLocked() {
 	}
 }
 
-// ReadPoint calls fn with where a linearizable read of the groups has to read
-// (docs/protocol.md, 5); or with group.ErrNotSequencer.
+// ReadPoint calls fn with the point for a linearizable read of the groups (docs/protocol.md, 5), or
+// with group.ErrNotSequencer.
 func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	epoch, begun := s.Epoch()
 	if !begun {
@@ -244,8 +243,8 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 		return
 	}
 	s.counts.points.Add(1)
-	// The revision comes first: it must hold everything that was acknowledged
-	// before the call, and the confirmation must be asked for after it.
+	// Load the revision first. It must cover everything acknowledged before the call, and the
+	// confirmation must begin after it.
 	revision := s.cfg.Line.Present()
 	s.groups[0].Confirm(func(err error) {
 		if err != nil {

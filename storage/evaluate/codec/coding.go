@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// ErrMalformed says that bytes are not an encoding that this version knows.
+// ErrMalformed means that the input is not an encoding that this version knows.
 var ErrMalformed = errors.New("malformed")
 
-// The least that one of a list takes, by which its count is bounded.
+// The minimum encoded sizes of list elements. They limit the count of a list.
 const (
 	minRemaining      = 2
 	minGrant          = 2
@@ -25,8 +25,7 @@ const (
 )
 
 const (
-	// maxAhead bounds how long a list is made before its elements have been
-	// seen.
+	// maxAhead limits the capacity that is allocated for a list before its elements are read.
 	maxAhead = 1024
 	// kvBlock is how many KeyValues are allocated together.
 	kvBlock = 64
@@ -45,7 +44,7 @@ func appendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// grow makes room in an empty list that n elements are announced for.
+// grow preallocates an empty list for n announced elements.
 func grow[T any](list []T, n int) []T {
 	if list == nil {
 		return slices.Grow(list, min(n, maxAhead))
@@ -53,7 +52,7 @@ func grow[T any](list []T, n int) []T {
 	return list
 }
 
-// decoder reads an encoding. After the first mistake it gives zeros.
+// decoder reads an encoding. After the first error it returns zero values.
 type decoder struct {
 	b   []byte
 	err error
@@ -75,7 +74,7 @@ func (d *decoder) fail(what string) {
 	d.b = nil
 }
 
-// finish returns the first mistake. What is left over is one.
+// finish returns the first error. Trailing bytes are an error.
 func (d *decoder) finish() error {
 	if len(d.b) > 0 {
 		d.fail("bytes behind the end")
@@ -143,8 +142,7 @@ func (d *decoder) bytes() []byte {
 	return s
 }
 
-// count reads the number of elements of a list, of which each takes least bytes
-// or more.
+// count reads the length of a list whose elements take at least least bytes each.
 func (d *decoder) count(least int) int {
 	n := d.uint()
 	if n > uint64(len(d.b)/least) {

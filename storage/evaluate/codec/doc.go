@@ -1,13 +1,12 @@
-// Package codec encodes requests and their results for the way between members:
-// what a member asks of the one that evaluates, and what that one answers.
+// Package codec encodes the requests that members forward to the sequencer, and their results.
 //
-// An encoding is a version byte and then the op or the result. All numbers are
-// unsigned varints (negative ones are cast, and take ten bytes), byte strings and
-// lists are preceded by their length. Part of the protocol between members; what
-// stands here should not be changed, only a new version put beside it:
+// An encoding is a version byte followed by the op or the result. All numbers are unsigned varints;
+// negative ones are cast, and take ten bytes. Byte strings and lists are preceded by their length.
+// The format is part of the protocol between members, and should not be changed; add a new version
+// instead.
 //
 //	op              kind byte, and then
-//	  range         flags (key's only, count only, and which of the next are
+//	  range         flags (keys only, count only, and which of the next are
 //	                there), key, end, [limit], [revision], [target, order: a byte
 //	                each], [least and greatest mod, least and greatest create]
 //	  put           flags, key, value, lease
@@ -29,9 +28,9 @@
 //	                [results], [ttl]
 //	kv              key, create, mod, version, value, lease
 //
-// A missing list or byte string and an empty one are the same, and are decoded as
-// nil: no request and no result means different things by them.
+// Missing and empty lists or byte strings mean the same in every request and result. Both are
+// decoded as nil.
 //
-// Decoders trust nothing: what they allocate is bounded by what they were given,
-// and what they do not know is an error. The functions are safe for concurrent use.
+// Decoders do not trust their input. They allocate in proportion to its size, and refuse anything
+// unknown. The functions are safe for concurrent use.
 package codec

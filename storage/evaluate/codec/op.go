@@ -11,8 +11,8 @@ import (
 // version is the first byte of every encoding.
 const version = 1
 
-// MaxTxnDepth bounds how many transactions may stand in one another; an op that
-// is nested deeper is encoded but not decoded. It is what the gateway lets pass.
+// MaxTxnDepth limits the nesting of transactions, as the gateway does. A deeper op can be encoded
+// but not decoded.
 const MaxTxnDepth = 128
 
 // The kinds of ops. They are part of the protocol, and should not be changed.
@@ -60,14 +60,13 @@ const (
 	recordFlags = 1<<iota - 1
 )
 
-// AppendOp appends the encoding of op to dst. It panics if op, or one in it, is
-// nil or of no known kind.
+// AppendOp appends the encoding of op to dst. It panics if op, or a nested one, is nil or of an
+// unknown kind.
 func AppendOp(dst []byte, op evaluate.Op) []byte {
 	return appendOp(append(dst, version), op)
 }
 
-// DecodeOp decodes what AppendOp made of an op. The op's byte strings are parts of
-// b, which must not be changed any more.
+// DecodeOp decodes the result of AppendOp. The op aliases b, which must not be modified afterwards.
 func DecodeOp(b []byte) (evaluate.Op, error) {
 	d := newDecoder(b)
 	op := d.op(MaxTxnDepth)
@@ -169,7 +168,7 @@ func appendTxn(b []byte, op *evaluate.Txn) []byte {
 	return b
 }
 
-// op decodes an op in which at most depth transactions stand in one another.
+// op decodes an op with at most depth levels of transactions.
 func (d *decoder) op(depth int) evaluate.Op {
 	switch kind := d.byte(); kind {
 	case kindRange:
@@ -280,7 +279,7 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 	return op
 }
 
-// branch decodes a branch of a transaction, in which not every op may stand.
+// branch decodes a branch of a transaction. Not every kind of op is allowed there.
 func (d *decoder) branch(depth int) []evaluate.Op {
 	var ops []evaluate.Op
 	n := d.count(minBranchOp)

@@ -21,14 +21,13 @@ const (
 	resultTTL
 )
 
-// AppendResult appends the encoding of r to dst. What mvccpb.KeyValue may hold
-// besides its fields is left out.
+// AppendResult appends the encoding of r to dst. Unknown fields of a KeyValue are dropped.
 func AppendResult(dst []byte, r *evaluate.Result) []byte {
 	return appendResult(append(dst, version), r)
 }
 
-// DecodeResult decodes what AppendResult made of a result. The result's byte
-// strings are parts of b, which must not be changed any more.
+// DecodeResult decodes the result of AppendResult. The result aliases b, which must not be modified
+// afterwards.
 func DecodeResult(b []byte) (evaluate.Result, error) {
 	d := newDecoder(b)
 	var r evaluate.Result
@@ -83,8 +82,7 @@ func appendKVs(b []byte, kvs []*mvccpb.KeyValue) []byte {
 	return b
 }
 
-// result decodes into r a result in which at most depth results stand in one
-// another, r included.
+// result decodes a result with at most depth levels into r.
 func (d *decoder) result(r *evaluate.Result, depth int) {
 	if depth == 0 {
 		d.fail("results nested too deep")
@@ -126,8 +124,7 @@ func (d *decoder) kvs() []*mvccpb.KeyValue {
 		return nil
 	}
 	list := make([]*mvccpb.KeyValue, 0, min(n, maxAhead))
-	// They are made in blocks: one allocation for many, and still none that is
-	// much larger than what has come.
+	// Allocate in blocks, to save allocations without trusting the count.
 	var block []mvccpb.KeyValue
 	for left := n; left > 0 && d.err == nil; left-- {
 		if len(block) == 0 {
