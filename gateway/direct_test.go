@@ -34,25 +34,25 @@ import (
 )
 
 // openMember opens a member that is alone. prepare changes its configuration.
-func openMember(t *testing.T, fs engine.FS, changed func(table string), prepare ...func(*member.Config)) *member.Member {
-	t.Helper()
+func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare ...func(*member.Config)) *member.Member {
+	tb.Helper()
 	cfg := member.Config{
 		Dir: "data", FS: fs, Name: "default", InitialCluster: "default=http://127.0.0.1:2380",
 		PeerURLs: []string{"http://127.0.0.1:2380"}, ClientURLs: []string{"http://127.0.0.1:2379"},
-		Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})), RecordsChanged: changed,
+		Logger: slog.New(slog.NewTextHandler(tb.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})), RecordsChanged: changed,
 	}
 	for _, f := range prepare {
 		f(&cfg)
 	}
-	m, err := member.Open(within(t), cfg)
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, m.Close()) })
+	m, err := member.Open(within(tb), cfg)
+	require.NoError(tb, err)
+	tb.Cleanup(func() { require.NoError(tb, m.Close()) })
 	select {
 	case <-m.Ready():
-	case <-within(t).Done():
-		t.Fatal("the member is not ready")
+	case <-within(tb).Done():
+		tb.Fatal("the member is not ready")
 	}
-	require.Eventually(t, func() bool { return len(m.Members()[0].ClientURLs) > 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(tb, func() bool { return len(m.Members()[0].ClientURLs) > 0 }, 20*time.Second, time.Millisecond)
 	return m
 }
 

@@ -318,38 +318,38 @@ func (f *fakeStore) MembersNow(context.Context) ([]member.Info, error) { return 
 func (f *fakeStore) CompactWait(context.Context, int64) error { return nil }
 
 // serve runs a server of store on a loopback port for as long as the test.
-func serve(t *testing.T, cfg Config, store Store) (s *Server, addr string) {
-	t.Helper()
+func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {
+	tb.Helper()
 	cfg.Transport = cmp.Or(cfg.Transport, Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT")))
 	s = New(cfg, store)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	require.NoError(tb, err)
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(l) }()
-	t.Cleanup(func() {
+	tb.Cleanup(func() {
 		s.Close()
-		require.NoError(t, <-served)
+		require.NoError(tb, <-served)
 	})
 	return s, l.Addr().String()
 }
 
 // dial connects to addr, in plain text unless told otherwise.
-func dial(t *testing.T, addr string, opts ...grpc.DialOption) *grpc.ClientConn {
-	t.Helper()
+func dial(tb testing.TB, addr string, opts ...grpc.DialOption) *grpc.ClientConn {
+	tb.Helper()
 	if len(opts) == 0 {
 		opts = append(opts, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	}
 	cc, err := grpc.NewClient(addr, opts...)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = cc.Close() })
+	require.NoError(tb, err)
+	tb.Cleanup(func() { _ = cc.Close() })
 	return cc
 }
 
 // within is a context that ends before the test's patience.
-func within(t *testing.T) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	t.Cleanup(cancel)
+func within(tb testing.TB) context.Context {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(tb.Context(), 20*time.Second)
+	tb.Cleanup(cancel)
 	return ctx
 }
 
