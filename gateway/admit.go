@@ -32,7 +32,7 @@ func (s *Server) admit(ctx context.Context, method string, req any, handler grpc
 	}
 	v := s.cfg.Admission.Arrive(method, req)
 	if !v.Inside() {
-		if err := s.admitLater(ctx, &v, req); err != nil {
+		if err := s.waitForSeat(ctx, &v, req); err != nil {
 			return nil, err
 		}
 	}
@@ -43,20 +43,22 @@ func (s *Server) admit(ctx context.Context, method string, req any, handler grpc
 	return handler(ctx, req)
 }
 
-// admitLater is for calls that have to wait.
-func (s *Server) admitLater(ctx context.Context, v *admission.Visit, req any) error {
-	trace := s.trace(ctx)
-	trace.Mark(tracing.Queued)
+// waitForSeat blocks until a call is admitted or refused.
+func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) error {
+	s.trace(ctx).Mark(tracing.Queued)
 	err := v.Wait(ctx, req)
-	if err == nil {
-		trace.Mark(tracing.Admitted)
-	} else if ctx.Err() == nil {
-		s.refused("too many wait for their turn", slog.String("request", typeOf(req)))
-	}
+	s.waitEnded(ctx, req, err)
 	return err
 }
 
-func typeOf(req any) string { return fmt.Sprintf("%T", req) }
+// waitEnded traces that a waiting call was admitted, or logs that it was refused.
+func (s *Server) waitEnded(ctx context.Context, req any, err error) {
+	if err == nil {
+		s.trace(ctx).Mark(tracing.Admitted)
+	} else if ctx.Err() == nil {
+		s.refused("too many wait for their turn", slog.String("request", fmt.Sprintf("%T", req)))
+	}
+}
 
 // refused logs that something was refused because a bound was reached.
 func (s *Server) refused(why string, what slog.Attr) {
@@ -242,7 +244,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 	}
 	v := s.cfg.Admission.Arrive(pb.KV_RangeStream_FullMethodName, r)
 	if !v.Inside() {
-		if err := s.admitLater(stream.Context(), &v, r); err != nil {
+		if err := s.waitForSeat(stream.Context(), &v, r); err != nil {
 			return err
 		}
 	}

@@ -202,8 +202,9 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	next := l.Arrive(pb.KV_Put_FullMethodName, put)
 	require.False(t, next.Inside())
 	left := make(chan struct{})
-	next.WaitLater(t.Context(), put, new(admission.Later), func([]*admission.Later) {
+	next.Ticket(nil).Enqueue(t.Context(), put, func(tickets []*admission.Ticket) {
 		answer.buffers.Free()
+		next, _ := tickets[0].Outcome()
 		next.Leave()
 	})
 	go func() {

@@ -120,3 +120,20 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 		panic("gateway: an answer to an operation that was not asked for")
 	}
 }
+
+// reusedAnswers holds memory for answers that are encoded one after the other.
+type reusedAnswers struct {
+	put *putAnswer
+	txn *txnAnswer
+}
+
+// cleared returns *p reset to its zero value. It allocates *p at the first use.
+func cleared[A any](p **A) *A {
+	if *p == nil {
+		*p = new(A)
+	} else {
+		var zero A
+		**p = zero
+	}
+	return *p
+}

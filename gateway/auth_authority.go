@@ -128,6 +128,21 @@ func (a *authority) read(version int64, rows map[string][]byte, err error) *auth
 type asker struct {
 	*auth.State
 	who auth.Identity
+	// nonblocking makes checks that would block fail with errWouldBlock.
+	nonblocking bool
+}
+
+var errWouldBlock = errors.New("gateway: the check would block")
+
+// tryAsker is asker without blocking.
+func (a *authority) tryAsker(ctx context.Context) (asker, error) {
+	st := a.state.Load()
+	if st == nil {
+		return asker{}, errWouldBlock
+	}
+	by, err := a.as(ctx, st)
+	by.nonblocking = true
+	return by, err
 }
 
 // asker says who asks. A token that is not good here may be one of a user, or of a

@@ -9,6 +9,21 @@ import (
 // What requests for keys need: to read what they show or compare, to write what they
 // change, and of a lease that a key is attached to, to write all keys that are.
 
+// mayWrite checks a Put, a DeleteRange or a Txn.
+func (s *Server) mayWrite(ctx context.Context, by asker, req any) error {
+	if !by.Enabled() {
+		return nil
+	}
+	switch r := req.(type) {
+	case *pb.PutRequest:
+		return s.mayPut(ctx, by, r)
+	case *pb.DeleteRangeRequest:
+		return mayDelete(by, r)
+	default:
+		return s.mayTxn(ctx, by, req.(*pb.TxnRequest))
+	}
+}
+
 func (s *Server) mayPut(ctx context.Context, by asker, r *pb.PutRequest) error {
 	if err := by.CheckPut(by.who, r.Key); err != nil {
 		return err
@@ -70,6 +85,9 @@ func (s *Server) mayOp(ctx context.Context, by asker, op *pb.RequestOp) error {
 func (s *Server) mayTouchLease(ctx context.Context, by asker, id int64) error {
 	if !by.Enabled() || admin(by) == nil {
 		return nil
+	}
+	if by.nonblocking {
+		return errWouldBlock
 	}
 	if _, err := s.store.ReadIndex(ctx); err != nil {
 		return err

@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
@@ -61,15 +59,4 @@ func (s *Server) compareMembers(ctx context.Context) {
 	for _, id := range c.Different {
 		s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id})
 	}
-}
-
-// refusedWhenCorrupt says whether a request is one that etcd refuses while members
-// are known to differ.
-func refusedWhenCorrupt(req any) bool {
-	switch req.(type) {
-	case *pb.RangeRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,
-		*pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
-		return true
-	}
-	return false
 }

@@ -145,7 +145,7 @@ func (w *worker) value(at spot) []byte {
 	case 0:
 		size = 200 << 10
 	case 1, 2, 3:
-		size = 40 << 10 // more than maxDirectBytes
+		size = 40 << 10 // more than maxAsyncBytes
 	}
 	return fmt.Appendf(make([]byte, 0, 100+size), "%v %d %s", at, w.puts, slices.Repeat([]byte{byte('a' + w.puts%26)}, size))
 }

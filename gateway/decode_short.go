@@ -49,7 +49,7 @@ func (f *fields) end(b []byte, into proto.Message) error {
 	if !f.other {
 		return nil
 	}
-	if len(b) > maxDirectBytes {
+	if len(b) > maxAsyncBytes {
 		return errLong
 	}
 	return proto.Unmarshal(b, into) // which begins anew

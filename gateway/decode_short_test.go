@@ -74,7 +74,7 @@ func TestDecodeShort(t *testing.T) {
 
 // TestDecodeLong: a long request is decoded without a copy, or left to others.
 func TestDecodeLong(t *testing.T) {
-	value := make([]byte, 2*maxDirectBytes)
+	value := make([]byte, 2*maxAsyncBytes)
 	put := &pb.PutRequest{Key: []byte("k"), Value: value}
 	txn := &pb.TxnRequest{Success: ops{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}}}
 	for _, m := range []proto.Message{put, txn} {

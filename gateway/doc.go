@@ -17,11 +17,11 @@
 // and reads from 8 if its objects are in memory, else from 7. One *member.Member (storage/member)
 // contains 4 to 7 of a process.
 //
-// In this package each method of the API has a file (range.go, put.go, txn.go, ...), and each does
+// In this package the methods of the API have files (range.go, write.go, lease.go, ...), and each does
 // the same: check the request (validate.go), translate it (translate.go), call the [Store], fill
 // the header (header.go). errors.go alone turns errors into etcd's. A connection comes in through
-// door.go, which separates gRPC from HTTP and TLS from plain text. A call passes interceptor.go, or
-// direct.go if it is a short one for keys; docs/architecture.md lists the steps of such a put.
+// door.go, which separates gRPC from HTTP and TLS from plain text. A call passes unary_call.go, by way of
+// async_call.go if it is a short one for keys; docs/architecture.md lists the steps of such a put.
 // JSON (json.go), locks and elections make calls over a connection in memory (loopback.go).
 //
 // # Promises to clients

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"slices"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -118,8 +119,8 @@ func FuzzTxn(f *testing.F) {
 			t.Fatal("the quick look disagrees with the measure")
 		}
 		call := toTxn(r)
-		if call.readOnly != readsOnly(r) {
-			t.Fatalf("read-only: %t: %v", call.readOnly, r)
+		if isReadOnly(r) != readsOnly(&call.txn) {
+			t.Fatalf("read-only: %t: %v", isReadOnly(r), r)
 		}
 		for _, succeeded := range []bool{true, false} {
 			res := answerTo(&call.txn, succeeded)
@@ -135,16 +136,12 @@ func FuzzTxn(f *testing.F) {
 	})
 }
 
-// readsOnly says that no operation of r changes anything, at any depth.
-func readsOnly(r *pb.TxnRequest) bool {
-	for _, branch := range []ops{r.Success, r.Failure} {
-		for _, op := range branch {
-			if op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil {
-				return false
-			}
-			if nested := op.GetRequestTxn(); nested != nil && !readsOnly(nested) {
-				return false
-			}
+// readsOnly reports whether a translated transaction has only ranges, at any depth.
+func readsOnly(txn *evaluate.Txn) bool {
+	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		_, isRange := op.(*evaluate.Range)
+		if nested, ok := op.(*evaluate.Txn); !isRange && (!ok || !readsOnly(nested)) {
+			return false
 		}
 	}
 	return true

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -45,6 +46,8 @@ type serverMetrics struct {
 
 // methodMetrics are the counters of one method.
 type methodMetrics struct {
+	// method is the full name.
+	method                  string
 	stream                  bool
 	started, received, sent prometheus.Counter
 	handled                 [codes.Unauthenticated + 1]prometheus.Counter
@@ -192,6 +195,7 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 		for _, method := range info.Methods {
 			id := []string{callType(method), service, method.Name}
 			mm := &methodMetrics{
+				method:   "/" + service + "/" + method.Name,
 				stream:   method.IsClientStream || method.IsServerStream,
 				started:  started.WithLabelValues(id...),
 				received: received.WithLabelValues(id...),
@@ -215,7 +219,7 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 					mm.resources = append(mm.resources, byResource.WithLabelValues(method.Name, name))
 				}
 			}
-			m.methods["/"+service+"/"+method.Name] = mm
+			m.methods[mm.method] = mm
 		}
 	}
 }
@@ -310,4 +314,38 @@ func (m *methodMetrics) finish(code codes.Code) {
 		code = codes.Unknown
 	}
 	m.handled[code].Inc()
+}
+
+func (m *methodMetrics) observe(req any, took time.Duration, err error) {
+	if m.handling != nil {
+		m.handling.Observe(took.Seconds())
+	}
+	h := m.request
+	if h == nil {
+		return
+	}
+	if m.readonly != nil && onlyRanges(req) {
+		h = m.readonly
+	}
+	if err != nil {
+		h.failed.Observe(took.Seconds())
+	} else {
+		h.succeeded.Observe(took.Seconds())
+	}
+}
+
+// onlyRanges says whether a transaction has none but ranges in its branches.
+func onlyRanges(req any) bool {
+	txn, ok := req.(*pb.TxnRequest)
+	if !ok {
+		return false
+	}
+	for _, branch := range [2][]*pb.RequestOp{txn.Success, txn.Failure} {
+		for _, op := range branch {
+			if _, ok := op.Request.(*pb.RequestOp_RequestRange); !ok {
+				return false
+			}
+		}
+	}
+	return true
 }

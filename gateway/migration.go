@@ -110,8 +110,8 @@ func (s *Server) mayChange(ctx context.Context) error {
 	return err
 }
 
-// write changes the migrations, whose version must be that of m still.
-func (s *migrationServer) write(ctx context.Context, m migrations, name string, row *migration) error {
+// writeRow changes the migrations, whose version must be that of m still.
+func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migration) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error
 	if row != nil {
@@ -160,7 +160,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		switch {
 		case m.on == nil:
 			m.on = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
-			if err := s.write(ctx, m, member.MirrorOn, m.on); err != nil {
+			if err := s.writeRow(ctx, m, member.MirrorOn, m.on); err != nil {
 				return err
 			}
 			m.version++
@@ -177,13 +177,13 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			return err
 		}
 		if what != "" {
-			if err := s.write(ctx, m, member.MirrorOn, nil); err != nil {
+			if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 				return err
 			}
 			return status.Errorf(codes.FailedPrecondition, "pebbledash: a migration needs a cluster that never had anything, and this one has %s", what)
 		}
 		m.on.Empty = true
-		if err := s.write(ctx, m, member.MirrorOn, m.on); err != nil {
+		if err := s.writeRow(ctx, m, member.MirrorOn, m.on); err != nil {
 			return err
 		}
 		s.log.Info("a migration begins", slog.String("source", m.on.Name), slog.String("cluster", member.FormatID(m.on.ClusterID)))
@@ -372,7 +372,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		}
 		end := *m.on
 		end.Revision = revision
-		if err := s.write(ctx, m, finishedRow, &end); err != nil {
+		if err := s.writeRow(ctx, m, finishedRow, &end); err != nil {
 			return err
 		}
 		s.log.Info("the migration is finished", slog.String("source", end.Name), slog.Int64("revision", revision))
@@ -417,7 +417,7 @@ func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest
 		if m.on == nil {
 			return evaluate.ErrNotMirroring
 		}
-		if err := s.write(ctx, m, member.MirrorOn, nil); err != nil {
+		if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 			return err
 		}
 		s.log.Warn("a migration was given up", slog.String("source", m.on.Name), slog.Int64("revision", s.store.Revision()))

@@ -64,41 +64,44 @@ func cost(op evaluate.Op) int64 {
 	return 0
 }
 
-// check refuses what would grow the store beyond a quota.
-func (q *quota) check(ctx context.Context, op evaluate.Op) error {
+// fits reports whether a request stays within the quotas. It does not block. If the request exceeds a
+// quota for which no alarm is raised yet, fits also returns that alarm.
+func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	n := cost(op)
 	if n == 0 {
-		return nil
+		return true, nil
 	}
 	now := q.alarms.now.Load()
 	if now.noSpace {
-		return rpctypes.ErrGRPCNoSpace
+		return false, nil
 	}
-	var groups mvcc.GroupSet
 	if now.groups != 0 || len(q.of) > 0 {
-		groups = grows(op, q.routes)
+		groups := grows(op, q.routes)
 		if groups&now.groups != 0 {
-			return rpctypes.ErrGRPCNoSpace
+			return false, nil
 		}
-	}
-	for id, most := range q.of {
-		if groups.Has(id) && q.store.GroupBytes(id)+n >= most {
-			q.alarms.raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: q.member, Group: q.name(id)})
-			return rpctypes.ErrGRPCNoSpace
+		for id, most := range q.of {
+			if groups.Has(id) && q.store.GroupBytes(id)+n >= most {
+				return false, &alarm.Alarm{Kind: alarm.NoSpace, Member: q.member, Group: q.name(id)}
+			}
 		}
 	}
 	if q.bytes > 0 && q.store.Bytes()+n >= q.bytes {
-		q.alarms.raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: q.member})
-		return rpctypes.ErrGRPCNoSpace
+		return false, &alarm.Alarm{Kind: alarm.NoSpace, Member: q.member}
 	}
-	return nil
+	return true, nil
 }
 
-// hasRoom says whether check would pass a request, as far as can be told at a glance.
-func (q *quota) hasRoom(op evaluate.Op) bool {
-	n := cost(op)
-	now := q.alarms.now.Load()
-	return n == 0 || !now.noSpace && now.groups == 0 && len(q.of) == 0 && (q.bytes <= 0 || q.store.Bytes()+n < q.bytes)
+// check refuses a request that does not fit, and waits until the alarm is raised.
+func (q *quota) check(ctx context.Context, op evaluate.Op) error {
+	ok, raise := q.fits(op)
+	if ok {
+		return nil
+	}
+	if raise != nil {
+		q.alarms.raise(ctx, *raise)
+	}
+	return rpctypes.ErrGRPCNoSpace
 }
 
 // shortage returns why writes would soon be refused, and the remedy. It returns "" if a tenth of every

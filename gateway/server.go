@@ -14,7 +14,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/health"
@@ -29,7 +28,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -49,7 +47,7 @@ const (
 type Server struct {
 	cfg   Config
 	store Store
-	// member is the store, where calls are served directly (direct.go).
+	// member is the store, if it takes the batches of asyncCalls.
 	member  *member.Member
 	log     *slog.Logger
 	clock   clock.Clock
@@ -146,7 +144,7 @@ func New(cfg Config, store Store) *Server {
 	}
 	s.metrics.addMethods(&cfg, s.grpc)
 	if t, ok := s.grpc.(*transport.Server); ok {
-		s.serveDirectly(t)
+		s.enableAsync(t)
 	}
 
 	metrics := s.metricsHandler()
@@ -319,35 +317,6 @@ func (s *Server) beginStop() {
 		s.inner.shut()
 		s.door.entrance.Close()
 	})
-}
-
-// do runs a request that may change something. Its wait is bounded, whatever the
-// client said. evaluate.ErrRecordsChanged says that the table that the request was checked
-// against has changed.
-func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
-	if err := s.quota.check(ctx, op); err != nil {
-		return evaluate.Result{}, err
-	}
-	bounded := ctx
-	deadline, ok := ctx.Deadline()
-	// Who deletes many keys waits as long as the store gets on with that (storage/member, patience.go).
-	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(s.clock.Now()) > s.cfg.RequestTimeout) {
-		var cancel context.CancelFunc
-		bounded, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
-		defer cancel()
-	}
-	res, err = s.store.Do(bounded, op, checked)
-	if err == nil || errors.Is(err, evaluate.ErrRecordsChanged) {
-		return res, err
-	}
-	if errors.Is(err, evaluate.ErrMirroring) {
-		return res, s.errMigrating()
-	}
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		// It was our patience that ended, not the client's.
-		return res, rpctypes.ErrGRPCTimeout
-	}
-	return res, toGRPC(err)
 }
 
 // streamFailed counts a stream that failed and was not simply left by its

@@ -48,8 +48,6 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 // more than one of each: that is what kube-apiserver sends.
 type txnCall struct {
 	txn evaluate.Txn
-	// readOnly says that no branch can change anything, at any depth.
-	readOnly bool
 	// serializable says that the client asked for no more. A transaction that
 	// reads nothing but what it compares did not ask, so it is linearizable;
 	// in etcd it is not.
@@ -66,7 +64,7 @@ type txnCall struct {
 }
 
 func toTxn(r *pb.TxnRequest) *txnCall {
-	c := &txnCall{readOnly: true, serializable: true}
+	c := &txnCall{serializable: true}
 	c.txn.Compare = toCompares(r.GetCompare(), c.compares[:0])
 	c.txn.Success = c.ops(r.GetSuccess(), c.success[:0])
 	c.txn.Failure = c.ops(r.GetFailure(), c.failure[:0])
@@ -100,7 +98,6 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 		c.serializable = c.serializable && u.RequestRange.Serializable
 		return r
 	case *pb.RequestOp_RequestPut:
-		c.readOnly = false
 		var p *evaluate.Put
 		if c.usedPuts < len(c.put) {
 			p = &c.put[c.usedPuts]
@@ -111,7 +108,6 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 		*p = toPut(u.RequestPut)
 		return p
 	case *pb.RequestOp_RequestDeleteRange:
-		c.readOnly = false
 		var d *evaluate.DeleteRange
 		if c.usedDels < len(c.del) {
 			d = &c.del[c.usedDels]

@@ -110,9 +110,10 @@ func TestToTxn(t *testing.T) {
 		{"nested ranges", ops{opTxn(ops{opRange("a", "")}, nil)}, nil, true, false},
 		{"nested put", ops{opTxn(nil, ops{opTxn(nil, ops{opPut("a"), opPut("b")})})}, nil, false, false},
 	} {
-		call := toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure})
-		require.Equal(t, c.readOnly, call.readOnly, c.name)
-		require.Equal(t, c.serializable && c.readOnly, call.serializable && call.readOnly, c.name)
+		r := &pb.TxnRequest{Success: c.success, Failure: c.failure}
+		call := toTxn(r)
+		require.Equal(t, c.readOnly, isReadOnly(r), c.name)
+		require.Equal(t, c.serializable && c.readOnly, call.serializable && c.readOnly, c.name)
 		requireSameKeys(t, c.success, call.txn.Success)
 		requireSameKeys(t, c.failure, call.txn.Failure)
 	}

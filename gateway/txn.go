@@ -9,9 +9,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// Txn runs a transaction. One that can change nothing is a read: it goes past
-// the log.
+// Txn runs a transaction. A read-only transaction bypasses the log; any other is a write (write.go).
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if !isReadOnly(r) {
+		return typed[*pb.TxnResponse](s.write(ctx, r))
+	}
 	if err := checkTxn(r, s.cfg.MaxTxnOps); err != nil {
 		return nil, err
 	}
@@ -21,22 +23,30 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	}
 	call := toTxn(r)
 	may := func(by asker) error { return s.mayTxn(ctx, by, r) }
-	var res evaluate.Result
-	if call.readOnly {
-		res, err = s.readAs(ctx, by, call.serializable, may, func(checked member.TableVersion) (evaluate.Result, error) {
-			return s.store.Read(ctx, &call.txn, call.serializable, checked)
-		})
-	} else {
-		if err := checkTxnSize(r, s.cfg.MaxRequestBytes); err != nil {
-			return nil, err
-		}
-		res, err = s.doAs(ctx, by, &call.txn, may)
-	}
+	res, err := s.readAs(ctx, by, call.serializable, may, func(checked member.TableVersion) (evaluate.Result, error) {
+		return s.store.Read(ctx, &call.txn, call.serializable, checked)
+	})
 	if err != nil {
 		return nil, err
 	}
 	a := new(txnAnswer)
-	a.fill(&call.txn, &res)
 	s.headers.fill(&a.header, res.Revision)
-	return &a.resp, nil
+	return a.fill(&call.txn, &res), nil
+}
+
+// isReadOnly reports whether no branch of a transaction can change anything, at any depth.
+func isReadOnly(r *pb.TxnRequest) bool {
+	for _, branch := range [...][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
+		for _, op := range branch {
+			switch u := op.GetRequest().(type) {
+			case *pb.RequestOp_RequestPut, *pb.RequestOp_RequestDeleteRange:
+				return false
+			case *pb.RequestOp_RequestTxn:
+				if !isReadOnly(u.RequestTxn) {
+					return false
+				}
+			}
+		}
+	}
+	return true
 }

@@ -22,7 +22,7 @@ func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
 // run again.
 func TestUnreadReads(t *testing.T) {
 	const calls, size = 100, 1 << 20
-	r := newDirectRig(t, Config{})
+	r := newAsyncRig(t, Config{})
 	cc := dialNarrow(t, r.addr)
 	put := func() {
 		_, err := pb.NewKVClient(cc).Put(within(t), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)})

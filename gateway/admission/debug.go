@@ -106,7 +106,8 @@ func (g *gate) dump(w io.Writer) map[flow]int {
 			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\n", g.name, i, q.length, q.executing, q.seats, q.start)
 		}
 		for one := q.first; one != nil; one = one.next {
-			flows[flow{one.resource, nameOf(one.client)}]++
+			a := &one.ticket.arrival
+			flows[flow{a.resource, nameOf(a.client)}]++
 		}
 	}
 	return flows

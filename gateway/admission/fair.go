@@ -4,10 +4,7 @@ import (
 	"math/bits"
 	"time"
 
-	"google.golang.org/grpc/peer"
 	"k8s.io/apiserver/pkg/util/shufflesharding"
-
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 const (
@@ -36,18 +33,11 @@ type waiter struct {
 	next, prev *waiter
 	queue      *queue // nil when it stands in none
 	seats      int64
-	// ready gets one message when the request has its seats, by turn; or later is told.
-	ready chan struct{}
-	later *Later
-	turn  turn
-	// patience ends its wait.
-	patience clock.Timer
+	ticket     *Ticket
+	turn       turn
 	// arrived is its number, by which those are ordered who would have their turn
 	// at the same time.
 	arrived uint64
-	// resource and client show it to people.
-	resource string
-	client   *peer.Peer
 }
 
 // queue is first come, first served.

@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,9 +39,6 @@ type gate struct {
 	mu   sync.Mutex
 	fair fairQueues
 
-	// waiters are those that nobody uses.
-	waiters sync.Pool
-
 	rejected, cancelled atomic.Int64
 }
 
@@ -71,7 +67,7 @@ func (g *gate) tryEnter(seats int64) bool {
 }
 
 // leave gives seats back, which were taken by t.
-func (g *gate) leave(seats int64, t turn, seated *Seated) {
+func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {
 		return
@@ -82,7 +78,7 @@ func (g *gate) leave(seats int64, t turn, seated *Seated) {
 	if t.queue != nil {
 		g.fair.settle(t, seats, now)
 	}
-	g.seatLocked(now, seated)
+	g.seatLocked(now, h)
 }
 
 // take makes one that waits one that has seats, if they are free.
@@ -99,14 +95,10 @@ func (g *gate) take(seats int64) bool {
 }
 
 // seatLocked gives free seats to those whose turn it is.
-func (g *gate) seatLocked(now time.Time, seated *Seated) {
+func (g *gate) seatLocked(now time.Time, h *Handoff) {
 	for w := g.fair.first(); w != nil && g.take(w.seats); w = g.fair.first() {
 		g.fair.dispatch(w, now)
-		if w.later != nil {
-			seated.add(w)
-		} else {
-			w.ready <- struct{}{}
-		}
+		h.add(w)
 	}
 }
 
@@ -121,42 +113,9 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// wait returns admitted when the request has its seats, or why it has not got
-// them. Then turn is for leave.
-func (g *gate) wait(ctx context.Context, a *arrival, seats int64, patience time.Duration) (turn, reason) {
-	w := g.newWaiter(patience)
-	defer g.waiters.Put(w)
-	w.seats, w.resource, w.client = seats, a.resource, a.client
-	var seated Seated
-	why := g.queue(w, a, &seated)
-	seated.Tell()
-	if why != admitted {
-		w.patience.Stop()
-		return turn{}, why
-	}
-	defer g.waitingBytes.Add(-a.bytes)
-	select {
-	case <-w.ready:
-	case <-w.patience.C():
-		why = timeout
-	case <-ctx.Done():
-		why = cancelled
-	}
-	w.patience.Stop()
-	if why == admitted {
-		return w.turn, admitted
-	}
-	if !g.forget(w, why, &seated) {
-		<-w.ready // It got its seats at the same time.
-		return w.turn, admitted
-	}
-	seated.Tell()
-	return turn{}, why
-}
-
-// queue has a request wait; then it holds its bytes until it waits no more. It returns why not,
+// enqueue has a request wait; then it holds its bytes until it waits no more. It returns why not,
 // or admitted.
-func (g *gate) queue(w *waiter, a *arrival, seated *Seated) reason {
+func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
 		g.waitingBytes.Add(-a.bytes)
 		g.rejected.Add(1)
@@ -167,23 +126,23 @@ func (g *gate) queue(w *waiter, a *arrival, seated *Seated) reason {
 	defer g.mu.Unlock()
 	if !g.fair.push(w, a.flow) {
 		g.waitingBytes.Add(-a.bytes)
-		g.giveUpLocked(seated)
+		g.giveUpLocked(h)
 		g.rejected.Add(1)
 		return queueFull
 	}
-	g.seatLocked(g.clock.Now(), seated)
+	g.seatLocked(g.clock.Now(), h)
 	return admitted
 }
 
-// forget takes out one that waits, or returns false if it has got its seats.
-func (g *gate) forget(w *waiter, why reason, seated *Seated) bool {
+// dequeue takes out one that waits, or returns false if it has got its seats.
+func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if w.queue == nil {
 		return false
 	}
 	g.fair.remove(w)
-	g.giveUpLocked(seated)
+	g.giveUpLocked(h)
 	if why == timeout {
 		g.rejected.Add(1)
 	} else {
@@ -194,16 +153,7 @@ func (g *gate) forget(w *waiter, why reason, seated *Seated) bool {
 
 // giveUpLocked makes one wait no more that has no seats. There may be enough for
 // those behind it.
-func (g *gate) giveUpLocked(seated *Seated) {
+func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
-	g.seatLocked(g.clock.Now(), seated)
-}
-
-func (g *gate) newWaiter(patience time.Duration) *waiter {
-	w, ok := g.waiters.Get().(*waiter)
-	if !ok {
-		return &waiter{ready: make(chan struct{}, 1), patience: g.clock.NewTimer(patience)}
-	}
-	w.patience.Reset(patience)
-	return w
+	g.seatLocked(g.clock.Now(), h)
 }

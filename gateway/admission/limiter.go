@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -91,6 +90,9 @@ type Limiter struct {
 
 	// computing has room for the long lists that are being made.
 	computing chan struct{}
+
+	// tickets has unused tickets for Visit.Wait.
+	tickets sync.Pool
 
 	resources atomic.Pointer[map[string]*resource]
 	other     *resource
@@ -185,12 +187,7 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 		v.pass(v.resource.gate, width)
 		v.pass(l.gates[c.class], width)
 	}
-	for v.entered < v.count && v.gates[v.entered].tryEnter(v.seats[v.entered]) {
-		v.entered++
-	}
-	if v.entered == v.count {
-		v.begin()
-	}
+	v.tryGates()
 	return v
 }
 
@@ -215,25 +212,32 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// begin counts the request as executing.
-func (v *Visit) begin() {
+// tryGates passes the remaining gates until one has no free seats. It reports whether the request
+// has passed them all; then it counts as executing.
+func (v *Visit) tryGates() bool {
+	for ; v.entered < v.count; v.entered++ {
+		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
+			return false
+		}
+	}
 	v.inside = true
 	n := &v.resource.counts[v.class]
 	n.executing.Add(1)
 	n.seats.Add(int64(v.width()))
 	n.dispatched.Add(1)
+	return true
 }
 
 // Leave gives the seats back. It may be called more than once, but not
 // concurrently.
 func (v *Visit) Leave() {
-	var seated Seated
-	v.LeaveTo(&seated)
-	seated.Tell()
+	var h Handoff
+	v.LeaveTo(&h)
+	h.Notify()
 }
 
 // LeaveTo is Leave for who tells others later that they have got the seats.
-func (v *Visit) LeaveTo(seated *Seated) {
+func (v *Visit) LeaveTo(h *Handoff) {
 	if v.inside {
 		v.inside = false
 		n := &v.resource.counts[v.class]
@@ -242,7 +246,7 @@ func (v *Visit) LeaveTo(seated *Seated) {
 	}
 	for v.entered > 0 {
 		v.entered--
-		v.gates[v.entered].leave(v.seats[v.entered], v.turns[v.entered], seated)
+		v.gates[v.entered].leave(v.seats[v.entered], v.turns[v.entered], h)
 	}
 }
 
@@ -271,36 +275,6 @@ func (v *Visit) Learn(keys, sent, sentBytes int64) {
 	if v.list != nil {
 		v.list.learn(keys, sent, sentBytes)
 	}
-}
-
-// Wait returns nil when it is the request's turn: then Leave must be called. If that
-// does not come within the bounds, the error says what to answer. ctx is the
-// request's, and says who sent it.
-func (v *Visit) Wait(ctx context.Context, req any) error {
-	l := v.limiter
-	v.resource.counts[v.class].waiting.Add(1)
-	began := l.clock.Now()
-	a := l.arrivalOf(ctx, v.resource, req)
-	why := admitted
-	for patience := l.maxWait; v.entered < v.count; patience = l.maxWait - l.clock.Since(began) {
-		i := v.entered
-		if !v.gates[i].tryEnter(v.seats[i]) {
-			if v.turns[i], why = v.gates[i].wait(ctx, &a, v.seats[i], patience); why != admitted {
-				break
-			}
-		}
-		v.entered++
-	}
-	v.waited(began, why)
-	if why == admitted {
-		v.begin()
-		return nil
-	}
-	v.Leave()
-	if why == cancelled {
-		return ctx.Err()
-	}
-	return rpctypes.ErrGRPCRequestTooManyRequests
 }
 
 // arrivalOf is a request that has to wait.

@@ -61,7 +61,7 @@ func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 	if !v.Inside() {
 		wait := v.Wait
 		if rand.IntN(2) == 0 {
-			wait = v.waitLater
+			wait = v.waitAsync
 		}
 		if err := wait(ctx, req); err != nil {
 			return err
@@ -72,26 +72,32 @@ func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 	return nil
 }
 
-// waitLater is Wait by WaitLater.
-func (v *Visit) waitLater(ctx context.Context, req any) error {
-	told := make(chan error, 1)
-	w := &Later{Caller: told}
+// waitAsync does what Wait does, with the calls that the gateway's asynchronous path uses.
+func (v *Visit) waitAsync(ctx context.Context, req any) (err error) {
+	refused, notified := make(chan error, 1), make(chan struct{})
+	maxWait := v.limiter.MaxWait()
+	t := v.Ticket(notified)
 	defer context.AfterFunc(ctx, func() {
-		if w.GiveUp(false) {
-			told <- ctx.Err()
+		if t.Cancel(false) {
+			refused <- ctx.Err()
 		}
 	})()
-	defer time.AfterFunc(v.limiter.MaxWait(), func() {
-		if w.GiveUp(true) {
-			told <- rpctypes.ErrGRPCRequestTooManyRequests
+	defer time.AfterFunc(maxWait, func() {
+		if t.Cancel(true) {
+			refused <- rpctypes.ErrGRPCRequestTooManyRequests
 		}
 	}).Stop()
-	v.WaitLater(ctx, req, w, func(ws []*Later) {
-		for _, w := range ws {
-			w.Caller.(chan error) <- w.Err
+	t.Enqueue(ctx, req, func(tickets []*Ticket) {
+		for _, t := range tickets {
+			close(t.Caller.(chan struct{}))
 		}
 	})
-	return <-told
+	select {
+	case err = <-refused:
+	case <-notified:
+		*v, err = t.Outcome()
+	}
+	return err
 }
 
 func from(ctx context.Context, address string) context.Context {

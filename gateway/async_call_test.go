@@ -56,8 +56,8 @@ func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare
 	return m
 }
 
-// directRig is a member whose calls are served directly.
-type directRig struct {
+// asyncRig is a member whose calls are served directly.
+type asyncRig struct {
 	pb.KVClient
 	server *Server
 	addr   string
@@ -71,12 +71,12 @@ type directRig struct {
 	once  sync.Once
 }
 
-func (r *directRig) release() { r.once.Do(func() { close(r.over) }) }
+func (r *asyncRig) release() { r.once.Do(func() { close(r.over) }) }
 
-// newDirectRig runs one. prepare changes the server before it serves.
-func newDirectRig(t *testing.T, cfg Config, prepare ...func(*Server)) *directRig {
+// newAsyncRig runs one. prepare changes the server before it serves.
+func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	t.Helper()
-	r := &directRig{over: make(chan struct{})}
+	r := &asyncRig{over: make(chan struct{})}
 	var server atomic.Pointer[Server]
 	disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if r.stuck.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
@@ -100,7 +100,7 @@ func newDirectRig(t *testing.T, cfg Config, prepare ...func(*Server)) *directRig
 			(*instead)(calls)
 			return
 		}
-		r.taken.Add(int64(r.server.serveDirect(calls)))
+		r.taken.Add(int64(r.server.serveBatch(calls)))
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -117,7 +117,7 @@ func newDirectRig(t *testing.T, cfg Config, prepare ...func(*Server)) *directRig
 }
 
 // requireTaken holds that n more calls have gone the direct way since the last look.
-func (r *directRig) requireTaken(t *testing.T, n int) {
+func (r *asyncRig) requireTaken(t *testing.T, n int) {
 	t.Helper()
 	require.EqualValues(t, n, r.taken.Swap(0))
 }
@@ -169,9 +169,9 @@ func askAll(ctx context.Context, kv pb.KVClient) (answers []string) {
 	return answers
 }
 
-// TestDirectCallsAreMeasured: what is counted of calls, and logged, is the same whoever serves
+// TestAsyncCallsAreMeasured: what is counted of calls, and logged, is the same whoever serves
 // them.
-func TestDirectCallsAreMeasured(t *testing.T) {
+func TestAsyncCallsAreMeasured(t *testing.T) {
 	seen := map[Transport]string{}
 	for _, by := range []Transport{TransportGRPCGo, TransportPebbledash} {
 		reg := prometheus.NewRegistry()
@@ -184,7 +184,7 @@ func TestDirectCallsAreMeasured(t *testing.T) {
 		}
 		var kv pb.KVClient
 		if by == TransportPebbledash {
-			r := newDirectRig(t, cfg)
+			r := newAsyncRig(t, cfg)
 			kv = r
 			defer r.requireTaken(t, 9)
 		} else {
@@ -209,9 +209,9 @@ func TestDirectCallsAreMeasured(t *testing.T) {
 	require.Equal(t, seen[TransportGRPCGo], seen[TransportPebbledash])
 }
 
-// TestDirectCallsAreChecked: what refuses other calls refuses these.
-func TestDirectCallsAreChecked(t *testing.T) {
-	r := newDirectRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
+// TestAsyncCallsAreChecked: what refuses other calls refuses these.
+func TestAsyncCallsAreChecked(t *testing.T) {
+	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
 	s, ctx := r.server, within(t)
 	put := func(ctx context.Context, key string) error {
 		_, err := r.Put(ctx, putOf(key))
@@ -258,6 +258,18 @@ func TestDirectCallsAreChecked(t *testing.T) {
 		require.NoError(t, err)
 	}
 	r.requireTaken(t, 3)
+	// To check the keys of a lease takes a linearizable read, and so a goroutine.
+	root := asRoot(ctx, t, pb.NewAuthClient(conn))
+	lease, err := pb.NewLeaseClient(conn).LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 600})
+	require.NoError(t, err)
+	_, err = r.Put(alice, &pb.PutRequest{Key: []byte("a"), Lease: lease.ID})
+	require.NoError(t, err)
+	r.requireTaken(t, 0)
+	_, err = r.Put(root, &pb.PutRequest{Key: []byte("b"), Lease: lease.ID})
+	require.NoError(t, err)
+	r.requireTaken(t, 1)
+	_, err = r.Put(alice, &pb.PutRequest{Key: []byte("a"), Lease: lease.ID})
+	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 	refused := func(ctx context.Context, key string, want error) {
 		t.Helper()
 		requireRPC(t, want, put(ctx, key))
@@ -271,31 +283,35 @@ func TestDirectCallsAreChecked(t *testing.T) {
 	refused(alice, "b", rpctypes.ErrGRPCPermissionDenied)
 	refused(ctx, "a", rpctypes.ErrGRPCUserEmpty)
 	refused(metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "x"), "a", rpctypes.ErrGRPCInvalidAuthToken)
-	require.NoError(t, s.changeAuth(asRoot(ctx, t, pb.NewAuthClient(conn)), func(st *auth.State) ([]auth.Write, error) {
+	require.NoError(t, s.changeAuth(root, func(st *auth.State) ([]auth.Write, error) {
 		return st.RevokeRole("alice", "a")
 	}))
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
 }
 
-// TestDirectCallsPanic: a panic of the checks ends the call and nothing else.
-func TestDirectCallsPanic(t *testing.T) {
-	r := newDirectRig(t, Config{}, func(s *Server) {
-		s.auth.current() // else nothing gets as far
+// TestAsyncCallsPanic: a panic of the checks ends the call and nothing else.
+func TestAsyncCallsPanic(t *testing.T) {
+	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
+	require.NoError(t, err)
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
+		s.auth.current() // Without the users in memory no write is asynchronous.
 		s.quota = nil
 	})
-	_, err := r.Put(within(t), putOf("k"))
+	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
 	requireRPC(t, errInternal, err)
 	r.requireTaken(t, 0)
+	_, err = r.Put(within(t), putOf("k"))
+	requireRPC(t, errInternal, err)
 	_, err = r.Range(within(t), &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
-	r.requireTaken(t, 1)
+	r.requireTaken(t, 2)
 }
 
-// TestDirectCallsPanicLater: so does one after the call has waited for its seat.
-func TestDirectCallsPanicLater(t *testing.T) {
+// TestAsyncCallsPanicLater: so does one after the call has waited for its seat.
+func TestAsyncCallsPanicLater(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // one, and one for leases
 	require.NoError(t, err)
-	r := newDirectRig(t, Config{Admission: limiter}, func(s *Server) { s.auth.current() })
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.auth.current() })
 	v := limiter.Arrive("", putOf("k"))
 	require.True(t, v.Inside())
 	ended := make(chan error, 1)
@@ -317,18 +333,16 @@ func TestDirectCallsPanicLater(t *testing.T) {
 func TestSeatInTheLastMoment(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
-	r := newDirectRig(t, Config{Admission: limiter}, func(s *Server) { s.auth.current() })
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.auth.current() })
 	v := limiter.Arrive("", putOf("k"))
 	require.True(t, v.Inside())
-	waits := make(chan *directCall, 1)
+	waits := make(chan *asyncCall, 1)
 	take := func(calls []*transport.Call) {
-		s, b := r.server, r.server.newBatch()
-		d := &directCall{server: s, call: calls[0], ctx: calls[0].Context(), metrics: s.metrics.methods[calls[0].Method()], began: b.began}
-		d.Caller = d
-		assert.True(t, b.enter(d))
-		assert.False(t, d.visit.Inside())
-		d.waitForSeat()
-		waits <- d
+		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
+		assert.True(t, c.prepare())
+		assert.False(t, c.visit.Inside())
+		c.enqueue()
+		waits <- c
 	}
 	r.instead.Store(&take)
 	ended := make(chan error, 1)
@@ -336,11 +350,11 @@ func TestSeatInTheLastMoment(t *testing.T) {
 		_, err := r.Put(within(t), putOf("k"))
 		ended <- err
 	}()
-	d := <-waits
+	c := <-waits
 	r.stuck.Store(true)
 	v.Leave()
-	require.EqualValues(t, stageBegun, d.stage.Load())
-	d.leaveLine(transport.ErrLate)
+	require.True(t, c.visit.Inside())
+	c.dequeue(transport.ErrLate)
 	r.release()
 	require.NoError(t, <-ended)
 }
@@ -354,12 +368,12 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 	return metadata.NewIncomingContext(metadata.NewOutgoingContext(ctx, md), md)
 }
 
-// TestDirectCallsEnd: while the disk does not answer, calls end in time, whatever they wait for,
+// TestAsyncCallsEnd: while the disk does not answer, calls end in time, whatever they wait for,
 // and give their seats back.
-func TestDirectCallsEnd(t *testing.T) {
+func TestAsyncCallsEnd(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // three, and one for leases
 	require.NoError(t, err)
-	r := newDirectRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // for which the second waits until it is canceled
+	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // for which the second waits until it is canceled
 	free := func() bool {
 		for range 3 {
 			v := limiter.Arrive("", putOf("k"))
@@ -433,12 +447,12 @@ func TestDirectCallsEnd(t *testing.T) {
 	require.Len(t, resp.Kvs, 3, "before, first, z")
 }
 
-// TestDirectCallsTakeTurns: far more calls than seats, of which some are given up, are all
+// TestAsyncCallsTakeTurns: far more calls than seats, of which some are given up, are all
 // answered; and so they are while the server stops.
-func TestDirectCallsTakeTurns(t *testing.T) {
+func TestAsyncCallsTakeTurns(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxInflight: 4})
 	require.NoError(t, err)
-	r := newDirectRig(t, Config{Admission: limiter})
+	r := newAsyncRig(t, Config{Admission: limiter})
 	var clients sync.WaitGroup
 	var stopping atomic.Bool
 	var answered atomic.Int64
@@ -489,12 +503,12 @@ func TestDirectCallsTakeTurns(t *testing.T) {
 	}
 }
 
-// TestAnswerRoom: an answer has nothing of the one before it in the same memory.
-func TestAnswerRoom(t *testing.T) {
-	var room answerRoom
-	first := cleared(&room.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
+// TestReusedAnswers: an answer has nothing of the one before it in the same memory.
+func TestReusedAnswers(t *testing.T) {
+	var reuse reusedAnswers
+	first := cleared(&reuse.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
 	require.NotNil(t, first.PrevKv)
-	second := cleared(&room.put).fill(&evaluate.Result{})
+	second := cleared(&reuse.put).fill(&evaluate.Result{})
 	require.Same(t, first, second)
 	require.Nil(t, second.PrevKv)
 }

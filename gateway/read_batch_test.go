@@ -34,7 +34,7 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // two, and two for lists
 	require.NoError(t, err)
 	slow := slowStore{over: make(chan struct{})}
-	r := newDirectRig(t, Config{Admission: limiter}, func(s *Server) {
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
 		slow.Store = s.store
 		s.store = slow
 	})
@@ -45,7 +45,7 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	r.server.grpc.(*transport.Server).Direct(func(calls []*transport.Call) {
 		mu.Lock()
 		if together = append(together, calls...); len(together) == 3 {
-			r.server.serveDirect(together)
+			r.server.serveBatch(together)
 			close(served)
 		}
 		mu.Unlock()

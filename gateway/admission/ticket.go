@@ -1,0 +1,192 @@
+package admission
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// A Ticket takes a request through the queues of its gates. It needs no goroutine: a request that
+// frees seats moves the next tickets on, through a Handoff. Visit.Wait is a ticket with a goroutine
+// that waits for it.
+type Ticket struct {
+	// Caller identifies the request to the function that Enqueue was given.
+	Caller any
+
+	// notify receives the ticket when the request is admitted or refused. A ticket of Visit.Wait
+	// has done instead, and a timer.
+	notify func([]*Ticket)
+	done   chan struct{}
+	timer  clock.Timer
+
+	// mu guards the fields below until the wait is over. It is taken before the locks of gates.
+	mu           sync.Mutex
+	visit        Visit
+	err          error
+	arrival      arrival
+	waiter       waiter
+	began        time.Time
+	queued, over bool
+}
+
+// MaxWait returns how long a request may wait.
+func (l *Limiter) MaxWait() time.Duration { return l.maxWait }
+
+// Wait blocks until the request is admitted; then Leave must be called. Otherwise it returns the
+// error to answer with. ctx is the request's context, and identifies its client.
+func (v *Visit) Wait(ctx context.Context, req any) (err error) {
+	l := v.limiter
+	t, ok := l.tickets.Get().(*Ticket)
+	if ok {
+		t.timer.Reset(l.maxWait)
+	} else {
+		t = &Ticket{done: make(chan struct{}, 1), timer: l.clock.NewTimer(l.maxWait)}
+	}
+	t.visit, t.err, t.queued, t.over, *v = *v, nil, false, false, Visit{}
+	t.Enqueue(ctx, req, nil)
+	timedOut := false
+	select {
+	case <-t.done:
+	case <-t.timer.C():
+		timedOut, err = true, rpctypes.ErrGRPCRequestTooManyRequests
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	t.timer.Stop()
+	if err != nil {
+		if t.Cancel(timedOut) {
+			return err // A Handoff may still hold the ticket, so it is not reused.
+		}
+		<-t.done
+	}
+	*v, err = t.Outcome()
+	l.tickets.Put(t)
+	return err
+}
+
+// Ticket moves the visit into a new ticket, and leaves v empty. Enqueue must follow.
+func (v *Visit) Ticket(caller any) *Ticket {
+	t := &Ticket{Caller: caller, visit: *v}
+	*v = Visit{}
+	return t
+}
+
+// Enqueue does not block. It calls notify when the request is admitted or refused, possibly before
+// it returns. Tickets that finish together share one call, so all tickets of a Limiter must have
+// the same notify. The caller enforces MaxWait with Cancel.
+func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
+	var h Handoff
+	t.mu.Lock()
+	if v := &t.visit; !t.over {
+		t.notify, t.queued = notify, true
+		t.began, t.arrival = v.limiter.clock.Now(), v.limiter.arrivalOf(ctx, v.resource, req)
+		v.resource.counts[v.class].waiting.Add(1)
+		t.advanceLocked(&h)
+	}
+	t.mu.Unlock()
+	h.Notify()
+}
+
+// Outcome returns the visit of an admitted request, on which Leave must be called, or the error to
+// answer with.
+// REQUIRES: the ticket was passed to notify.
+func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
+
+// Cancel ends the wait because the request's context has ended, or because it has timed out. It
+// returns false if it comes too late: then notify has the ticket, or will get it.
+func (t *Ticket) Cancel(timedOut bool) bool {
+	var h Handoff
+	defer h.Notify()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.over {
+		return false
+	}
+	t.over = true
+	v := &t.visit
+	if !t.queued {
+		v.LeaveTo(&h)
+		return true
+	}
+	why := cancelled
+	if timedOut {
+		why = timeout
+	}
+	v.waited(t.began, why)
+	// If a Handoff has the ticket already, seated returns its seats.
+	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
+		g.waitingBytes.Add(-t.arrival.bytes)
+		v.LeaveTo(&h)
+	}
+	return true
+}
+
+// advanceLocked takes the request through its gates until it has to wait, is refused, or has passed
+// them all.
+func (t *Ticket) advanceLocked(h *Handoff) {
+	v := &t.visit
+	why := admitted
+	if !v.tryGates() {
+		t.waiter = waiter{ticket: t, seats: v.seats[v.entered]}
+		if why = v.gates[v.entered].enqueue(&t.waiter, &t.arrival, h); why == admitted {
+			return
+		}
+		v.LeaveTo(h)
+		t.err = rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	t.over = true
+	v.waited(t.began, why)
+	if t.done != nil {
+		t.done <- struct{}{}
+	} else {
+		h.finished = append(h.finished, t)
+	}
+}
+
+// seated continues after a gate has given the request its seats.
+func (t *Ticket) seated(h *Handoff) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	v := &t.visit
+	v.gates[v.entered].waitingBytes.Add(-t.arrival.bytes)
+	v.turns[v.entered] = t.waiter.turn
+	v.entered++
+	if t.over {
+		v.LeaveTo(h)
+		return
+	}
+	t.advanceLocked(h)
+}
+
+// A Handoff collects waiting requests that were given seats. It belongs to one goroutine, which
+// calls Notify when it holds no locks.
+type Handoff struct {
+	first, last *waiter
+	finished    []*Ticket
+}
+
+func (h *Handoff) add(w *waiter) {
+	if h.first == nil {
+		h.first = w
+	} else {
+		h.last.next = w
+	}
+	h.last = w
+}
+
+// Notify moves the collected requests on, and reports those that are admitted or refused.
+func (h *Handoff) Notify() {
+	for h.first != nil {
+		w := h.first
+		h.first, w.next = w.next, nil
+		w.ticket.seated(h) // This may add other requests.
+	}
+	if finished := h.finished; len(finished) > 0 {
+		h.finished = nil
+		finished[0].notify(finished)
+	}
+}

@@ -1,0 +1,177 @@
+package gateway
+
+import (
+	"errors"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/pkg/tracing"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// An asyncCall is a write, or a read of one key, that has no goroutine of its own. Waking a goroutine
+// costs as much as the rest of such a call. Other goroutines take turns to move it on:
+//
+//  1. The connection's reader decodes and checks it (prepare).
+//  2. If no seat is free, it waits in a queue (enqueue) until another call frees one.
+//  3. The goroutine that finds it a seat starts it, in a callBatch.
+//  4. The goroutine that applies its commit answers it (writeListener).
+//
+// A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for
+// more than a seat or its commit gets a goroutine (finishBlocking).
+type asyncCall struct {
+	unaryCall
+	// proposal has the operation of a write, and later its outcome. Its Op is nil for a read.
+	proposal group.Proposal
+	call     *transport.Call
+	// checked is the version of the users with which a write was permitted.
+	checked member.TableVersion
+	// visit holds the call's seat. It is empty while ticket waits for one.
+	visit  admission.Visit
+	ticket *admission.Ticket
+	// settled is set once for a proposed write, by its outcome or by abandon. The one that sets it
+	// answers the call.
+	settled atomic.Bool
+	// put saves the request of a Put an allocation.
+	put pb.PutRequest
+}
+
+func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
+	return &asyncCall{
+		unaryCall: unaryCall{server: s, ctx: call.Context(), metrics: s.metrics.methods[call.Method()], began: now},
+		call:      call,
+	}
+}
+
+// prepare decodes and checks the request, and tries to take a seat. It does not block. If it returns
+// false, it had no effect.
+func (c *asyncCall) prepare() (ok bool) {
+	defer func() { _ = recover() }() // The handler will panic too, and Server.unary logs it.
+	s := c.server
+	if !c.decode() || s.checkAvailable(c.req) != nil {
+		return false
+	}
+	if _, isRead := c.req.(*pb.RangeRequest); !isRead {
+		op, by, err := s.prepareWrite(c.ctx, c.req, s.auth.tryAsker)
+		if err != nil || s.mayWrite(c.ctx, by, c.req) != nil {
+			return false
+		}
+		c.proposal.Caller, c.proposal.Op, c.checked = c, op, by.tableVersion()
+	}
+	if s.cfg.Admission != nil {
+		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)
+	}
+	return true
+}
+
+// decode sets req. It reports whether the request is a write, or a read of one key that needs no
+// other member.
+func (c *asyncCall) decode() bool {
+	switch c.call.Method() {
+	case pb.KV_Put_FullMethodName:
+		c.req = &c.put
+		return decodePut(c.call.Message(), &c.put) == nil
+	case pb.KV_DeleteRange_FullMethodName:
+		r := new(pb.DeleteRangeRequest)
+		c.req = r
+		return decodeDelete(c.call.Message(), r) == nil
+	case pb.KV_Txn_FullMethodName:
+		r, err := decodeTxn(c.call.Message())
+		c.req = r
+		return err == nil && !isReadOnly(r)
+	default:
+		r := new(pb.RangeRequest)
+		c.req = r
+		return c.server.member.ReadsAlone() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
+	}
+}
+
+// enqueue makes the call wait for a seat.
+func (c *asyncCall) enqueue() {
+	s := c.server
+	s.trace(c.ctx).Mark(tracing.Queued)
+	c.ticket = c.visit.Ticket(c)
+	c.call.OnEnd(c.dequeue, deadlineIn(s.cfg.Admission.MaxWait()))
+	c.ticket.Enqueue(c.ctx, c.req, s.startAdmitted)
+}
+
+// dequeue ends a waiting call that its client has cancelled, or that has waited too long. A call that
+// has just got its seat goes on, and a write then has the whole RequestTimeout.
+func (c *asyncCall) dequeue(err error) {
+	timedOut := errors.Is(err, transport.ErrLate)
+	if !c.ticket.Cancel(timedOut) {
+		return
+	}
+	if timedOut {
+		err = rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	c.refuse(err)
+}
+
+// refuse answers a call that got no seat.
+func (c *asyncCall) refuse(err error) {
+	c.server.waitEnded(c.ctx, c.req, err)
+	c.answerNow(nil, err)
+}
+
+// abandon ends a proposed write that its client has cancelled, or that has timed out.
+func (c *asyncCall) abandon(err error) {
+	if c.settled.Swap(true) {
+		return
+	}
+	c.proposal.GiveUp()
+	if errors.Is(err, transport.ErrLate) {
+		err = rpctypes.ErrGRPCTimeout
+	}
+	c.answerNow(nil, err)
+}
+
+// response builds the response from the outcome of a write.
+func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
+	defer c.recoverPanic(&err)
+	res, err := c.proposal.Outcome()
+	if err != nil {
+		return nil, toGRPC(err)
+	}
+	c.server.member.Answered(&c.proposal)
+	return c.server.writeResponse(c.proposal.Op, res, reuse), nil
+}
+
+// handle runs the call's handler, which may block.
+func (c *asyncCall) handle() (resp any, err error) {
+	defer c.recoverPanic(&err)
+	if r, ok := c.req.(*pb.RangeRequest); ok {
+		return (&kvServer{Server: c.server}).Range(c.ctx, r)
+	}
+	return c.server.write(c.ctx, c.req)
+}
+
+// finishBlocking runs the handler and answers. It needs a goroutine of its own.
+func (c *asyncCall) finishBlocking() { c.answerNow(c.handle()) }
+
+// answerNow answers this call alone.
+func (c *asyncCall) answerNow(resp any, err error) {
+	var answers transport.Answers
+	var handoff admission.Handoff
+	c.answer(&answers, &handoff, c.server.clock.Since(c.began), resp, err)
+	answers.Send()
+	handoff.Notify()
+}
+
+// answer ends the call. It adds the response to answers, and frees the seat into handoff.
+func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
+	c.end(took, err)
+	c.visit.LeaveTo(handoff)
+	answers.Add(c.call, resp, err)
+}
+
+// deadlineIn returns the time after d, on the clock that contexts use.
+func deadlineIn(d time.Duration) time.Time {
+	return time.Now().Add(d) //nolint:forbidigo // Contexts know no other.
+}

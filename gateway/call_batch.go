@@ -1,0 +1,142 @@
+package gateway
+
+import (
+	"errors"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// maxAsyncBytes bounds the responses that a batch encodes, and the requests that it copies. Larger
+// ones would delay the other calls of the connection or the commit.
+const maxAsyncBytes = 32 << 10
+
+// A callBatch starts asyncCalls together: those of one read from a connection, or those that get
+// their seats at the same time.
+type callBatch struct {
+	server *Server
+	writes member.WriteBatch
+	reads  []*asyncCall
+	// deadline is when the writes time out.
+	deadline time.Time
+}
+
+// enableAsync makes t pass calls of the KV service to serveBatch, if the store takes batches.
+func (s *Server) enableAsync(t *transport.Server) {
+	if m, ok := s.store.(*member.Member); ok {
+		s.member = m
+		t.Direct(func(calls []*transport.Call) { s.serveBatch(calls) },
+			pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
+	}
+}
+
+func (s *Server) newBatch() callBatch {
+	return callBatch{server: s, writes: s.member.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
+}
+
+// serveBatch serves the calls of one read from a connection. It does not block. It returns how many
+// of them have become asyncCalls.
+func (s *Server) serveBatch(calls []*transport.Call) (async int) {
+	b, now := s.newBatch(), s.clock.Now()
+	for _, call := range calls {
+		c := s.newAsyncCall(call, now)
+		if !c.prepare() {
+			call.Serve()
+			continue
+		}
+		async++
+		s.codec.received.Add(int64(call.Len()))
+		c.begin()
+		if s.cfg.Admission == nil || c.visit.Inside() {
+			b.add(c)
+		} else {
+			c.enqueue()
+		}
+	}
+	b.start()
+	return async
+}
+
+// startAdmitted starts the calls that have waited for a seat, and answers those that are refused.
+func (s *Server) startAdmitted(tickets []*admission.Ticket) {
+	b := s.newBatch()
+	for _, t := range tickets {
+		c := t.Caller.(*asyncCall)
+		var err error
+		if c.visit, err = t.Outcome(); err != nil {
+			go c.refuse(err)
+			continue
+		}
+		s.waitEnded(c.ctx, c.req, nil)
+		b.add(c)
+	}
+	b.start()
+}
+
+// add adds a call that has its seat.
+func (b *callBatch) add(c *asyncCall) {
+	switch {
+	case c.proposal.Op == nil:
+		b.reads = append(b.reads, c)
+	case b.addWrite(c):
+		c.call.OnEnd(c.abandon, b.deadline)
+	default:
+		go c.finishBlocking()
+	}
+}
+
+// addWrite returns false for a write that exceeds a quota, or that the store cannot take in a batch.
+func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
+	defer func() { _ = recover() }() // The handler will panic too, and logs it.
+	p := &c.proposal
+	p.Set(c.ctx, p.Op, writeListener{b.server})
+	fits, _ := b.server.quota.fits(p.Op)
+	return fits && b.writes.Add(p, c.checked)
+}
+
+// start starts the calls of the batch.
+func (b *callBatch) start() {
+	b.writes.Submit()
+	if len(b.reads) > 0 {
+		go (&readBatch{reads: b.reads}).answer()
+	}
+}
+
+// writeListener receives the outcomes of asynchronous writes from the store.
+type writeListener struct{ server *Server }
+
+// Finished implements group.Listener. It answers the writes of one commit, with one write to each
+// connection, and passes their seats on. It does not block.
+func (l writeListener) Finished(proposals []*group.Proposal) {
+	var answers transport.Answers
+	var handoff admission.Handoff
+	var reuse reusedAnswers
+	now := l.server.clock.Now()
+	for _, p := range proposals {
+		c := p.Caller.(*asyncCall)
+		if c.settled.Swap(true) {
+			continue
+		}
+		took := now.Sub(c.began)
+		res, err := p.Outcome()
+		switch {
+		case errors.Is(err, group.ErrNotSequencer), errors.Is(err, evaluate.ErrMultiGroup), errors.Is(err, evaluate.ErrMirroring),
+			errors.Is(err, evaluate.ErrRecordsChanged):
+			go c.finishBlocking() // The write had no effect.
+		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
+			// Spans, log lines and large responses would delay the other writes.
+			go func() { c.answerNow(c.response(new(reusedAnswers))) }()
+		default:
+			resp, err := c.response(&reuse)
+			c.answer(&answers, &handoff, took, resp, err)
+		}
+	}
+	handoff.Notify() // The store works on the next writes while the answers are sent.
+	answers.Send()
+}

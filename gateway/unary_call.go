@@ -1,0 +1,101 @@
+package gateway
+
+import (
+	"context"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+)
+
+// unaryCall does for a unary call what does not depend on its method: metrics, the trace, the log of
+// slow calls, and the panic barrier. Server.unary and asyncCall both use it.
+type unaryCall struct {
+	server  *Server
+	ctx     context.Context //nolint:containedctx // It is the call's.
+	metrics *methodMetrics
+	req     any
+	traced  *tracedCall
+	began   time.Time
+}
+
+// unary is the interceptor of the unary calls that have a goroutine.
+func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
+	c := unaryCall{server: s, ctx: ctx, metrics: s.metrics.methods[info.FullMethod], req: req, began: s.clock.Now()}
+	c.begin()
+	defer func() {
+		took := s.clock.Since(c.began)
+		if l, ok := resp.(*longList); ok {
+			took -= l.waited
+		}
+		c.end(took, err)
+	}()
+	defer c.recoverPanic(&err)
+	if err := s.checkAvailable(req); err != nil {
+		return nil, err
+	}
+	return s.admit(c.ctx, info.FullMethod, req, handler)
+}
+
+// begin counts the call and starts its trace.
+func (c *unaryCall) begin() {
+	c.metrics.started.Inc()
+	c.metrics.received.Inc()
+	c.metrics.countResource(c.req)
+	if t := c.server.tracer; t != nil {
+		c.ctx, c.traced = t.begin(c.ctx, c.metrics.method)
+	}
+}
+
+// end records the outcome of the call.
+func (c *unaryCall) end(took time.Duration, err error) {
+	c.metrics.sent.Inc()
+	c.metrics.finish(codeOf(err))
+	c.metrics.observe(c.req, took, err)
+	if took >= c.server.cfg.SlowRequest {
+		c.server.slow(c.metrics.method, c.req, took, err)
+	}
+	c.traced.end(err)
+}
+
+// recoverPanic must be deferred. It turns a panic into the call's error.
+func (c *unaryCall) recoverPanic(err *error) {
+	if p := recover(); p != nil {
+		*err = c.server.caught(c.metrics.method, p)
+	}
+}
+
+// checkAvailable refuses the requests that etcd refuses on a learner, or while the alarm CORRUPT is raised.
+func (s *Server) checkAvailable(req any) error {
+	if s.headers.raft.IsLearner() && !servedByLearner(req) {
+		return rpctypes.ErrGRPCNotSupportedForLearner
+	}
+	if s.alarms.now.Load().corrupt && refusedWhenCorrupt(req) {
+		return rpctypes.ErrGRPCCorrupt
+	}
+	return nil
+}
+
+// servedByLearner says whether a member that is a learner answers a request, as
+// etcd has it.
+func servedByLearner(req any) bool {
+	switch r := req.(type) {
+	case *pb.StatusRequest:
+		return true
+	case *pb.RangeRequest:
+		return r.Serializable
+	}
+	return false
+}
+
+// refusedWhenCorrupt says whether a request is one that etcd refuses while members
+// are known to differ.
+func refusedWhenCorrupt(req any) bool {
+	switch req.(type) {
+	case *pb.RangeRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,
+		*pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+		return true
+	}
+	return false
+}

@@ -1,0 +1,129 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// A write is a Put, a DeleteRange, or a Txn that may change keys. Each of its steps exists once:
+//
+//  1. prepareWrite checks the request, identifies the caller and translates the request.
+//  2. mayWrite checks the caller's permissions.
+//  3. quota.fits checks the quotas.
+//  4. The store evaluates, logs and applies the operation.
+//  5. writeResponse builds the response.
+//
+// Most writes take these steps without a goroutine of their own (asyncCall). Server.write takes the
+// same steps and waits wherever one of them has to.
+
+// Put writes one key.
+func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
+	return typed[*pb.PutResponse](s.write(ctx, r))
+}
+
+// DeleteRange deletes keys, all at one revision. If there is nothing to delete, it takes no revision.
+func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
+	return typed[*pb.DeleteRangeResponse](s.write(ctx, r))
+}
+
+func typed[R any](resp any, err error) (R, error) {
+	r, _ := resp.(R)
+	return r, err
+}
+
+// write runs a write and waits for its response.
+func (s *Server) write(ctx context.Context, req any) (any, error) {
+	op, by, err := s.prepareWrite(ctx, req, s.auth.asker)
+	if err != nil {
+		return nil, err
+	}
+	res, err := s.doAs(ctx, by, op, func(by asker) error { return s.mayWrite(ctx, by, req) })
+	if err != nil {
+		return nil, err
+	}
+	return s.writeResponse(op, &res, new(reusedAnswers)), nil
+}
+
+// prepareWrite checks and translates a write. It blocks only if identify does. As in etcd, a
+// malformed request is reported first, then a bad token, then a request that is too large.
+func (s *Server) prepareWrite(
+	ctx context.Context, req any, identify func(context.Context) (asker, error),
+) (op evaluate.Op, by asker, err error) {
+	var tooLarge error
+	switch r := req.(type) {
+	case *pb.PutRequest:
+		if err = checkPut(r); err == nil {
+			op, tooLarge = new(toPut(r)), checkPutSize(r, s.cfg.MaxRequestBytes)
+		}
+	case *pb.DeleteRangeRequest:
+		if err = checkDelete(r); err == nil {
+			op, tooLarge = new(toDelete(r)), checkSize(r, s.cfg.MaxRequestBytes)
+		}
+	case *pb.TxnRequest:
+		if err = checkTxn(r, s.cfg.MaxTxnOps); err == nil {
+			op, tooLarge = &toTxn(r).txn, checkTxnSize(r, s.cfg.MaxRequestBytes)
+		}
+	default:
+		panic("gateway: the request is not a write")
+	}
+	if err != nil {
+		return nil, by, err
+	}
+	if by, err = identify(ctx); err != nil {
+		return nil, by, toGRPC(err)
+	}
+	return op, by, tooLarge
+}
+
+// writeResponse builds the response to a write. It is valid until reuse is passed in again.
+func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
+	switch op := op.(type) {
+	case *evaluate.Txn:
+		a := cleared(&reuse.txn)
+		s.headers.fill(&a.header, res.Revision)
+		return a.fill(op, res)
+	case *evaluate.DeleteRange:
+		a := new(deleteAnswer)
+		s.headers.fill(&a.header, res.Revision)
+		return a.fill(res)
+	default:
+		a := cleared(&reuse.put)
+		s.headers.fill(&a.header, res.Revision)
+		return a.fill(res)
+	}
+}
+
+// do runs a request that may change something. Its wait is bounded, whatever the
+// client said. evaluate.ErrRecordsChanged says that the table that the request was checked
+// against has changed.
+func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
+	if err := s.quota.check(ctx, op); err != nil {
+		return evaluate.Result{}, err
+	}
+	bounded := ctx
+	deadline, ok := ctx.Deadline()
+	// Who deletes many keys waits as long as the store gets on with that (storage/member, patience.go).
+	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(s.clock.Now()) > s.cfg.RequestTimeout) {
+		var cancel context.CancelFunc
+		bounded, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
+		defer cancel()
+	}
+	res, err = s.store.Do(bounded, op, checked)
+	if err == nil || errors.Is(err, evaluate.ErrRecordsChanged) {
+		return res, err
+	}
+	if errors.Is(err, evaluate.ErrMirroring) {
+		return res, s.errMigrating()
+	}
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		// It was our patience that ended, not the client's.
+		return res, rpctypes.ErrGRPCTimeout
+	}
+	return res, toGRPC(err)
+}
