@@ -231,7 +231,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if configured {
 		a.g.cfg.Observer.Configured()
 	}
-	Notify(later) // The loop runs concurrently.
+	notify(later) // The loop runs concurrently.
 	return n, nil
 }
 

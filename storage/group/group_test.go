@@ -315,7 +315,7 @@ func TestTellTellsEachItsOwn(t *testing.T) {
 		ps[i] = new(Proposal)
 		ps[i].Set(t.Context(), unchanged("a"), &audiences[i%3%2])
 	}
-	Notify(ps)
+	notify(ps)
 	require.Equal(t, [2]int{5, 2}, told)
 }
 

@@ -42,9 +42,25 @@ type Listener interface {
 	Finished(ps []*Proposal)
 }
 
-// Set initializes the proposal with a request and its listener, which must be comparable.
+// Set prepares p for submission. The listener must be comparable. If it is nil, the caller gets the
+// outcome from Wait.
 func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
 	*p = Proposal{Caller: p.Caller, Executor: p.Executor, Op: op, ctx: ctx, size: evaluate.Size(op), listener: listener}
+	if listener == nil {
+		p.done = make(chan struct{})
+	}
+}
+
+// Wait returns the outcome. If the context ends first, it gives up and returns the context's error.
+// REQUIRES: p was submitted, and has no listener.
+func (p *Proposal) Wait() (evaluate.Result, error) {
+	select {
+	case <-p.done:
+		return p.res, p.err
+	case <-p.ctx.Done():
+		p.GiveUp()
+		return evaluate.Result{}, p.ctx.Err()
+	}
 }
 
 // Context returns the context passed to Set.
@@ -65,27 +81,22 @@ func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 // Abandoned implements Executor.
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
-// Answer sets the outcome of a proposal that is not in a Group. The caller must then call Notify.
+// Answer sets the outcome of a proposal that is not in a Group. The caller must then call Finish.
 func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
 
 func (p *Proposal) fail(err error) {
 	p.res, p.err = evaluate.Result{}, err
-	finish(p)
+	Finish(p)
 }
 
 // Do evaluates, logs and applies a request, and returns its answer. After an error of evaluation
 // nothing has changed. After an error of ctx the request may or may not take effect. This package's
 // errors document which applies.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
-	p := &Proposal{Op: op, ctx: ctx, size: evaluate.Size(op), done: make(chan struct{})}
+	p := &Proposal{Executor: g}
+	p.Set(ctx, op, nil)
 	g.DoAsync([]*Proposal{p})
-	select {
-	case <-p.done:
-		return p.res, p.err
-	case <-ctx.Done():
-		g.counts.abandoned.Add(1)
-		return evaluate.Result{}, ctx.Err()
-	}
+	return p.Wait()
 }
 
 // DoAsync submits a batch of requests. Those that the group refuses are answered before it returns.
@@ -117,14 +128,14 @@ func (g *Group) DoAsync(ps []*Proposal) {
 	for _, p := range ps[taken:] {
 		p.err = err
 	}
-	finish(ps[taken:]...)
+	Finish(ps[taken:]...)
 }
 
-// finish signals that the proposals' res and err are set.
-func finish(ps ...*Proposal) { Notify(finishNow(nil, ps)) }
+// Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
+func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
 // finishNow wakes the blocked callers of ps. It appends the proposals that have a listener to
-// later, for Notify.
+// later, for notify.
 func finishNow(later, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {
@@ -136,8 +147,8 @@ func finishNow(later, ps []*Proposal) []*Proposal {
 	return later
 }
 
-// Notify passes proposals to their listeners, with one call per listener.
-func Notify(ps []*Proposal) {
+// notify passes proposals to their listeners, with one call per listener.
+func notify(ps []*Proposal) {
 	for len(ps) > 0 {
 		listener := ps[0].listener
 		n := 1

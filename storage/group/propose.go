@@ -383,7 +383,7 @@ func (g *Group) answerApplied(ps []*Proposal) {
 		return
 	}
 	mark(ps, tracing.Confirmed)
-	finish(ps...)
+	Finish(ps...)
 }
 
 // drained resumes evaluation, or starts a pending hold, if nothing is in flight.

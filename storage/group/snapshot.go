@@ -109,7 +109,7 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 		if !ok {
 			break
 		}
-		finish(f.waiting...)
+		Finish(f.waiting...)
 		note.own++
 		if f.evaluated {
 			note.evaluated++

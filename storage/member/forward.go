@@ -2,6 +2,8 @@ package member
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"math"
 	"slices"
 	"sync"
@@ -13,66 +15,62 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Requests that have come together at a member that is not the sequencer go there together, and
-// are done there together with its own. Nobody has a goroutine for one of them. It is doThere and
-// serveDo for many.
+// A member that is not the sequencer forwards the writes of a batch in one message. The sequencer
+// puts them into a WriteBatch of its own, and sends the answers of one commit in one message.
 
-// forwarded is a request that the sequencer is asked to do, at the member that asks.
+// maxInlineBytes bounds the requests and answers that are decoded or encoded on a goroutine that others
+// wait for: the reader of a connection, or a group's applier.
+const maxInlineBytes = 64 << 10
+
+// forwarded is a write that this member sends to the sequencer.
 type forwarded struct {
 	peer.AsyncCall
-	member   *Member
+	unshown  *unshown
 	proposal *group.Proposal
 	checked  TableVersion
-	// revision is the answer's. The caller is told once this member shows it.
+	// revision is the answer's. The caller gets the answer once the closed revision has reached it.
 	revision int64
-	// abandoned says that the caller does not wait any more. Member.unshown's lock guards it.
+	// abandoned is set when the caller stops waiting. unshown.mu guards it.
 	abandoned bool
 }
 
 // Abandoned implements group.Executor.
 func (f *forwarded) Abandoned() {
 	f.GiveUp()
-	f.member.unshown.abandon(f)
+	f.unshown.abandon(f)
 }
 
-// addAway adds a request that the sequencer is to do.
-func (t *WriteBatch) addAway(l *group.Proposal, checked TableVersion) bool {
-	if t.member.peers == nil || !isShort(l.Op) {
-		return false
+// appendWrite encodes a write for the sequencer. It is part of the protocol between members.
+func appendWrite(dst []byte, op evaluate.Op, checked TableVersion) (method byte, _ []byte) {
+	if checked.Table == "" {
+		return methodDo, codec.AppendOp(dst, op)
 	}
-	f := &forwarded{member: t.member, proposal: l, checked: checked}
-	f.Caller = f
-	l.Executor = f
-	t.away = append(t.away, f)
-	return true
+	return methodDoChecked, codec.AppendOp(checked.append(dst), op)
 }
 
-// isShort says whether a request is of the kinds that others may have to wait for.
-func isShort(op evaluate.Op) bool {
-	switch op.(type) {
-	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:
-		return !evaluate.DeletesRanges(op)
+// decodeWrite reverses appendWrite.
+func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked TableVersion, err error) {
+	if method == methodDoChecked {
+		if checked, payload, err = decodeTableVersion(payload); err != nil {
+			return nil, checked, err
+		}
 	}
-	return false
+	op, err = codec.DecodeOp(payload)
+	return op, checked, err
 }
 
-// forward asks the sequencer. Its answers come to returned.
+// forward sends writes to the sequencer. The transport passes the answers to returned.
 func (m *Member) forward(fs []*forwarded) {
-	const head = 64 // about what stands before key and value
+	const overhead = 64 // roughly the bytes before key and value
 	size := 0
 	for _, f := range fs {
-		size += f.proposal.Size() + head
+		size += f.proposal.Size() + overhead
 	}
 	buf := make([]byte, 0, size)
 	calls := make([]*peer.AsyncCall, len(fs))
 	for i, f := range fs {
 		start := len(buf)
-		f.Method = methodDo
-		if f.checked.Table != "" {
-			f.Method = methodDoChecked
-			buf = f.checked.append(buf)
-		}
-		buf = codec.AppendOp(buf, f.proposal.Op)
+		f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
 		f.Payload = buf[start:len(buf):len(buf)]
 		m.trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls[i] = &f.AsyncCall
@@ -80,8 +78,19 @@ func (m *Member) forward(fs []*forwarded) {
 	m.peers.CallAsync(m.remoteSequencer(), calls) // Calls to member 0 fail as not sent.
 }
 
-// returned is told of the sequencer's answers.
+// returned receives the sequencer's answers. It must not block, so a long answer gets a goroutine.
 func (m *Member) returned(calls []*peer.AsyncCall) {
+	m.takeAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
+		reply, _ := c.Outcome()
+		if len(reply) > maxInlineBytes {
+			go m.takeAnswers([]*peer.AsyncCall{c})
+		}
+		return len(reply) > maxInlineBytes
+	}))
+}
+
+// takeAnswers decodes answers. It delivers failures at once, and results when this member has applied them.
+func (m *Member) takeAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
 	var newest int64
@@ -107,7 +116,7 @@ func (m *Member) returned(calls []*peer.AsyncCall) {
 		newest = max(newest, res.Revision)
 		done = append(done, f)
 	}
-	group.Notify(failed)
+	group.Finish(failed...)
 	if len(done) > 0 {
 		m.line.Saw(newest)
 		m.unshown.add(done)
@@ -124,7 +133,7 @@ func (m *Member) showAnswers() {
 	for _, p := range shown {
 		m.trace(p.Context()).Mark(tracing.Ready)
 	}
-	group.Notify(shown)
+	group.Finish(shown...)
 }
 
 // endAnswers tells those whose changes this member will not show any more.
@@ -133,7 +142,7 @@ func (m *Member) endAnswers() {
 	for _, p := range rest {
 		p.Answer(evaluate.Result{}, group.ErrStopped)
 	}
-	group.Notify(rest)
+	group.Finish(rest...)
 }
 
 // unshown are requests that the sequencer has answered, and whose changes this member does not show
@@ -189,88 +198,83 @@ func (u *unshown) upTo(revision int64) []*group.Proposal {
 	return shown
 }
 
-// served is a request that another member has passed on, at the sequencer.
-type served struct {
-	group.Proposal
-	call *peer.Incoming
-}
-
-// maxServedBytes is how long a request may be that is decoded by who reads the connection, and about
-// how long an answer that is encoded by who has committed it: others wait for them.
-const maxServedBytes = 64 << 10
-
-// serveBatch takes what another member asks, all of one frame.
+// serveBatch receives the calls of one frame from another member. It submits the short writes as one
+// batch. Every other call gets a goroutine, and goes to handler.Call.
 func (m *Member) serveBatch(_ uint64, calls []*peer.Incoming) {
-	all := m.NewWriteBatch()
+	b := m.NewWriteBatch()
 	for _, c := range calls {
-		if !m.serveLater(&all, c) {
+		if !b.addIncoming(c) {
 			c.Serve()
 		}
 	}
-	all.Submit()
+	b.Submit()
 }
 
-// serveLater adds a request to those that the sequencer does together. It returns false if handler's
-// Call has to answer.
-func (m *Member) serveLater(all *WriteBatch, c *peer.Incoming) bool {
-	payload, checked := c.Payload(), TableVersion{}
-	if !m.isSequencer.Load() || len(payload) > maxServedBytes {
+// addIncoming adds a call of another member. It returns false unless that is a short write for one group.
+func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
+	m := b.member
+	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
+	if !isWrite || !m.isSequencer.Load() || len(c.Payload()) > maxInlineBytes {
 		return false
 	}
-	var err error
-	switch c.Method() {
-	case methodDo:
-	case methodDoChecked:
-		checked, payload, err = decodeTableVersion(payload)
-	default:
-		return false
-	}
-	if err != nil {
-		return false
-	}
-	op, err := codec.DecodeOp(payload)
-	if err != nil || !isShort(op) {
+	op, checked, err := decodeWrite(c.Method(), c.Payload())
+	if err != nil || !isShort(op) || !m.knowsNewest(checked) {
 		return false
 	}
 	ctx := c.Context()
-	if _, ok := op.(*evaluate.Put); !ok { // whose answer has one key and value at most
+	if _, ok := op.(*evaluate.Put); !ok { // A put's answer has at most one key and value.
 		ctx = evaluate.WithMaxAnswer(ctx, m.cfg.MaxAnswerBytes)
 	}
-	s := &served{call: c}
-	s.Caller = s
-	s.Set(ctx, op, answersAway{m})
-	return all.addHere(&s.Proposal, checked)
+	p := &group.Proposal{Caller: c}
+	p.Set(ctx, op, peerReplier{})
+	return b.addLocal(p)
 }
 
-// answersAway answers other members.
-type answersAway struct{ m *Member }
+// serveWrite runs a forwarded write that has to wait for more than its commit.
+func (m *Member) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+	op, checked, err := decodeWrite(method, payload)
+	if err != nil {
+		return nil, err
+	}
+	res, err := m.doLocal(evaluate.WithMaxAnswer(ctx, m.cfg.MaxAnswerBytes), op, checked)
+	if err != nil {
+		return nil, err
+	}
+	return codec.AppendResult(nil, &res), nil
+}
+
+// peerReplier sends the outcomes of forwarded writes to the members that have sent them.
+type peerReplier struct{}
 
 // Finished implements group.Listener.
-func (answersAway) Finished(ps []*group.Proposal) {
+func (peerReplier) Finished(ps []*group.Proposal) {
 	var answers peer.Answers
 	var buf []byte
 	for _, p := range ps {
-		s := p.Caller.(*served)
+		call := p.Caller.(*peer.Incoming)
 		res, err := p.Outcome()
 		switch {
-		case err != nil && isForDo(err):
-			s.call.Serve()
+		case err != nil && needsGoroutine(err):
+			call.Serve()
 		case err != nil:
-			answers.Add(s.call, nil, toRemote(err))
-		case res.Bytes() > maxServedBytes:
-			go s.answerAlone() // That may take long, and others wait.
+			answers.Add(call, nil, toRemote(err))
+		case res.Bytes() > maxInlineBytes:
+			go func() {
+				var answers peer.Answers
+				answers.Add(call, codec.AppendResult(nil, res), nil)
+				answers.Send()
+			}()
 		default:
 			start := len(buf)
 			buf = codec.AppendResult(buf, res)
-			answers.Add(s.call, buf[start:len(buf):len(buf)], nil)
+			answers.Add(call, buf[start:len(buf):len(buf)], nil)
 		}
 	}
 	answers.Send()
 }
 
-func (s *served) answerAlone() {
-	var answers peer.Answers
-	res, _ := s.Outcome()
-	answers.Add(s.call, codec.AppendResult(nil, res), nil)
-	answers.Send()
+// needsGoroutine reports whether a group has refused a write that doLocal can run.
+func needsGoroutine(err error) bool {
+	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
+	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }

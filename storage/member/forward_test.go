@@ -246,3 +246,31 @@ func TestWhoGivesUpIsForgotten(t *testing.T) {
 	c.eventually(func() bool { return told.Load() > 0 && behind.Unshown() == 0 }, "nothing is shown any more")
 	c.same()
 }
+
+// TestDoForwards: at a member that is not the sequencer, Do returns a long answer once the change can be
+// read there, and does not send a request whose context has ended.
+func TestDoForwards(t *testing.T) {
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		cfg.Traced = true
+	})
+	n := c.nodes[0]
+	if n == c.leader() {
+		n = c.nodes[1]
+	}
+	long := strings.Repeat("x", 200_000)
+	n.put("a/1", long)
+	res := n.do(&evaluate.DeleteRange{Key: []byte("a/"), End: []byte("a0"), PrevKV: true})
+	require.Len(t, res.PrevKVs, 1)
+	require.Len(t, res.PrevKVs[0].Value, len(long))
+	require.GreaterOrEqual(t, n.Closed(), res.Revision)
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	trace := tracing.New(clock.Real{})
+	_, err := n.Do(tracing.NewContext(ended, trace), &evaluate.Put{Key: []byte("a/2")}, member.TableVersion{})
+	require.ErrorIs(t, err, context.Canceled)
+	_, sent := trace.At(tracing.Forwarded)
+	require.False(t, sent)
+	require.Equal(t, res.Revision+1, n.put("a/3", ""))
+}

@@ -59,7 +59,7 @@ func (m *Member) serveRenew(ctx context.Context, payload []byte) ([]byte, error)
 	}
 	if reset {
 		op := &evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: id}}}
-		if _, err := m.doHere(ctx, op, TableVersion{}); err != nil {
+		if _, err := m.doLocal(ctx, op, TableVersion{}); err != nil {
 			return nil, err
 		}
 	} else if !m.core.Sole() {
@@ -152,7 +152,7 @@ func (m *Member) expireLeases(ctx context.Context) {
 		for _, d := range due {
 			op.Remaining = append(op.Remaining, evaluate.LeaseRemaining(d))
 		}
-		_, err := m.doHere(ctx, op, TableVersion{})
+		_, err := m.doLocal(ctx, op, TableVersion{})
 		m.leases.CheckpointDone(due, err)
 	}
 }
@@ -186,7 +186,7 @@ func (m *Member) revokeExpired(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, id := range m.expired(ctx) {
 		wg.Go(func() {
-			_, err := m.doHere(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
+			_, err := m.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
 			if err == nil || errors.Is(err, lease.ErrNotFound) {
 				return
 			}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/evaluate/codec"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -255,14 +254,8 @@ func (m *Member) callMember(ctx context.Context, id uint64, method byte, payload
 // serve answers what another member, or this one, asks of the sequencer.
 func (m *Member) serve(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	switch method {
-	case methodDo:
-		return m.serveDo(ctx, payload, TableVersion{})
-	case methodDoChecked:
-		checked, payload, err := decodeTableVersion(payload)
-		if err != nil {
-			return nil, err
-		}
-		return m.serveDo(ctx, payload, checked)
+	case methodDo, methodDoChecked:
+		return m.serveWrite(ctx, method, payload)
 	case methodWorked:
 		return m.serveWorked(), nil
 	case methodPoint:
@@ -279,19 +272,6 @@ func (m *Member) serve(ctx context.Context, method byte, payload []byte) ([]byte
 		return m.serveMembersNow(ctx)
 	}
 	return nil, errors.New("member: unknown method: asked by a newer version?")
-}
-
-// serveDo is Do for another member.
-func (m *Member) serveDo(ctx context.Context, payload []byte, checked TableVersion) ([]byte, error) {
-	op, err := codec.DecodeOp(payload)
-	if err != nil {
-		return nil, err
-	}
-	res, err := m.doHere(evaluate.WithMaxAnswer(ctx, m.cfg.MaxAnswerBytes), op, checked)
-	if err != nil {
-		return nil, err
-	}
-	return codec.AppendResult(nil, &res), nil
 }
 
 // needs returns the groups that a request touches.

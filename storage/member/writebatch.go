@@ -1,81 +1,94 @@
 package member
 
 import (
-	"errors"
-
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// WriteBatch are requests that may change something and come at the same time. Each group is
-// given its own at once, or the sequencer all of them, and callers are told of the outcomes
-// (group.Proposal). It is for one goroutine.
+// A WriteBatch collects writes that arrive together. Submit hands them to their groups, or forwards
+// them to the sequencer, and each group.Proposal delivers its own outcome. No method blocks. A
+// WriteBatch is not safe for concurrent use.
 type WriteBatch struct {
 	member *Member
-	of     [][]*group.Proposal
-	// away are those that another member is asked to do.
-	away []*forwarded
+	// local has the proposals of each group, in the order of the replicas.
+	local  [][]*group.Proposal
+	remote []*forwarded
 }
 
-// NewWriteBatch returns none.
+// NewWriteBatch returns an empty batch.
 func (m *Member) NewWriteBatch() WriteBatch { return WriteBatch{member: m} }
 
-// Add adds a request, which was checked against a table. It returns false for one that has
-// to be done by Do: several groups are touched, it may delete many keys, the member was paused, or the table
-// may have changed. It waits for nothing. An outcome may say so too, with group.ErrNotSequencer,
-// evaluate.ErrMultiGroup or evaluate.ErrRecordsChanged: then the request had no effect.
-func (t *WriteBatch) Add(l *group.Proposal, checked TableVersion) bool {
-	if t.member.isSequencer.Load() {
-		return !t.member.mayBeDeposed() && t.addHere(l, checked)
+// Add adds a request that was checked against a table. It returns false if the request needs Do: it
+// touches several groups or may delete many keys, the member was paused, or the table may have changed.
+//
+// The outcomes group.ErrNotSequencer, evaluate.ErrMultiGroup and evaluate.ErrRecordsChanged also call for
+// Do. The request had no effect then.
+func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
+	m := b.member
+	switch {
+	case !isShort(p.Op):
+		return false
+	case !m.isSequencer.Load():
+		return b.addRemote(p, checked)
 	}
-	return t.addAway(l, checked)
+	return !m.mayBeDeposed() && m.knowsNewest(checked) && b.addLocal(p)
 }
 
-// addHere adds a request that the groups here are to do.
-func (t *WriteBatch) addHere(l *group.Proposal, checked TableVersion) bool {
-	m := t.member
-	if !m.knowsNewest(checked) || evaluate.DeletesRanges(l.Op) {
-		return false
+// isShort reports whether op is a put, a delete or a transaction, and deletes no range.
+func isShort(op evaluate.Op) bool {
+	switch op.(type) {
+	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:
+		return !evaluate.DeletesRanges(op)
 	}
-	g, ok := m.needs(l.Op).Only()
+	return false
+}
+
+// addLocal queues a request for its group. It returns false if the request touches several groups.
+func (b *WriteBatch) addLocal(p *group.Proposal) bool {
+	m := b.member
+	g, ok := m.needs(p.Op).Only()
 	if !ok {
 		return false
 	}
-	if t.of == nil {
-		t.of = make([][]*group.Proposal, len(m.replicas))
+	if b.local == nil {
+		b.local = make([][]*group.Proposal, len(m.replicas))
 	}
-	at := g - mvcc.CoreGroup
-	l.Executor = m.replicas[at].Group
-	t.of[at] = append(t.of[at], l)
+	i := g - mvcc.CoreGroup
+	p.Executor = m.replicas[i].Group
+	b.local[i] = append(b.local[i], p)
 	return true
 }
 
-// Submit submits what was added.
-func (t *WriteBatch) Submit() {
-	for i, ls := range t.of {
-		if len(ls) > 0 {
-			t.member.replicas[i].DoAsync(ls)
-			t.of[i] = nil
+// addRemote queues a request for the sequencer. It returns false if this member has no peer transport.
+func (b *WriteBatch) addRemote(p *group.Proposal, checked TableVersion) bool {
+	m := b.member
+	if m.peers == nil {
+		return false
+	}
+	f := &forwarded{unshown: &m.unshown, proposal: p, checked: checked}
+	f.Caller, p.Executor = f, f
+	b.remote = append(b.remote, f)
+	return true
+}
+
+// Submit starts the writes that were added, and empties the batch.
+func (b *WriteBatch) Submit() {
+	m := b.member
+	for i, ps := range b.local {
+		if len(ps) > 0 {
+			m.replicas[i].DoAsync(ps)
+			b.local[i] = nil
 		}
 	}
-	if len(t.away) > 0 {
-		t.member.forward(t.away)
-		t.away = nil
+	if len(b.remote) > 0 {
+		m.forward(b.remote)
+		b.remote = nil
 	}
 }
 
-// Answered counts a request of WriteBatch that was done.
-func (m *Member) Answered(l *group.Proposal) {
-	res, _ := l.Outcome()
-	m.metrics.answered(l.Op, res)
-}
-
-// ReadsAlone says whether linearizable reads need nobody else now.
-func (m *Member) ReadsAlone() bool { return m.isSequencer.Load() && m.core.Sole() }
-
-// isForDo says whether an outcome of WriteBatch has the request be done by doHere.
-func isForDo(err error) bool {
-	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
-	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
+// Answered records a successful write of a WriteBatch in the metrics.
+func (m *Member) Answered(p *group.Proposal) {
+	res, _ := p.Outcome()
+	m.metrics.answered(p.Op, res)
 }

@@ -3,142 +3,15 @@ package member
 import (
 	"context"
 	"errors"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/evaluate/codec"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
-
-// Do runs one request that may change something, and returns when its effects
-// are committed, and applied here. An error of package mvcc, evaluate or lease
-// says that it changed nothing; after another the outcome is not known.
-//
-// If the request was checked against a table of records, the sequencer refuses it with
-// evaluate.ErrRecordsChanged when another change of the table was acknowledged before the
-// call. A change that comes between the sequencer's look and the evaluation is not
-// noticed: to others it is as if the request had come first.
-func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	if m.mayBeDeposed() {
-		if _, err := m.confirmed(ctx, 0); err != nil {
-			return evaluate.Result{}, err
-		}
-	}
-	var res evaluate.Result
-	try := func(ctx context.Context) (err error) {
-		if m.isSequencer.Load() {
-			res, err = m.doHere(ctx, op, checked)
-		} else {
-			res, err = m.doThere(ctx, op, checked)
-		}
-		return err
-	}
-	var err error
-	if evaluate.DeletesRanges(op) && !isPatient(ctx) {
-		err = m.patiently(ctx, func(ctx context.Context) error { return m.retryAtSequencer(ctx, try) })
-	} else {
-		err = m.retryAtSequencer(ctx, try)
-	}
-	if err == nil {
-		m.metrics.answered(op, &res)
-	}
-	return res, err
-}
-
-// doHere is Do at the sequencer, which has applied every write acknowledged before its
-// epoch.
-func (m *Member) doHere(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	for {
-		// Also after the keys were counted, which may have taken long.
-		if err := m.isNewest(checked); err != nil {
-			return evaluate.Result{}, err
-		}
-		res, err := m.tryHere(ctx, op)
-		uncounted, ok := errors.AsType[*evaluate.Uncounted](err)
-		if !ok {
-			return res, err
-		}
-		counts, err := m.count(ctx, uncounted)
-		if err != nil {
-			return evaluate.Result{}, err
-		}
-		ctx = counts.With(ctx)
-	}
-}
-
-// unsettledPause is how long a request waits for a long entry to be applied before its keys are
-// counted again.
-const unsettledPause = 10 * time.Millisecond
-
-// count counts what a request deletes, for the next try.
-func (m *Member) count(ctx context.Context, u *evaluate.Uncounted) (evaluate.Counts, error) {
-	if !m.hold() {
-		return nil, group.ErrStopped
-	}
-	defer m.workers.Done()
-	counts, err := u.Count(m.untilStop(ctx))
-	if err == nil && u.Unsettled(ctx, counts) {
-		timer := m.cfg.Clock.NewTimer(unsettledPause)
-		defer timer.Stop()
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-		case <-m.stopCtx.Done():
-		}
-	}
-	return counts, err
-}
-
-// tryHere is doHere, but for requests that delete many keys, which have to be counted.
-func (m *Member) tryHere(ctx context.Context, op evaluate.Op) (res evaluate.Result, err error) {
-	err = evaluate.ErrMultiGroup
-	if g, ok := m.needs(op).Only(); ok {
-		res, err = m.replicas[g-mvcc.CoreGroup].Do(ctx, op)
-	}
-	if errors.Is(err, evaluate.ErrMultiGroup) {
-		res, err = m.sequencer.Do(ctx, op)
-	}
-	if rev := compacts(op); rev > 0 && err == nil {
-		err = m.waitCompacted(ctx, rev)
-	}
-	return res, err
-}
-
-// doThere has the sequencer do it, and waits until this member shows it.
-func (m *Member) doThere(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	method, payload := methodDo, []byte(nil)
-	if checked.Table != "" {
-		method, payload = methodDoChecked, checked.append(nil)
-	}
-	payload = codec.AppendOp(payload, op)
-	trace := m.trace(ctx)
-	trace.Mark(tracing.Forwarded)
-	reply, err := m.call(ctx, method, payload)
-	trace.Mark(tracing.Returned)
-	if err != nil {
-		return evaluate.Result{}, err
-	}
-	res, err := codec.DecodeResult(reply)
-	if err != nil {
-		return evaluate.Result{}, err
-	}
-	m.line.Saw(res.Revision)
-	ctx, cancel := m.bounded(ctx)
-	defer cancel()
-	if err := m.line.WaitClosed(ctx, res.Revision); err != nil {
-		return evaluate.Result{}, m.cause(ctx)
-	}
-	trace.Mark(tracing.Ready)
-	if compacts(op) > 0 {
-		_, err = m.confirmed(ctx, 0) // which waits for what is compacted
-	}
-	return res, err
-}
 
 // Read answers an *evaluate.Range, or an *evaluate.Txn that can change nothing,
 // from one revision. Unless serializable is set, that revision holds everything
@@ -357,3 +230,6 @@ func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.E
 func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return held{m.space, m}.Get(key, rev-1)
 }
+
+// ReadsAlone reports whether linearizable reads need no other member at the moment.
+func (m *Member) ReadsAlone() bool { return m.isSequencer.Load() && m.core.Sole() }
