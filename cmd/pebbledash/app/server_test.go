@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -285,11 +286,11 @@ func TestRunDoesNotStart(t *testing.T) {
 func TestRunExistingMember(t *testing.T) {
 	for _, flag := range []string{"--initial-cluster-state=existing", "--initial-cluster=default=http://10.0.0.1:2380"} {
 		cfg := testConfig(t, flag)
-		require.Error(t, prepareDataDir(t.Context(), cfg))
+		require.Error(t, prepareDataDir(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 		require.NoDirExists(t, cfg.DataDir)
 		require.NoError(t, os.MkdirAll(cfg.DataDir, 0o700))
 		require.NoError(t, os.WriteFile(filepath.Join(cfg.DataDir, "VERSION"), nil, 0o600))
-		require.NoError(t, prepareDataDir(t.Context(), cfg))
+		require.NoError(t, prepareDataDir(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 	}
 }
 
@@ -297,7 +298,7 @@ func TestRunExistingMember(t *testing.T) {
 func TestRunJoiningMember(t *testing.T) {
 	cfg := testConfig(t, "--initial-cluster-state=existing",
 		"--initial-cluster=default=http://10.0.0.1:2380,a=http://10.0.0.2:2380")
-	require.NoError(t, prepareDataDir(t.Context(), cfg))
+	require.NoError(t, prepareDataDir(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 	require.DirExists(t, cfg.DataDir)
 }
 
