@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
@@ -170,55 +169,4 @@ func short(value any) string {
 		return string(r[:valueLen]) + "…"
 	}
 	return text
-}
-
-// Manager is who has changed an object.
-type Manager struct {
-	Name string `json:"name"`
-	// Operation is Apply or Update, Subresource "" or such as status.
-	Operation   string `json:"operation"`
-	Subresource string `json:"subresource,omitempty"`
-}
-
-// String writes a manager as in kubectl or kubelet(status).
-func (m Manager) String() string {
-	if m.Subresource != "" {
-		return m.Name + "(" + m.Subresource + ")"
-	}
-	return m.Name
-}
-
-// Managers returns who has made the second of two versions; before is nil if there is none.
-func Managers(before, after *unstructured.Unstructured) (all []Manager) {
-	var old []metav1.ManagedFieldsEntry
-	if before != nil {
-		old = before.GetManagedFields()
-	}
-	now := after.GetManagedFields()
-	add := func(is func(metav1.ManagedFieldsEntry) bool) {
-		for _, f := range now {
-			m := Manager{Name: f.Manager, Operation: string(f.Operation), Subresource: f.Subresource}
-			if is(f) && !slices.Contains(all, m) {
-				all = append(all, m)
-			}
-		}
-	}
-	// Who has changed a field has a new time. Who has only lost one to others has not.
-	add(func(f metav1.ManagedFieldsEntry) bool {
-		return !slices.ContainsFunc(old, func(o metav1.ManagedFieldsEntry) bool {
-			return o.Manager == f.Manager && o.Operation == f.Operation && o.Subresource == f.Subresource && o.Time.Equal(f.Time)
-		})
-	})
-	if len(all) > 0 {
-		return all
-	}
-	// It was within the second of the version before.
-	var newest metav1.Time
-	for _, f := range now {
-		if f.Time != nil && newest.Before(f.Time) {
-			newest = *f.Time
-		}
-	}
-	add(func(f metav1.ManagedFieldsEntry) bool { return f.Time != nil && f.Time.Equal(&newest) })
-	return all
 }

@@ -2,115 +2,138 @@ package objects
 
 import (
 	"bytes"
-	"encoding/json"
+	"reflect"
+	"slices"
+	"time"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+	"sigs.k8s.io/structured-merge-diff/v6/value"
 )
 
-// Numbers of fields in Kubernetes' protobuf messages.
+// Manager is a field manager: the tool that has changed an object.
+type Manager struct {
+	Name string `json:"name"`
+	// Operation is Apply or Update. Subresource is empty, or such as status.
+	Operation   string `json:"operation"`
+	Subresource string `json:"subresource,omitempty"`
+}
+
+// String formats a manager as in kubectl or kubelet(status).
+func (m Manager) String() string {
+	if m.Subresource != "" {
+		return m.Name + "(" + m.Subresource + ")"
+	}
+	return m.Name
+}
+
+func managerOf(e metav1.ManagedFieldsEntry) Manager {
+	return Manager{Name: e.Manager, Operation: string(e.Operation), Subresource: e.Subresource}
+}
+
 const (
-	unknownRaw       = 2  // of runtime.Unknown: the object
-	objectMetadata   = 1  // of every object
-	metaFields       = 17 // of ObjectMeta: managedFields
-	entryManager     = 1  // of ManagedFieldsEntry
-	entryTime        = 4
-	timestampSeconds = 1
+	// placeholderManager gets the existing fields at an object's first apply. It writes nothing.
+	placeholderManager = "before-first-apply"
+	// longestCreate bounds the time from a creator's entry to the object's creation. Older entries
+	// came with the manifest.
+	longestCreate = time.Minute
+	// maxSearchedItems bounds the lists that changedIn searches, because its time is quadratic.
+	maxSearchedItems = 1000
 )
 
-// LastManager returns the field manager that has written an object last, as the object says;
-// nothing if it does not, or is none. It reads no more of the value than it needs: it is called
-// for every object of a store.
-func LastManager(value []byte) string {
-	value, err := unframe(value)
-	if err != nil {
-		return ""
-	}
-	var entries []metav1.ManagedFieldsEntry
-	switch {
-	case bytes.HasPrefix(value, protobufMagic):
-		return managerOfProtobuf(value[len(protobufMagic):])
-	case bytes.HasPrefix(value, cborMagic):
-		if obj, err := Decode(value); err == nil {
-			entries = obj.GetManagedFields()
+// Managers returns the field managers that made the version after, or nothing if the managed fields
+// do not show them. before is the previous version, or nil if after is the first.
+func Managers(before, after *unstructured.Unstructured) (all []Manager) {
+	var old []metav1.ManagedFieldsEntry
+	since := after.GetCreationTimestamp().Add(-longestCreate)
+	if before != nil {
+		if IsMarked(before, after) {
+			return nil // A delete request has no field manager.
 		}
-	case bytes.HasPrefix(value, []byte("{")):
-		var o metav1.PartialObjectMetadata
-		if json.Unmarshal(value, &o) == nil {
-			entries = o.ManagedFields
+		old, since = before.GetManagedFields(), time.Time{}
+	}
+	for _, e := range old {
+		if e.Time != nil && e.Time.After(since) {
+			since = e.Time.Time
 		}
 	}
-	name, latest := "", metav1.Time{}
-	for _, e := range entries {
-		if name == "" || e.Time != nil && !e.Time.Before(&latest) {
-			name = e.Manager
-			if e.Time != nil {
-				latest = *e.Time
+	// A write sets the time of its manager's entry. The scale subresource sets none.
+	recent := slices.DeleteFunc(after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
+		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
+	})
+	add := func(wrote func(metav1.ManagedFieldsEntry) bool) {
+		for _, e := range recent {
+			if m := managerOf(e); !slices.Contains(all, m) && wrote(e) {
+				all = append(all, m)
 			}
 		}
 	}
-	return name
+	add(func(e metav1.ManagedFieldsEntry) bool {
+		return (before != nil || e.Subresource != "scale") && !slices.ContainsFunc(old, func(o metav1.ManagedFieldsEntry) bool {
+			return managerOf(o) == managerOf(e) && o.Time.Equal(e.Time)
+		})
+	})
+	if len(all) > 0 || before == nil {
+		return all
+	}
+	// A second write within a second leaves the time as it was. But a write takes over the fields that it changes.
+	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, before, after) })
+	if len(all) > 1 {
+		return nil
+	}
+	return all
 }
 
-func managerOfProtobuf(unknown []byte) string {
-	name, latest := "", int64(0)
-	_, metadata := find(unknown, unknownRaw)
-	_, metadata = find(metadata, objectMetadata)
-	for len(metadata) > 0 {
-		rest, entry := find(metadata, metaFields)
-		if entry == nil {
-			break
-		}
-		metadata = rest
-		_, manager := find(entry, entryManager)
-		_, at := find(entry, entryTime)
-		if seconds := number(at, timestampSeconds); name == "" || seconds >= latest {
-			name, latest = string(manager), seconds
-		}
-	}
-	return name
+// IsMarked reports whether a delete request made the version after. Such a request only marks an
+// object that has finalizers or a grace period.
+func IsMarked(before, after *unstructured.Unstructured) bool {
+	return !before.GetDeletionTimestamp().Equal(after.GetDeletionTimestamp()) ||
+		!reflect.DeepEqual(before.GetDeletionGracePeriodSeconds(), after.GetDeletionGracePeriodSeconds())
 }
 
-// find returns the content of the first field of a number that has bytes, not nil, and what
-// is behind it; nothing if there is none, or the message is damaged.
-func find(message []byte, field protowire.Number) (rest, content []byte) {
-	for len(message) > 0 {
-		num, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return nil, nil
-		}
-		message = message[n:]
-		if num == field && kind == protowire.BytesType {
-			b, n := protowire.ConsumeBytes(message)
-			if n < 0 {
-				return nil, nil
-			}
-			return message[n:], b[:len(b):len(b)]
-		}
-		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return nil, nil
-		}
-		message = message[n:]
+// ownsChange reports whether an entry owns a field that has a new value.
+func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstructured) bool {
+	var owned fieldpath.Set
+	if e.FieldsV1 == nil || owned.FromJSON(bytes.NewReader(e.FieldsV1.GetRawBytes())) != nil {
+		return false
 	}
-	return nil, nil
+	return changedIn(&owned, before.Object, after.Object)
 }
 
-// number returns a field that is a varint, 0 if there is none.
-func number(message []byte, field protowire.Number) int64 {
-	for len(message) > 0 {
-		num, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return 0
-		}
-		message = message[n:]
-		if num == field && kind == protowire.VarintType {
-			v, _ := protowire.ConsumeVarint(message)
-			return int64(v)
-		}
-		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return 0
-		}
-		message = message[n:]
+// changedIn reports whether a leaf of the set differs. Others may own the fields of an owned map, so a map does not count.
+func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
+	old, _ := before.([]any)
+	items, _ := after.([]any)
+	if max(len(old), len(items)) > maxSearchedItems {
+		return false
 	}
-	return 0
+	owned.Members.Iterate(func(step fieldpath.PathElement) {
+		_, hasChildren := owned.Children.Get(step)
+		now := child(after, step)
+		if _, isMap := now.(map[string]any); !hasChildren && !isMap && now != nil && !reflect.DeepEqual(child(before, step), now) {
+			changed = true
+		}
+	})
+	owned.Children.Iterate(func(step fieldpath.PathElement) {
+		below, _ := owned.Children.Get(step)
+		changed = changed || changedIn(below, child(before, step), child(after, step))
+	})
+	return changed
+}
+
+// child returns the field or item of parent that step selects, or nil.
+func child(parent any, step fieldpath.PathElement) any {
+	if fields, ok := parent.(map[string]any); ok && step.FieldName != nil {
+		return fields[*step.FieldName]
+	}
+	items, _ := parent.([]any)
+	for _, item := range items {
+		fields, _ := item.(map[string]any)
+		differs := func(f value.Field) bool { return !value.Equals(f.Value, value.NewValueInterface(fields[f.Name])) }
+		if step.Key != nil && !slices.ContainsFunc(*step.Key, differs) || step.Value != nil && value.Equals(*step.Value, value.NewValueInterface(item)) {
+			return item
+		}
+	}
+	return nil
 }

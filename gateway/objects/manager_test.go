@@ -1,67 +1,46 @@
 package objects_test
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"k8s.io/apimachinery/pkg/runtime/serializer/cbor/direct"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// managed returns an object as JSON that has been written by managers, each at a second of the
-// same minute.
-func managed(kind string, managers ...string) string {
-	var entries []string
-	for _, m := range managers {
-		name, second, _ := strings.Cut(m, "@")
-		entries = append(entries, fmt.Sprintf(`{"manager":%q,"operation":"Update","time":"2026-01-02T00:00:%sZ"}`, name, second))
+func TestManagers(t *testing.T) {
+	const (
+		image    = `{"f:spec":{"f:template":{"f:spec":{"f:containers":{"k:{\"name\":\"a\"}":{".":{},"f:image":{}}}}}}}`
+		replicas = `{"f:spec":{"f:replicas":{}}}`
+		scale    = `{"manager":"kubectl","operation":"Update","subresource":"scale","fieldsV1":` + replicas + `}`
+	)
+	entry := func(manager string, minute int, fields string) string {
+		return fmt.Sprintf(`{"manager":%q,"operation":"Update","time":"2026-01-01T00:%02d:00Z","fieldsV1":%s}`, manager, minute, fields)
 	}
-	return fmt.Sprintf(`%s,"metadata":{"name":"n","labels":{"a":"b"},"managedFields":[%s]}}`, strings.TrimSuffix(kind, "}"), strings.Join(entries, ","))
-}
-
-func TestLastManager(t *testing.T) {
-	const configMap, widget = `{"apiVersion":"v1","kind":"ConfigMap"}`, `{"apiVersion":"example.com/v1","kind":"Widget"}`
-	three := stored(t, managed(configMap, "one@10", "two@30", "three@20"))
-	var fields map[string]any
-	require.NoError(t, json.Unmarshal([]byte(managed(widget, "one@30", "two@10")), &fields))
-	cbor, err := direct.Marshal(fields)
-	require.NoError(t, err)
-	cbor = append([]byte("\xd9\xd9\xf7"), strings.TrimPrefix(string(cbor), "\xd9\xd9\xf7")...)
-	for _, c := range []struct {
-		value []byte
-		want  string
-	}{
-		{stored(t, managed(configMap)), ""},
-		{stored(t, managed(configMap, "one@10")), "one"},
-		{three, "two"},
-		{framed(0, three), "two"},
-		{deflated(t, three, len(three)), "two"},
-		{deflated(t, three, len(three)-1), ""},
-		{[]byte(managed(widget, "b@20", "a@10")), "b"},
-		{cbor, "one"},
-		{deflated(t, cbor, len(cbor)), "one"},
-		{[]byte(`{"metadata":{}}`), ""},
-		{[]byte("k8s:enc:aescbc:v1:key:xyz"), ""},
-		{[]byte("text"), ""},
-		{nil, ""},
+	deployment := func(replicas, tag int, entries ...string) string {
+		return fmt.Sprintf(`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"creationTimestamp":"2026-01-01T00:10:00Z","managedFields":[%s]},
+			"spec":{"replicas":%d,"template":{"spec":{"containers":[{"name":"a","image":"a:%d"}]}}}}`, strings.Join(entries, ","), replicas, tag)
+	}
+	create, edit := entry("create", 10, image), entry("edit", 10, replicas)
+	for _, c := range []struct{ name, before, after, want string }{
+		{"created", "", deployment(1, 1, create), "[create]"},
+		{"created from a copy", "", deployment(1, 1, entry("old", 1, image), scale, edit), "[edit]"},
+		{"first scale", deployment(1, 1, create), deployment(2, 1, create, scale), "[kubectl(scale)]"},
+		{"second scale", deployment(2, 1, create, scale), deployment(3, 1, create, scale), "[kubectl(scale)]"},
+		{"scale to 0", deployment(2, 1, create, scale), deployment(0, 1, create), "[]"},
+		{"later write", deployment(1, 1, create, edit), deployment(2, 1, create, entry("edit", 11, replicas)), "[edit]"},
+		{"same second", deployment(1, 1, create, edit), deployment(2, 1, create, edit), "[edit]"},
+		{"same second, in a list", deployment(1, 1, create, edit), deployment(1, 2, create, edit), "[create]"},
+		{"not written by the owner", deployment(1, 1, create, entry("edit", 11, replicas)), deployment(1, 2, create, entry("edit", 11, replicas)), "[]"},
+		{"first apply", deployment(1, 1), deployment(2, 1, entry("before-first-apply", 10, image), edit), "[edit]"},
+		{"marked", deployment(1, 1, edit), strings.Replace(deployment(2, 1, edit), `"metadata":{`, `"metadata":{"deletionTimestamp":"2026-01-01T00:20:00Z",`, 1), "[]"},
 	} {
-		require.Equal(t, c.want, objects.LastManager(c.value), "%q", c.value)
-	}
-}
-
-func FuzzLastManager(f *testing.F) {
-	value := stored(f, managed(`{"apiVersion":"v1","kind":"ConfigMap"}`, "one@10", "two@30"))
-	f.Add(value)
-	f.Add(deflated(f, value, len(value)))
-	f.Add([]byte(`{"metadata":{"managedFields":[{"manager":"b"}]}}`))
-	f.Add([]byte("\xd9\xd9\xf7\xa1\x61a\x01"))
-	f.Fuzz(func(t *testing.T, value []byte) {
-		if name := objects.LastManager(value); len(value) > 0 && value[0] != 0 && len(name) > len(value)*3 {
-			t.Errorf("%q is not in %q", name, value)
+		got := objects.Managers(nil, parse(t, c.after))
+		if c.before != "" {
+			got = objects.Managers(parse(t, c.before), parse(t, c.after))
 		}
-	})
+		require.Equal(t, c.want, fmt.Sprint(got), c.name)
+	}
 }

@@ -1,0 +1,116 @@
+package objects
+
+import (
+	"bytes"
+	"encoding/json"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+// Numbers of fields in Kubernetes' protobuf messages.
+const (
+	unknownRaw       = 2  // of runtime.Unknown: the object
+	objectMetadata   = 1  // of every object
+	metaFields       = 17 // of ObjectMeta: managedFields
+	entryManager     = 1  // of ManagedFieldsEntry
+	entryTime        = 4
+	timestampSeconds = 1
+)
+
+// LastManager returns the field manager that has written an object last, as the object says;
+// nothing if it does not, or is none. It reads no more of the value than it needs: it is called
+// for every object of a store.
+func LastManager(value []byte) string {
+	value, err := unframe(value)
+	if err != nil {
+		return ""
+	}
+	var entries []metav1.ManagedFieldsEntry
+	switch {
+	case bytes.HasPrefix(value, protobufMagic):
+		return managerOfProtobuf(value[len(protobufMagic):])
+	case bytes.HasPrefix(value, cborMagic):
+		if obj, err := Decode(value); err == nil {
+			entries = obj.GetManagedFields()
+		}
+	case bytes.HasPrefix(value, []byte("{")):
+		var o metav1.PartialObjectMetadata
+		if json.Unmarshal(value, &o) == nil {
+			entries = o.ManagedFields
+		}
+	}
+	name, latest := "", metav1.Time{}
+	for _, e := range entries {
+		if name == "" || e.Time != nil && !e.Time.Before(&latest) {
+			name = e.Manager
+			if e.Time != nil {
+				latest = *e.Time
+			}
+		}
+	}
+	return name
+}
+
+func managerOfProtobuf(unknown []byte) string {
+	name, latest := "", int64(0)
+	_, metadata := find(unknown, unknownRaw)
+	_, metadata = find(metadata, objectMetadata)
+	for len(metadata) > 0 {
+		rest, entry := find(metadata, metaFields)
+		if entry == nil {
+			break
+		}
+		metadata = rest
+		_, manager := find(entry, entryManager)
+		_, at := find(entry, entryTime)
+		if seconds := number(at, timestampSeconds); name == "" || seconds >= latest {
+			name, latest = string(manager), seconds
+		}
+	}
+	return name
+}
+
+// find returns the content of the first field of a number that has bytes, not nil, and what
+// is behind it; nothing if there is none, or the message is damaged.
+func find(message []byte, field protowire.Number) (rest, content []byte) {
+	for len(message) > 0 {
+		num, kind, n := protowire.ConsumeTag(message)
+		if n < 0 {
+			return nil, nil
+		}
+		message = message[n:]
+		if num == field && kind == protowire.BytesType {
+			b, n := protowire.ConsumeBytes(message)
+			if n < 0 {
+				return nil, nil
+			}
+			return message[n:], b[:len(b):len(b)]
+		}
+		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
+			return nil, nil
+		}
+		message = message[n:]
+	}
+	return nil, nil
+}
+
+// number returns a field that is a varint, 0 if there is none.
+func number(message []byte, field protowire.Number) int64 {
+	for len(message) > 0 {
+		num, kind, n := protowire.ConsumeTag(message)
+		if n < 0 {
+			return 0
+		}
+		message = message[n:]
+		if num == field && kind == protowire.VarintType {
+			v, _ := protowire.ConsumeVarint(message)
+			return int64(v)
+		}
+		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
+			return 0
+		}
+		message = message[n:]
+	}
+	return 0
+}
