@@ -10,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -86,6 +87,8 @@ type Config struct {
 	Hub *watchcache.Hub
 	// Prefix is kube-apiserver's --etcd-prefix. Without it no read causes a progress notification.
 	Prefix route.Prefix
+	// Authors returns the users who may have made a version of the history. It may be nil.
+	Authors func(before, after *historypb.Version) []*historypb.Author
 
 	// Admission says when requests may come in; nil lets all in at once.
 	Admission *admission.Limiter

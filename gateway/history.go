@@ -59,9 +59,13 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 		return stream.Send(msg)
 	}
 	chunk, bytes := new(historypb.VersionsResponse), 0
+	var last *historypb.Version
 	err = s.tell(ctx, req,
 		func(h *historypb.Head) error { return send(&historypb.VersionsResponse{Head: h}) },
 		func(v *historypb.Version) error {
+			if r.Authors && s.cfg.Authors != nil {
+				v.Authors, last = s.cfg.Authors(last, v), v
+			}
 			chunk.Versions = append(chunk.Versions, v)
 			if bytes += len(v.Key) + len(v.Value); bytes < s.cfg.StreamChunkBytes {
 				return nil

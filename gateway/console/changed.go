@@ -257,6 +257,7 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 				return err
 			}
 		}
+		past.Authors = c.Authors
 		record := past.Tell(one.after)
 		if !p.Status && record.OnlyStatus() {
 			p.Left++

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -60,8 +61,10 @@ type Config struct {
 	// History reads what keys were; gateway.Server's does.
 	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
-	Logger *slog.Logger
-	Clock  clock.Clock
+	// Authors finds the authors of a change. It may be nil.
+	Authors historyclient.AuthorsFunc
+	Logger  *slog.Logger
+	Clock   clock.Clock
 }
 
 // New returns a handler of everything below Path.

@@ -25,6 +25,7 @@ const (
 type told struct {
 	Revision, Millis     int64
 	Key, What, By, Notes string
+	Agent, AuditID       string
 	// IsStatus says that nothing but a status has changed, or nothing at all.
 	IsStatus bool
 	// Short is the key without what begins the keys of all objects.
@@ -39,7 +40,8 @@ func (t *told) Before() int64 { return t.Revision - 1 }
 func (c *console) tellOf(r *historyclient.Record) told {
 	return told{
 		Short: c.short(r.Key), Revision: r.Revision, Millis: r.Millis, Key: r.Key, What: r.What, IsStatus: r.OnlyStatus(),
-		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Authors()), Notes: r.Summary(),
+		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Byline()), Notes: r.Summary(),
+		Agent: historyclient.UserAgents(r.Authors), AuditID: historyclient.AuditIDs(r.Authors),
 	}
 }
 
@@ -104,7 +106,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	before := historyclient.Past{Plain: c.note}
+	before := historyclient.Past{Plain: c.note, Authors: c.Authors}
 	for i, v := range last {
 		if t := c.tellOf(before.Tell(v)); i > 0 || !isCut {
 			p.Versions = append(p.Versions, t)

@@ -31,7 +31,9 @@ type Record struct {
 	Key      string            `json:"key"`
 	What     string            `json:"what"`
 	By       []objects.Manager `json:"by,omitempty"`
-	Changes  []objects.Change  `json:"changes,omitempty"`
+	// Authors are the users who may have made the change. If there are several, one of them did.
+	Authors []*historypb.Author `json:"authors,omitempty"`
+	Changes []objects.Change    `json:"changes,omitempty"`
 	// Note says why there are no Changes.
 	Note string `json:"note,omitempty"`
 
@@ -43,22 +45,29 @@ type Record struct {
 type Past struct {
 	// Plain writes the note of a value that is no object.
 	Plain func(key, value []byte) string
+	// Authors finds the authors of a change at a member. If it is nil, the versions carry them.
+	Authors AuthorsFunc
 	// Object is the last version that was told of, and Before the one before that; nil if there was
 	// none, or none that can be read.
 	Object, Before *unstructured.Unstructured
 
 	key string
-	// known says that it is known what was there.
+	// last is the version that Tell saw last, and known reports whether it could be read.
+	last  *historypb.Version
 	known bool
 }
 
 // Tell says what a version has changed, and remembers it for the next.
 func (p *Past) Tell(v *historypb.Version) *Record {
 	if p.key != string(v.Key) {
-		*p = Past{Plain: p.Plain, key: string(v.Key)}
+		*p = Past{Plain: p.Plain, Authors: p.Authors, key: string(v.Key)}
 	}
 	p.Before = p.Object
-	r := &Record{Revision: v.Revision, Key: string(v.Key), What: Changed, Millis: v.Time}
+	r := &Record{Revision: v.Revision, Key: string(v.Key), What: Changed, Millis: v.Time, Authors: v.Authors}
+	if p.Authors != nil {
+		r.Authors = p.Authors(p.last, v)
+	}
+	p.last = v
 	if v.Time > 0 {
 		at := time.UnixMilli(v.Time).UTC()
 		r.Time = &at
@@ -83,14 +92,15 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 	case err != nil && !errors.Is(err, objects.ErrPartly):
 		r.Note = err.Error()
 	default:
-		r.By = objects.Managers(before, obj)
 		if r.What == Created {
+			r.By = objects.Managers(nil, obj)
 			break
 		}
 		if before == nil || !known {
 			r.Note = "what it was before is not known"
 			break
 		}
+		r.By = objects.Managers(before, obj)
 		if r.Changes = objects.Changes(before, obj); len(r.Changes) == 0 {
 			r.What = Unchanged
 		}
@@ -137,18 +147,6 @@ func weight(c objects.Change) int {
 	default:
 		return 0
 	}
-}
-
-// Authors are the names of who has done it.
-func (r *Record) Authors() string {
-	if len(r.By) == 0 {
-		return "-"
-	}
-	var names []string
-	for _, m := range r.By {
-		names = append(names, m.String())
-	}
-	return strings.Join(names, ",")
 }
 
 // IsHeartbeat says whether a key is of a resource that "history changes" leaves out unless it is named. root is --etcd-prefix with a slash.

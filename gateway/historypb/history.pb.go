@@ -28,16 +28,18 @@ type VersionsRequest struct {
 	// key and range_end are as in etcd's RangeRequest.
 	Key      []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	RangeEnd []byte `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
-	// namespace has only the objects of one of Kubernetes' namespaces, and itself. key is then
+	// namespace selects a namespace of Kubernetes and its objects. key is then
 	// kube-apiserver's --etcd-prefix with a slash.
 	Namespace string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// from is the beginning if it is left out, to is now.
+	// from defaults to the beginning of the history, and to defaults to now.
 	From *Moment `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
 	To   *Moment `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
-	// serializable has what the member that is asked knows, whoever else is there.
+	// serializable reads the member's own state, also without a quorum.
 	Serializable bool `protobuf:"varint,6,opt,name=serializable,proto3" json:"serializable,omitempty"`
-	// changed leaves out keys that have not changed behind from. Older members do not know it.
-	Changed       bool `protobuf:"varint,7,opt,name=changed,proto3" json:"changed,omitempty"`
+	// changed leaves out keys that have not changed after from. Older members ignore it.
+	Changed bool `protobuf:"varint,7,opt,name=changed,proto3" json:"changed,omitempty"`
+	// authors asks for the authors of each version. Older members ignore it.
+	Authors       bool `protobuf:"varint,8,opt,name=authors,proto3" json:"authors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -117,6 +119,13 @@ func (x *VersionsRequest) GetSerializable() bool {
 func (x *VersionsRequest) GetChanged() bool {
 	if x != nil {
 		return x.Changed
+	}
+	return false
+}
+
+func (x *VersionsRequest) GetAuthors() bool {
+	if x != nil {
+		return x.Authors
 	}
 	return false
 }
@@ -266,11 +275,11 @@ type Head struct {
 	// from and to are the revisions of the moments that were asked for.
 	From int64 `protobuf:"varint,4,opt,name=from,proto3" json:"from,omitempty"`
 	To   int64 `protobuf:"varint,5,opt,name=to,proto3" json:"to,omitempty"`
-	// since is the revision from which on nothing is missing at this member, and since_time when
-	// it was made, 0 if that is not known. A since of 0 is the beginning.
+	// since is the revision at which this member's complete history begins, or 0 if nothing is
+	// missing. since_time is its time, or 0 if that is unknown.
 	Since     int64 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
 	SinceTime int64 `protobuf:"varint,7,opt,name=since_time,json=sinceTime,proto3" json:"since_time,omitempty"`
-	// partly says that of some of the keys only what no compaction has freed is kept.
+	// partly means that some of the keys keep no versions past a compaction.
 	Partly        bool `protobuf:"varint,8,opt,name=partly,proto3" json:"partly,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -371,11 +380,13 @@ type Version struct {
 	Version        int64  `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	Lease          int64  `protobuf:"varint,5,opt,name=lease,proto3" json:"lease,omitempty"`
 	Value          []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
-	// deleted says that the key was deleted then.
+	// deleted means that the revision deleted the key.
 	Deleted bool `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// time is when it was made, in milliseconds since 1970, or up to a second before; 0 if that
 	// is not known.
-	Time          int64 `protobuf:"varint,8,opt,name=time,proto3" json:"time,omitempty"`
+	Time int64 `protobuf:"varint,8,opt,name=time,proto3" json:"time,omitempty"`
+	// authors are the users who may have made the change, according to kube-apiserver's audit events.
+	Authors       []*Author `protobuf:"bytes,9,rep,name=authors,proto3" json:"authors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -466,11 +477,117 @@ func (x *Version) GetTime() int64 {
 	return 0
 }
 
+func (x *Version) GetAuthors() []*Author {
+	if x != nil {
+		return x.Authors
+	}
+	return nil
+}
+
+// Author is a user of kube-apiserver, and the request that may have made a change. If several
+// requests of the user fit the change, the fields in which they differ are empty.
+type Author struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	User   string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Groups []string               `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	// impersonator is the authenticated user, if it has impersonated user.
+	Impersonator string `protobuf:"bytes,3,opt,name=impersonator,proto3" json:"impersonator,omitempty"`
+	// address is the peer of kube-apiserver's connection.
+	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
+	// The client chooses user_agent, and may choose audit_id.
+	UserAgent string `protobuf:"bytes,5,opt,name=user_agent,json=userAgent,proto3" json:"user_agent,omitempty"`
+	AuditId   string `protobuf:"bytes,6,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
+	// exact means that the response to the request names this version, or this deleted object.
+	// Otherwise only the object, the verb, the field manager and the time fit.
+	Exact         bool `protobuf:"varint,7,opt,name=exact,proto3" json:"exact,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Author) Reset() {
+	*x = Author{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Author) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Author) ProtoMessage() {}
+
+func (x *Author) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Author.ProtoReflect.Descriptor instead.
+func (*Author) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Author) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Author) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *Author) GetImpersonator() string {
+	if x != nil {
+		return x.Impersonator
+	}
+	return ""
+}
+
+func (x *Author) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Author) GetUserAgent() string {
+	if x != nil {
+		return x.UserAgent
+	}
+	return ""
+}
+
+func (x *Author) GetAuditId() string {
+	if x != nil {
+		return x.AuditId
+	}
+	return ""
+}
+
+func (x *Author) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
 var File_gateway_historypb_history_proto protoreflect.FileDescriptor
 
 const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\n" +
-	"\x1fgateway/historypb/history.proto\x12\x15pebbledash.history.v1\"\xfe\x01\n" +
+	"\x1fgateway/historypb/history.proto\x12\x15pebbledash.history.v1\"\x98\x02\n" +
 	"\x0fVersionsRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x1c\n" +
@@ -478,7 +595,8 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x04from\x18\x04 \x01(\v2\x1d.pebbledash.history.v1.MomentR\x04from\x12-\n" +
 	"\x02to\x18\x05 \x01(\v2\x1d.pebbledash.history.v1.MomentR\x02to\x12\"\n" +
 	"\fserializable\x18\x06 \x01(\bR\fserializable\x12\x18\n" +
-	"\achanged\x18\a \x01(\bR\achanged\"B\n" +
+	"\achanged\x18\a \x01(\bR\achanged\x12\x18\n" +
+	"\aauthors\x18\b \x01(\bR\aauthors\"B\n" +
 	"\x06Moment\x12\x1c\n" +
 	"\brevision\x18\x01 \x01(\x03H\x00R\brevision\x12\x14\n" +
 	"\x04time\x18\x02 \x01(\x03H\x00R\x04timeB\x04\n" +
@@ -496,7 +614,7 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x05since\x18\x06 \x01(\x03R\x05since\x12\x1d\n" +
 	"\n" +
 	"since_time\x18\a \x01(\x03R\tsinceTime\x12\x16\n" +
-	"\x06partly\x18\b \x01(\bR\x06partly\"\xd4\x01\n" +
+	"\x06partly\x18\b \x01(\bR\x06partly\"\x8d\x02\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12'\n" +
@@ -505,7 +623,17 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x05lease\x18\x05 \x01(\x03R\x05lease\x12\x14\n" +
 	"\x05value\x18\x06 \x01(\fR\x05value\x12\x18\n" +
 	"\adeleted\x18\a \x01(\bR\adeleted\x12\x12\n" +
-	"\x04time\x18\b \x01(\x03R\x04time2j\n" +
+	"\x04time\x18\b \x01(\x03R\x04time\x127\n" +
+	"\aauthors\x18\t \x03(\v2\x1d.pebbledash.history.v1.AuthorR\aauthors\"\xc2\x01\n" +
+	"\x06Author\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\"\n" +
+	"\fimpersonator\x18\x03 \x01(\tR\fimpersonator\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x1d\n" +
+	"\n" +
+	"user_agent\x18\x05 \x01(\tR\tuserAgent\x12\x19\n" +
+	"\baudit_id\x18\x06 \x01(\tR\aauditId\x12\x14\n" +
+	"\x05exact\x18\a \x01(\bR\x05exact2j\n" +
 	"\aHistory\x12_\n" +
 	"\bVersions\x12&.pebbledash.history.v1.VersionsRequest\x1a'.pebbledash.history.v1.VersionsResponse\"\x000\x01B4Z2github.com/pebbledash/pebbledash/gateway/historypbb\x06proto3"
 
@@ -521,26 +649,28 @@ func file_gateway_historypb_history_proto_rawDescGZIP() []byte {
 	return file_gateway_historypb_history_proto_rawDescData
 }
 
-var file_gateway_historypb_history_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_gateway_historypb_history_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_gateway_historypb_history_proto_goTypes = []any{
 	(*VersionsRequest)(nil),  // 0: pebbledash.history.v1.VersionsRequest
 	(*Moment)(nil),           // 1: pebbledash.history.v1.Moment
 	(*VersionsResponse)(nil), // 2: pebbledash.history.v1.VersionsResponse
 	(*Head)(nil),             // 3: pebbledash.history.v1.Head
 	(*Version)(nil),          // 4: pebbledash.history.v1.Version
+	(*Author)(nil),           // 5: pebbledash.history.v1.Author
 }
 var file_gateway_historypb_history_proto_depIdxs = []int32{
 	1, // 0: pebbledash.history.v1.VersionsRequest.from:type_name -> pebbledash.history.v1.Moment
 	1, // 1: pebbledash.history.v1.VersionsRequest.to:type_name -> pebbledash.history.v1.Moment
 	3, // 2: pebbledash.history.v1.VersionsResponse.head:type_name -> pebbledash.history.v1.Head
 	4, // 3: pebbledash.history.v1.VersionsResponse.versions:type_name -> pebbledash.history.v1.Version
-	0, // 4: pebbledash.history.v1.History.Versions:input_type -> pebbledash.history.v1.VersionsRequest
-	2, // 5: pebbledash.history.v1.History.Versions:output_type -> pebbledash.history.v1.VersionsResponse
-	5, // [5:6] is the sub-list for method output_type
-	4, // [4:5] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 4: pebbledash.history.v1.Version.authors:type_name -> pebbledash.history.v1.Author
+	0, // 5: pebbledash.history.v1.History.Versions:input_type -> pebbledash.history.v1.VersionsRequest
+	2, // 6: pebbledash.history.v1.History.Versions:output_type -> pebbledash.history.v1.VersionsResponse
+	6, // [6:7] is the sub-list for method output_type
+	5, // [5:6] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_gateway_historypb_history_proto_init() }
@@ -558,7 +688,7 @@ func file_gateway_historypb_history_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_historypb_history_proto_rawDesc), len(file_gateway_historypb_history_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,12 +28,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// History tells what keys were, also at revisions that are compacted. It needs the permission
+// History serves old versions of keys, also at compacted revisions. It needs the permission
 // to read the whole range.
 type HistoryClient interface {
-	// Versions sends the versions of keys that were current at one moment, and all that were
-	// made behind it up to another: by key, and of a key from the oldest to the newest. The
-	// first message has the head alone.
+	// Versions sends the versions of keys that were current at one moment, and all later
+	// ones up to a second moment. They are sorted by key, then by revision. The first message has
+	// only the head.
 	Versions(ctx context.Context, in *VersionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[VersionsResponse], error)
 }
 
@@ -68,12 +68,12 @@ type History_VersionsClient = grpc.ServerStreamingClient[VersionsResponse]
 // All implementations must embed UnimplementedHistoryServer
 // for forward compatibility.
 //
-// History tells what keys were, also at revisions that are compacted. It needs the permission
+// History serves old versions of keys, also at compacted revisions. It needs the permission
 // to read the whole range.
 type HistoryServer interface {
-	// Versions sends the versions of keys that were current at one moment, and all that were
-	// made behind it up to another: by key, and of a key from the oldest to the newest. The
-	// first message has the head alone.
+	// Versions sends the versions of keys that were current at one moment, and all later
+	// ones up to a second moment. They are sorted by key, then by revision. The first message has
+	// only the head.
 	Versions(*VersionsRequest, grpc.ServerStreamingServer[VersionsResponse]) error
 	mustEmbedUnimplementedHistoryServer()
 }

@@ -21,6 +21,7 @@ import (
 	restclient "k8s.io/client-go/rest"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
@@ -45,6 +46,8 @@ type Config struct {
 	Source Source
 	// HistoryTurn waits until a history may be read, and returns what ends that; gateway.Server's does.
 	HistoryTurn func(context.Context) (done func(), err error)
+	// Authors finds the authors of a change. It may be nil.
+	Authors historyclient.AuthorsFunc
 	// Caller says who asks; gateway.Server's does.
 	Caller func(*http.Request) (gateway.Caller, error)
 	// Verify judges the certificate of who asks directly.

@@ -50,8 +50,10 @@ func objectVersions(now func() time.Time) kind {
 		columns: []metav1.TableColumnDefinition{
 			nameColumn("The resource, the object's name and the revision."),
 			column("Age", "string", "How long ago the version was made."),
-			column("By", "string", "The field managers that made it."),
-			column("Change", "string", "What differs from the version before."),
+			column("By", "string", "The user who made it, with groups and address, and the field manager."),
+			column("Change", "string", "The difference from the previous version."),
+			wide("Agent", "string", "The user agent of the request."),
+			wide("Audit ID", "string", "The ID of the request in kube-apiserver's audit log."),
 		},
 		cells: func(o object) []any {
 			v, _ := o.(*v1alpha1.ObjectVersion)
@@ -59,7 +61,8 @@ func objectVersions(now func() time.Time) kind {
 			if v.Time != nil {
 				age = duration.HumanDuration(now().Sub(v.Time.Time))
 			}
-			return []any{v.Name, age, strings.Join(v.By, ","), v.Change}
+			authors := v1alpha1.ToProto(v.Authors)
+			return []any{v.Name, age, historyclient.Byline(authors, v.By), v.Change, historyclient.UserAgents(authors), historyclient.AuditIDs(authors)}
 		},
 	}
 }
@@ -72,7 +75,8 @@ type versions struct {
 	clock  clock.Clock
 	rights *rights
 	// turn is Config.HistoryTurn.
-	turn func(context.Context) (done func(), err error)
+	turn    func(context.Context) (done func(), err error)
+	authors historyclient.AuthorsFunc
 }
 
 var _ interface {
@@ -87,7 +91,7 @@ var _ interface {
 func newVersions(cfg *Config, r *rights) *versions {
 	return &versions{
 		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: r,
-		turn: cfg.HistoryTurn,
+		turn: cfg.HistoryTurn, authors: cfg.Authors,
 	}
 }
 
@@ -308,7 +312,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many histories are read at once", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Plain: func(_, value []byte) string {
+	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Authors: s.authors, Plain: func(_, value []byte) string {
 		return fmt.Sprintf("%d bytes that are no object", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
@@ -411,9 +415,13 @@ func (p *page) add(v *member.PastVersion, before bool) error {
 
 // tell makes a version one of the API. labelled says that it has the labels, or had them before.
 func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVersion, labelled bool, err error) {
-	told := p.past.Tell(&historypb.Version{
+	version := &historypb.Version{
 		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,
-	})
+	}
+	if !v.Time.IsZero() {
+		version.Time = v.Time.UnixMilli()
+	}
+	told := p.past.Tell(version)
 	resource := p.rights.resource(at.path).String()
 	if resource == everything.String() {
 		resource = strings.ReplaceAll(at.path, "/", ".")
@@ -423,9 +431,7 @@ func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVers
 		CreateRevision: v.Head.Create, Version: v.Head.Version, Change: told.Summary(),
 	}
 	item.Namespace, item.Name = at.namespace, fmt.Sprintf("%s:%s:%d", resource, at.name, v.Rev.Main)
-	for _, m := range told.By {
-		item.By = append(item.By, m.String())
-	}
+	item.By, item.Authors = told.Managers(), v1alpha1.FromProto(told.Authors)
 	labelled = p.selector == nil || p.selector.Empty()
 	for _, obj := range []*unstructured.Unstructured{p.past.Before, p.past.Object} {
 		labelled = labelled || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))

@@ -273,6 +273,8 @@ type askHistory struct {
 	serializable bool
 	// changed allows the server to leave out keys that have not changed since from.
 	changed bool
+	// authors asks for the authors of the versions.
+	authors bool
 	// from and to are the moments; after the first answer they are its revisions.
 	from, to *historypb.Moment
 	head     *historypb.Head
@@ -429,7 +431,8 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 	ctx, cancel := context.WithCancel(a.ctx)
 	defer cancel()
 	r := &historypb.VersionsRequest{
-		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: a.from, To: a.to, Serializable: a.serializable, Changed: a.changed,
+		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: a.from, To: a.to, Serializable: a.serializable,
+		Changed: a.changed, Authors: a.authors,
 	}
 	stream, err := historypb.NewHistoryClient(a.conn).Versions(ctx, r)
 	if err != nil {

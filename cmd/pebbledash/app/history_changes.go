@@ -16,6 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // shown is the summary as a terminal can show it. It must be in the last column of a table.
@@ -25,6 +26,28 @@ func shown(r *historyclient.Record, coloured bool) string {
 		return text
 	}
 	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
+}
+
+// wideTable is the value of --wide. Its methods add the last columns to a table of changes.
+type wideTable bool
+
+func wideFlag(cmd *cobra.Command) *wideTable {
+	return (*wideTable)(cmd.Flags().Bool("wide", false, "Also show the user agent and the audit ID of each change."))
+}
+
+func (wide wideTable) header(cells ...any) []any {
+	if cells = append(cells, "BY"); wide {
+		cells = append(cells, "AGENT", "AUDIT ID")
+	}
+	return append(cells, "CHANGE")
+}
+
+func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) []any {
+	cell := func(text string) string { return terminal.Line(cmp.Or(text, "-")) }
+	if cells = append(cells, cell(r.Byline())); wide {
+		cells = append(cells, cell(historyclient.UserAgents(r.Authors)), cell(historyclient.AuditIDs(r.Authors)))
+	}
+	return append(cells, shown(r, coloured))
 }
 
 // newHistoryVersions returns "history versions".
@@ -38,6 +61,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 	f.add(cmd, environ)
 	from := cmd.Flags().String("from", "", "Start: "+historyclient.MomentHelp+". Empty for the beginning of the history.")
 	to := cmd.Flags().String("to", "", "End; empty for now.")
+	wide := wideFlag(cmd)
 	writeOut(cmd, []string{formatTable, formatJSON, formatYAML}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, err := f.targets(args)
 		if err != nil {
@@ -51,6 +75,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			return err
 		}
 		defer a.close()
+		a.authors = true
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
 			var tabs *tabs
@@ -60,7 +85,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			before := historyclient.Past{Plain: shortValue}
 			err := a.versions(targets[0], func(v *historypb.Version) error {
 				if !found && tabs != nil {
-					tabs.row("TIME", "REVISION", "BY", "CHANGE")
+					tabs.row(wide.header("TIME", "REVISION")...)
 				}
 				found = true
 				if format == formatYAML {
@@ -70,7 +95,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 				if format == formatJSON {
 					return json.NewEncoder(out).Encode(r)
 				}
-				tabs.row(formatTime(r.Millis), r.Revision, printable([]byte(r.Authors())), shown(r, coloured))
+				tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision)...)
 				return tabs.err
 			})
 			if err == nil && tabs != nil {
@@ -114,6 +139,7 @@ them.`
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	from := cmd.Flags().String("from", "1h", "Start: "+historyclient.MomentHelp+".")
 	to := cmd.Flags().String("to", "", "End; empty for now.")
+	wide := wideFlag(cmd)
 	withStatus := cmd.Flags().Bool("status", false, "Include changes of nothing but a status, and writes that changed nothing.")
 	labelled := selectorFlag(cmd)
 	writeOut(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
@@ -126,6 +152,7 @@ them.`
 			return err
 		}
 		defer a.close()
+		a.authors = true
 		a.changed = true
 		var all []*historyclient.Record
 		left := 0
@@ -157,7 +184,7 @@ them.`
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 		}
 		return output(cmd, environ, func(out io.Writer) error {
-			return writeRecords(out, format, strings.TrimSuffix(f.etcdPrefix, "/")+"/", all, isColoured(cmd.OutOrStdout(), environ))
+			return writeRecords(out, format, strings.TrimSuffix(f.etcdPrefix, "/")+"/", all, *wide, isColoured(cmd.OutOrStdout(), environ))
 		})
 	})
 	return cmd
@@ -170,7 +197,7 @@ func matches(selector labels.Selector, versions ...*unstructured.Unstructured) b
 	})
 }
 
-func writeRecords(out io.Writer, format, root string, all []*historyclient.Record, coloured bool) error {
+func writeRecords(out io.Writer, format, root string, all []*historyclient.Record, wide wideTable, coloured bool) error {
 	if format == formatJSON {
 		enc := json.NewEncoder(out)
 		for _, r := range all {
@@ -185,10 +212,9 @@ func writeRecords(out io.Writer, format, root string, all []*historyclient.Recor
 		return err
 	}
 	tabs := newTabs(out)
-	tabs.row("TIME", "REVISION", "OBJECT", "BY", "CHANGE")
+	tabs.row(wide.header("TIME", "REVISION", "OBJECT")...)
 	for _, r := range all {
-		tabs.row(formatTime(r.Millis), r.Revision, printable([]byte(strings.TrimPrefix(r.Key, root))),
-			printable([]byte(r.Authors())), shown(r, coloured))
+		tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision, printable([]byte(strings.TrimPrefix(r.Key, root))))...)
 	}
 	return tabs.flush()
 }

@@ -167,6 +167,6 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 	}
 	return &historypb.Version{
 		Key: []byte(k.prefix.Join(path + "/" + v.ObjectName)), Value: value, Revision: v.Revision, Time: millisOf(v.Time),
-		CreateRevision: v.CreateRevision, Version: v.Version, Deleted: v.Version == 0,
+		CreateRevision: v.CreateRevision, Version: v.Version, Deleted: v.Version == 0, Authors: v1alpha1.ToProto(v.Authors),
 	}, nil
 }

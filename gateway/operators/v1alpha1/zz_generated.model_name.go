@@ -6,6 +6,11 @@
 package v1alpha1
 
 // OpenAPIModelName returns the OpenAPI model name for this type.
+func (in Author) OpenAPIModelName() string {
+	return "io.github.pebbledash.v1alpha1.Author"
+}
+
+// OpenAPIModelName returns the OpenAPI model name for this type.
 func (in ClusterMember) OpenAPIModelName() string {
 	return "io.github.pebbledash.v1alpha1.ClusterMember"
 }

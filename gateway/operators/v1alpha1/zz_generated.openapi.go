@@ -15,6 +15,7 @@ import (
 
 func GetOpenAPIDefinitions(ref common.ReferenceCallback) map[string]common.OpenAPIDefinition {
 	return map[string]common.OpenAPIDefinition{
+		Author{}.OpenAPIModelName():                       schema_pebbledash_gateway_operators_v1alpha1_Author(ref),
 		ClusterMember{}.OpenAPIModelName():                schema_pebbledash_gateway_operators_v1alpha1_ClusterMember(ref),
 		ClusterMemberList{}.OpenAPIModelName():            schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberList(ref),
 		ClusterMemberStatus{}.OpenAPIModelName():          schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref),
@@ -82,6 +83,82 @@ func GetOpenAPIDefinitions(ref common.ReferenceCallback) map[string]common.OpenA
 		runtime.TypeMeta{}.OpenAPIModelName():             schema_k8sio_apimachinery_pkg_runtime_TypeMeta(ref),
 		runtime.Unknown{}.OpenAPIModelName():              schema_k8sio_apimachinery_pkg_runtime_Unknown(ref),
 		version.Info{}.OpenAPIModelName():                 schema_k8sio_apimachinery_pkg_version_Info(ref),
+	}
+}
+
+func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCallback) common.OpenAPIDefinition {
+	return common.OpenAPIDefinition{
+		Schema: spec.Schema{
+			SchemaProps: spec.SchemaProps{
+				Description: "Author is a user of kube-apiserver, and the request that may have made a version. If several requests of the user fit the version, the fields in which they differ are missing.",
+				Type:        []string{"object"},
+				Properties: map[string]spec.Schema{
+					"user": {
+						SchemaProps: spec.SchemaProps{
+							Description: "User is the name of the user.",
+							Default:     "",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"groups": {
+						VendorExtensible: spec.VendorExtensible{
+							Extensions: spec.Extensions{
+								"x-kubernetes-list-type": "atomic",
+							},
+						},
+						SchemaProps: spec.SchemaProps{
+							Description: "Groups are the user's groups.",
+							Type:        []string{"array"},
+							Items: &spec.SchemaOrArray{
+								Schema: &spec.Schema{
+									SchemaProps: spec.SchemaProps{
+										Type:   []string{"string"},
+										Format: "",
+									},
+								},
+							},
+						},
+					},
+					"impersonator": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Impersonator is the authenticated user, if it has impersonated User.",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"address": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Address is the peer of kube-apiserver's connection.",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"userAgent": {
+						SchemaProps: spec.SchemaProps{
+							Description: "UserAgent is the name that the client gave itself.",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"auditID": {
+						SchemaProps: spec.SchemaProps{
+							Description: "AuditID identifies the request in kube-apiserver's audit log.",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"exact": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Exact means that the response to the request names this version, or this deleted object. Otherwise only the object, the verb, the field manager and the time fit.",
+							Type:        []string{"boolean"},
+							Format:      "",
+						},
+					},
+				},
+				Required: []string{"user"},
+			},
+		},
 	}
 }
 
@@ -277,7 +354,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 					},
 					"since": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Since is the revision from which on the member that answers has everything, and SinceTime about when it was made. 0 is the beginning.",
+							Description: "Since is the revision at which the member's complete history begins, or 0 if nothing is missing. SinceTime is its time.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -301,7 +378,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the object's name and the revision, with colons between them. Whoever may read the object may read its versions.",
+				Description: "ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the object's name and the revision, with colons between them. A user who may read the object may read its versions.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"kind": {
@@ -350,7 +427,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"time": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Time is about when that was. It is missing if nobody knows.",
+							Description: "Time is when the version was made, to a second. It is missing if that is unknown.",
 							Ref:         ref(v1.MicroTime{}.OpenAPIModelName()),
 						},
 					},
@@ -363,7 +440,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"version": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Version is the number of changes since the object was created, and with that. It is 0 for a deletion.",
+							Description: "Version is the number of writes to the object, its creation included. It is 0 for a deletion.",
 							Type:        []string{"integer"},
 							Format:      "int64",
 						},
@@ -387,9 +464,27 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 							},
 						},
 					},
+					"authors": {
+						VendorExtensible: spec.VendorExtensible{
+							Extensions: spec.Extensions{
+								"x-kubernetes-list-type": "atomic",
+							},
+						},
+						SchemaProps: spec.SchemaProps{
+							Description: "Authors are the users who may have made the version, according to kube-apiserver's audit events. If there are several, one of them made it.",
+							Type:        []string{"array"},
+							Items: &spec.SchemaOrArray{
+								Schema: &spec.Schema{
+									SchemaProps: spec.SchemaProps{
+										Ref: ref(Author{}.OpenAPIModelName()),
+									},
+								},
+							},
+						},
+					},
 					"change": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Change says in short what differs from the version before.",
+							Description: "Change summarises the difference from the previous version.",
 							Default:     "",
 							Type:        []string{"string"},
 							Format:      "",
@@ -413,7 +508,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 			},
 		},
 		Dependencies: []string{
-			v1.MicroTime{}.OpenAPIModelName(), v1.ObjectMeta{}.OpenAPIModelName(), runtime.RawExtension{}.OpenAPIModelName()},
+			Author{}.OpenAPIModelName(), v1.MicroTime{}.OpenAPIModelName(), v1.ObjectMeta{}.OpenAPIModelName(), runtime.RawExtension{}.OpenAPIModelName()},
 	}
 }
 
@@ -446,7 +541,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersionList(ref common.R
 					},
 					"history": {
 						SchemaProps: spec.SchemaProps{
-							Description: "History says what the versions are taken from.",
+							Description: "History is the part of the history that the list covers.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(HistoryRange{}.OpenAPIModelName()),
 						},

@@ -1,0 +1,79 @@
+package historyclient
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+)
+
+// AuthorsFunc returns the users who may have made the version after. before is the previous version
+// of the key. If that is unknown, before is nil or has another key.
+type AuthorsFunc func(before, after *historypb.Version) []*historypb.Author
+
+// Managers returns the names of the field managers that made the change.
+func (r *Record) Managers() (names []string) {
+	for _, m := range r.By {
+		names = append(names, m.String())
+	}
+	return names
+}
+
+// Byline names the authors and the field managers of the change.
+func (r *Record) Byline() string { return Byline(r.Authors, r.Managers()) }
+
+// Byline names the authors and the field managers of a change, as in
+// "alice [dev] from 10.0.0.7 with kubectl-edit". It is empty if there are none.
+func Byline(authors []*historypb.Author, managers []string) string {
+	tools := strings.Join(managers, ",")
+	if len(authors) == 0 {
+		return tools
+	}
+	text := alternatives(authors, describe)
+	if !slices.ContainsFunc(authors, (*historypb.Author).GetExact) {
+		text = "probably " + text
+	}
+	if tools != "" {
+		text += " with " + tools
+	}
+	return text
+}
+
+// UserAgents returns the user agents of the authors.
+func UserAgents(authors []*historypb.Author) string {
+	return alternatives(authors, (*historypb.Author).GetUserAgent)
+}
+
+// AuditIDs returns the IDs of the authors' requests.
+func AuditIDs(authors []*historypb.Author) string {
+	return alternatives(authors, (*historypb.Author).GetAuditId)
+}
+
+func alternatives(authors []*historypb.Author, text func(*historypb.Author) string) string {
+	var all []string
+	for _, a := range authors {
+		if s := text(a); s != "" {
+			all = append(all, s)
+		}
+	}
+	return strings.Join(all, " or ")
+}
+
+func describe(a *historypb.Author) string {
+	text := a.User
+	if a.Impersonator != "" {
+		text = a.Impersonator + " as " + text
+	}
+	// These groups follow from the user's name.
+	groups := slices.DeleteFunc(slices.Clone(a.Groups), func(g string) bool {
+		return g == "system:authenticated" || g == "system:nodes" && strings.HasPrefix(a.User, "system:node:") ||
+			strings.HasPrefix(g, "system:serviceaccounts") && strings.HasPrefix(a.User, "system:serviceaccount:")
+	})
+	if len(groups) > 0 {
+		text += " [" + strings.Join(groups, ",") + "]"
+	}
+	if a.Address != "" {
+		text += " from " + a.Address
+	}
+	return text
+}
