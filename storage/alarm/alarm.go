@@ -10,13 +10,13 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Table is that of the records.
+// Table is the name of the table of records that holds the alarms.
 const Table = "alarms"
 
-// Kind is what an alarm is about; the numbers are etcdserverpb's.
+// Kind is the type of an alarm. The values are those of etcdserverpb.AlarmType.
 type Kind int32
 
-// The kinds that there are.
+// The kinds of alarms.
 const (
 	NoSpace Kind = 1
 	Corrupt Kind = 2
@@ -32,15 +32,15 @@ func (k Kind) String() string {
 	return strconv.Itoa(int(k))
 }
 
-// Alarm is one that is raised.
+// Alarm is a raised alarm.
 type Alarm struct {
 	Kind   Kind
 	Member uint64
-	// Group is the one whose quota is reached; empty if it is the whole store's.
+	// Group names the group that has reached its quota. It is empty for the whole store.
 	Group string
 }
 
-// Row is the alarm's name in the table.
+// Row returns the alarm's name in the table.
 func (a Alarm) Row() string {
 	row := a.Kind.String() + "/" + strconv.FormatUint(a.Member, 16)
 	if a.Group != "" {
@@ -49,7 +49,7 @@ func (a Alarm) Row() string {
 	return row
 }
 
-// Parse reads a row's name. ok is false if it is none.
+// Parse parses a row's name. ok is false if it does not name an alarm.
 func Parse(row string) (a Alarm, ok bool) {
 	kind, rest, _ := strings.Cut(row, "/")
 	id, group, _ := strings.Cut(rest, "/")
@@ -58,16 +58,15 @@ func Parse(row string) (a Alarm, ok bool) {
 	return Alarm{Kind(k), member, group}, k > 0 && err == nil
 }
 
-// The bucket of etcd's alarms has their names only, which are etcdserverpb.AlarmMember.
+// etcd's alarm bucket has no values. Its keys are encoded etcdserverpb.AlarmMember messages.
 const (
 	bucket      = "alarm"
 	fieldMember = 1
 	fieldKind   = 2
 )
 
-// Buckets returns etcd's bucket of the alarms among rows. It has none for a group's
-// quota, of which etcd knows nothing: whoever restores the store raises them again, if
-// they are still true.
+// Buckets converts rows to etcd's alarm bucket. It omits the alarms of group quotas, which etcd
+// does not know. A restored cluster raises them again if they still apply.
 func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	out := map[string][]byte{}
 	for row := range rows {
@@ -85,7 +84,7 @@ func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	return map[string]map[string][]byte{bucket: out}
 }
 
-// FromBuckets returns the rows of what Buckets returns, in their order.
+// FromBuckets converts etcd's alarm bucket to sorted row names.
 func FromBuckets(buckets map[string]map[string][]byte) ([]string, error) {
 	var rows []string
 	for _, key := range slices.Sorted(maps.Keys(buckets[bucket])) {
@@ -115,7 +114,7 @@ func decode(b []byte) (a Alarm, err error) {
 				a.Member = v
 			case fieldKind:
 				a.Kind = Kind(v)
-			default: // of a newer etcd
+			default: // a field of a newer etcd
 			}
 		}
 		b = b[n:]

@@ -12,10 +12,9 @@ type Write struct {
 	Value []byte
 }
 
-// The changes. Each returns what to write, nothing if there is nothing to change,
-// or why it is refused.
+// Each change returns the rows to write, which are none if nothing changes, or an error.
 
-// Enable switches authentication on. secret is random, and nobody's yet.
+// Enable enables authentication. secret must be a fresh random value.
 func (st *State) Enable(secret []byte) ([]Write, error) {
 	if st.enabled {
 		return nil, nil
@@ -38,7 +37,7 @@ func (st *State) Disable() ([]Write, error) {
 	return []Write{row(metaKey, metaRow{Revision: st.revision + 1}), {Key: secretKey}}, nil
 }
 
-// AddUser adds a user with a password, of which it takes the hash, or without one.
+// AddUser adds a user with a password hash, or without a password.
 func (st *State) AddUser(name string, hash []byte, noPassword bool) ([]Write, error) {
 	switch {
 	case name == "":
@@ -64,8 +63,8 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	return st.counted(Write{Key: userPrefix + name}), nil
 }
 
-// ChangePassword gives a user another password. Of one without a password it ends
-// no more than the tokens.
+// ChangePassword sets a user's password. For a user without a password it only invalidates the
+// tokens.
 func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	old, err := st.User(name)
 	if err != nil {
@@ -122,7 +121,7 @@ func (st *State) AddRole(name string) ([]Write, error) {
 	return st.counted(roleRow(&Role{Name: name})), nil
 }
 
-// DeleteRole deletes a role, which nobody has any more then.
+// DeleteRole deletes a role, and revokes it from all users.
 func (st *State) DeleteRole(name string) ([]Write, error) {
 	if st.enabled && name == Root {
 		return nil, ErrInvalidAuthMgmt
@@ -139,8 +138,7 @@ func (st *State) DeleteRole(name string) ([]Write, error) {
 	return st.counted(writes...), nil
 }
 
-// GrantPermission gives a role a permission, or changes the type of one that it
-// has. nil is none.
+// GrantPermission adds a permission to a role, or changes the type of an existing one.
 func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 	switch {
 	case p == nil:
@@ -170,12 +168,12 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	return st.counted(roleRow(&Role{Name: role, Permissions: left})), nil
 }
 
-// counted adds that the revision is greater by one.
+// counted appends the write that increments the revision.
 func (st *State) counted(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }
 
-// without is u without a role.
+// without returns a copy of u without a role.
 func (u *User) without(role string) *User {
 	v := *u
 	v.Roles = slices.DeleteFunc(slices.Clone(u.Roles), func(r string) bool { return r == role })
@@ -188,7 +186,7 @@ func roleRow(r *Role) Write { return row(rolePrefix+r.Name, r) }
 func row(key string, of any) Write {
 	value, err := json.Marshal(of)
 	if err != nil {
-		panic(err) // strings, bytes and numbers
+		panic(err) // The rows hold only strings, bytes and numbers.
 	}
 	return Write{key, value}
 }

@@ -1,22 +1,21 @@
 package auth
 
-// Identity is who asks: a user, as of a revision. The zero Identity is nobody.
+// Identity is a caller: a user as of an auth revision. The zero Identity is anonymous.
 type Identity struct {
 	User     string
 	Revision uint64
 }
 
-// CheckRange says whether somebody may read the keys from key to end, or the one
-// key if end is empty.
+// CheckRange returns an error unless the caller may read [key, end), or just key if end is empty.
 func (st *State) CheckRange(who Identity, key, end []byte) error {
 	return st.check(who, key, end, false)
 }
 
-// CheckPut says whether somebody may write a key.
+// CheckPut returns an error unless the caller may write a key.
 func (st *State) CheckPut(who Identity, key []byte) error { return st.check(who, key, nil, true) }
 
-// CheckDelete says whether somebody may delete the keys from key to end, or the one
-// key if end is empty.
+// CheckDelete returns an error unless the caller may delete [key, end), or just key if end is
+// empty.
 func (st *State) CheckDelete(who Identity, key, end []byte) error {
 	return st.check(who, key, end, true)
 }
@@ -47,8 +46,8 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin says whether somebody may administer. As in etcd it is no matter how
-// old the identity is.
+// CheckAdmin returns an error unless the caller is an administrator. As in etcd, the identity's
+// revision does not matter.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil
@@ -66,7 +65,7 @@ func (st *State) CheckAdmin(who Identity) error {
 	return nil
 }
 
-// CheckUser says whether somebody may see a user: an administrator, or the user.
+// CheckUser returns an error unless the caller is an administrator or the named user.
 func (st *State) CheckUser(who Identity, name string) error {
 	err := st.CheckAdmin(who)
 	if name == who.User {
@@ -75,7 +74,7 @@ func (st *State) CheckUser(who Identity, name string) error {
 	return err
 }
 
-// CheckRole says whether somebody may see a role: an administrator, or who has it.
+// CheckRole returns an error unless the caller is an administrator or has the role.
 func (st *State) CheckRole(who Identity, role string) error {
 	err := st.CheckAdmin(who)
 	if u := st.users[who.User]; u != nil && u.HasRole(role) {
@@ -84,9 +83,8 @@ func (st *State) CheckRole(who Identity, role string) error {
 	return err
 }
 
-// Credentials returns the hash of a user's password. To compare it takes long, and
-// so is the caller's. The error is ErrAuthNotEnabled, ErrAuthFailed if there is no such
-// user, or ErrNoPasswordUser.
+// Credentials returns a user's password hash. The comparison is slow, and is left to the caller.
+// The error is ErrAuthNotEnabled, ErrAuthFailed if there is no such user, or ErrNoPasswordUser.
 func (st *State) Credentials(name string) ([]byte, error) {
 	if !st.enabled {
 		return nil, ErrAuthNotEnabled

@@ -4,7 +4,7 @@
 // against a State, and returns the rows to write ([Write]). The caller replicates them and loads
 // the table again. Nothing here waits, reads files or uses a network.
 //
-// An [Identity] is a user, with the revision of the State that recognised it. It comes from a token
+// An [Identity] is a user, with the revision of the State that recognized it. It comes from a token
 // ([Tokens]) or from a certificate.
 //
 // # Invariants
@@ -13,8 +13,8 @@
 //     etcd, enabling authentication does not, and disabling it does.
 //  2. A check refuses an Identity of an older revision than the State's (ErrAuthOldRevision),
 //     because its user may have changed.
-//  3. A token is valid as long as its user, the password for which it was issued, and
-//     authentication itself.
+//  3. A token is valid only while its user exists, the password is unchanged, and authentication
+//     stays enabled.
 //
 // # Errors
 //

@@ -25,7 +25,7 @@ var (
 	ErrVerifyOnly           = errors.New("auth: token signing attempted with verify-only key")
 )
 
-// What can be wrong with how tokens are to be made. No request meets these.
+// Errors in the configuration of tokens. Requests never return them.
 var (
 	errOptions     = errors.New("auth: invalid auth options")
 	errMethod      = errors.New("auth: invalid auth signature method")

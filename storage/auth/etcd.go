@@ -20,8 +20,8 @@ const (
 	rowRevision = "authRevision"
 )
 
-// Buckets returns the state as etcd keeps it, by bucket and key. What tokens are signed
-// with is left out: who has a snapshot can not make one.
+// Buckets returns the state in etcd's format, by bucket and key. It omits the signing secret, so
+// that a snapshot cannot be used to forge tokens.
 func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	enabled := byte(0)
 	if st.enabled {
@@ -60,9 +60,8 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	}, nil
 }
 
-// FromBuckets returns the rows of a table that has what etcd keeps, in their order;
-// none if nobody ever was added. Tokens are not good there: there is no secret until the
-// first user asks for one.
+// FromBuckets converts etcd's buckets to rows, in order. It returns none if auth was never
+// configured. The result has no secret, so no token is valid until the first login creates one.
 func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	users, roles := buckets[bucketUsers], buckets[bucketRoles]
 	m := metaRow{Revision: firstRevision}
@@ -105,12 +104,11 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	return writes, nil
 }
 
-// IsSecret says whether a row of the table is what tokens are signed with.
+// IsSecret reports whether a row holds the signing secret.
 func IsSecret(row string) bool { return row == secretKey }
 
-// NeedsSecret says whether tokens can not be signed: as after a restore.
+// NeedsSecret reports whether authentication is on without a signing secret, as after a restore.
 func (st *State) NeedsSecret() bool { return st.enabled && st.secret == "" }
 
-// GiveSecret gives a state that needs one what tokens are signed with; secret is
-// random, and nobody's yet.
+// GiveSecret returns the write that sets the signing secret. secret must be a fresh random value.
 func (st *State) GiveSecret(secret []byte) []Write { return []Write{{secretKey, secret}} }

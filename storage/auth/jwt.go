@@ -16,24 +16,24 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// TokenConfig says which tokens there are.
+// TokenConfig selects the kind of tokens.
 type TokenConfig struct {
-	// Spec is etcd's --auth-token: "simple"; or "jwt" with options behind it, each
-	// with a comma before it: sign-method, pub-key, priv-key, ttl; or nothing.
+	// Spec is etcd's --auth-token: empty, "simple", or "jwt" followed by comma-separated options
+	// (sign-method, pub-key, priv-key, ttl).
 	Spec string
-	// SimpleTTL is for how long a simple token is good that nobody uses;
-	// DefaultTokenTTL if it is not positive.
+	// SimpleTTL is how long an unused simple token stays valid. If it is not positive,
+	// DefaultTokenTTL applies.
 	SimpleTTL time.Duration
 	// ReadFile reads the keys that Spec names.
 	ReadFile func(name string) ([]byte, error)
-	// Clock is for JSON web tokens, which say themselves until when they are good.
+	// Clock is used for the expiry of JSON web tokens.
 	Clock clock.Clock
 }
 
-// A Mint is the Tokens of the member with an id.
+// A Mint returns the Tokens of the member with the given ID.
 type Mint func(member uint64, cluster Members) Tokens
 
-// NewMint returns what makes the tokens that c asks for.
+// NewMint returns the Mint for a configuration.
 func NewMint(c TokenConfig) (Mint, error) {
 	kind, options, err := ParseTokenSpec(c.Spec)
 	if err != nil {
@@ -49,8 +49,8 @@ func NewMint(c TokenConfig) (Mint, error) {
 	return func(uint64, Members) Tokens { return noTokens{} }, nil
 }
 
-// ParseTokenSpec takes a TokenConfig.Spec apart. Which options there are it does not
-// know; as in etcd those that nobody knows are no error.
+// ParseTokenSpec splits a TokenConfig.Spec into its kind and options. As in etcd, unknown options
+// are not an error.
 func ParseTokenSpec(spec string) (kind string, options map[string]string, err error) {
 	kind, rest, more := strings.Cut(spec, ",")
 	options = map[string]string{}
@@ -70,9 +70,9 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 	return "", nil, fmt.Errorf("%w: there are no tokens of kind %q", errOptions, kind)
 }
 
-// jwts are JSON web tokens. They name the user and the revision, and are good until
-// they expire, whatever happens to user and password; but after a change of users or
-// roles those that name an older revision open no keys any more.
+// jwts issues and verifies JSON web tokens. A token names a user and an auth revision, and is valid
+// until it expires, even if the user or the password changes. But after any change of users or
+// roles, a token with an older revision gives no access to keys.
 type jwts struct {
 	method  jwt.SigningMethod
 	private any // nil if tokens are made elsewhere
@@ -83,10 +83,10 @@ type jwts struct {
 	seen    memory[seenJWT]
 }
 
-// seenJWT is a token that was good when it was seen.
+// seenJWT is a cached token that has been verified.
 type seenJWT struct {
 	who Identity
-	// expires is zero if it does not.
+	// expires is zero if the token does not expire.
 	expires time.Time
 }
 
@@ -131,12 +131,12 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	return t, nil
 }
 
-// publicKey and privateKey are what Go's keys of all kinds have.
+// publicKey and privateKey are the methods common to Go's key types.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
 type privateKey interface{ Public() crypto.PublicKey }
 
-// keys reads a pair of keys, of which one may be missing.
+// keys parses a key pair. One of the two keys may be missing.
 func keys[Public publicKey, Private privateKey](
 	t *jwts, public, private []byte,
 	parsePublic func([]byte) (Public, error), parsePrivate func([]byte) (Private, error),

@@ -6,8 +6,8 @@ import (
 	"sort"
 )
 
-// PermissionType says what a permission is for. A number that is none of these
-// permits nothing, and is kept as it is.
+// PermissionType is the access that a permission grants. An unknown value is preserved, and permits
+// nothing.
 type PermissionType int32
 
 // The types, numbered as on the wire.
@@ -17,7 +17,7 @@ const (
 	ReadWrite
 )
 
-// Permission permits to read or write a key or a range of keys.
+// Permission grants access to a key or a range of keys.
 type Permission struct {
 	Type PermissionType `json:"type"`
 	Key  []byte         `json:"key"`
@@ -25,16 +25,16 @@ type Permission struct {
 	End []byte `json:"end,omitempty"`
 }
 
-// fromKeyOn is the end of a range without an end.
+// fromKeyOn is the end of an unbounded range.
 var fromKeyOn = []byte{0}
 
-// isValid says whether p is for one key at least.
+// isValid reports whether p covers at least one key.
 func (p *Permission) isValid() bool {
 	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, fromKeyOn) || bytes.Compare(p.Key, p.End) < 0)
 }
 
-// grant returns permissions with p, in place of one for the same range. As in etcd
-// that one is found only if it is the first with its key.
+// grant returns permissions with p added, replacing one for the same range. As in etcd, it finds
+// that one only if it is the first with its key.
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
@@ -47,7 +47,7 @@ func grant(permissions []Permission, p Permission) []Permission {
 	return with
 }
 
-// span is the keys from begin to end; to the last if end is nil.
+// span is the keys in [begin, end). A nil end is unbounded.
 type span struct{ begin, end []byte }
 
 func spanOf(p Permission) span {
@@ -60,7 +60,7 @@ func spanOf(p Permission) span {
 	return span{p.Key, p.End}
 }
 
-// spans are merged, and so in order and apart, once merge has been called.
+// spans is a set of keys. After merge, the spans are sorted and disjoint.
 type spans []span
 
 func (s spans) merge() spans {
@@ -79,11 +79,11 @@ func (s spans) merge() spans {
 	return merged
 }
 
-// endsBefore says whether there is a key between s and begin.
+// endsBefore reports whether there is a key between s and begin.
 func (s span) endsBefore(begin []byte) bool { return s.end != nil && bytes.Compare(s.end, begin) < 0 }
 
-// contain says whether all keys from key to end are in s; only key if end is
-// empty. Of a range that holds no key, only its beginning counts.
+// contain reports whether s covers [key, end), or just key if end is empty. For an empty range only
+// key counts.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {

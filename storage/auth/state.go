@@ -20,7 +20,7 @@ const Root = "root"
 // The keys of the table's rows, part of the file format, and should not be changed:
 //
 //	meta          metaRow; the first change makes it
-//	secret        what simple tokens are signed with, besides the members' keys, while
+//	secret        the secret for simple tokens, used with the members' keys, while
 //	              authentication is on
 //	user/<name>   User
 //	role/<name>   Role
@@ -31,7 +31,7 @@ const (
 	rolePrefix = "role/"
 )
 
-// firstRevision is the revision of a state that nobody has changed.
+// firstRevision is the revision of a state that was never changed.
 const firstRevision = 1
 
 // metaRow, User and Role are rows. Their JSON is part of the file format, and
@@ -44,9 +44,9 @@ type metaRow struct {
 // User is a user.
 type User struct {
 	Name string `json:"name"`
-	// Password is a bcrypt hash; nobody's if it is empty.
+	// Password is a bcrypt hash. If it is empty, no password matches.
 	Password []byte `json:"password,omitempty"`
-	// NoPassword says that the user can be recognised by a certificate only.
+	// NoPassword is set if the user can authenticate only by certificate.
 	NoPassword bool `json:"no_password,omitempty"`
 	// Roles are sorted.
 	Roles []string `json:"roles,omitempty"`
@@ -54,10 +54,10 @@ type User struct {
 	Since uint64 `json:"since"`
 }
 
-// IsRoot says whether the user may do everything.
+// IsRoot reports whether the user may do everything.
 func (u *User) IsRoot() bool { return u.HasRole(Root) }
 
-// HasRole says whether the user has a role.
+// HasRole reports whether the user has a role.
 func (u *User) HasRole(role string) bool {
 	_, has := slices.BinarySearch(u.Roles, role)
 	return has
@@ -70,7 +70,7 @@ type Role struct {
 	Permissions []Permission `json:"permissions,omitempty"`
 }
 
-// State is who may do what, as of one version of the table.
+// State holds the users, roles and permissions at one version of the table.
 type State struct {
 	version  int64
 	enabled  bool
@@ -80,14 +80,14 @@ type State struct {
 	roles    map[string]*Role
 }
 
-// account is a user with what all roles together permit.
+// account is a user with the merged permissions of all its roles.
 type account struct {
 	User
 	once        sync.Once
 	read, write spans
 }
 
-// Load makes a State of the rows of a table at a version. It keeps none of them.
+// Load builds a State from the rows of the table at a version. It does not retain rows.
 func Load(version int64, rows map[string][]byte) (*State, error) {
 	st := &State{version: version, revision: firstRevision, users: map[string]*account{}, roles: map[string]*Role{}}
 	for key, value := range rows {
@@ -117,16 +117,16 @@ func Load(version int64, rows map[string][]byte) (*State, error) {
 	return st, nil
 }
 
-// Version is that of the table.
+// Version returns the table version.
 func (st *State) Version() int64 { return st.version }
 
-// Enabled says whether authentication is on.
+// Enabled reports whether authentication is on.
 func (st *State) Enabled() bool { return st.enabled }
 
-// Revision counts the changes.
+// Revision returns the auth revision, which counts the changes.
 func (st *State) Revision() uint64 { return st.revision }
 
-// User returns a user, which is not to be changed, or ErrUserNotFound.
+// User returns a user, which the caller must not modify, or ErrUserNotFound.
 func (st *State) User(name string) (*User, error) {
 	a := st.users[name]
 	if a == nil {
@@ -138,8 +138,8 @@ func (st *State) User(name string) (*User, error) {
 // Users returns the users' names, sorted.
 func (st *State) Users() []string { return slices.Sorted(maps.Keys(st.users)) }
 
-// Role returns a role, which is not to be changed, or ErrRoleNotFound. What root
-// permits is made up.
+// Role returns a role, which the caller must not modify, or ErrRoleNotFound. The permissions of
+// root are synthesized.
 func (st *State) Role(name string) (*Role, error) {
 	r := st.roles[name]
 	switch {
@@ -154,7 +154,7 @@ func (st *State) Role(name string) (*Role, error) {
 // Roles returns the roles' names, sorted.
 func (st *State) Roles() []string { return slices.Sorted(maps.Keys(st.roles)) }
 
-// permitted returns what a user may read and write, which is found out once.
+// permitted returns the keys that a user may read and write. It computes them on first use.
 func (st *State) permitted(a *account) (read, write spans) {
 	a.once.Do(func() {
 		for _, name := range a.Roles {
@@ -177,7 +177,7 @@ func (st *State) permitted(a *account) (read, write spans) {
 	return a.read, a.write
 }
 
-// Closed is a State in which nobody may do anything.
+// Closed returns a State that denies everything.
 func Closed(version int64) *State {
 	return &State{version: version, enabled: true, revision: firstRevision}
 }

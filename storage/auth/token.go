@@ -12,96 +12,90 @@ import (
 	"time"
 )
 
-// Tokens makes the tokens that users show with their requests, and says whose a
-// token is.
+// Tokens issues and verifies authentication tokens.
 type Tokens interface {
-	// Issue makes a token for a user who has shown the password.
+	// Issue returns a token for a user whose password has been checked.
 	Issue(st *State, user string) (string, error)
-	// Verify says who shows a token. It is called for every request.
+	// Verify returns the identity of a valid token. It is called for every request.
 	Verify(st *State, token string) (Identity, bool)
 }
 
-// Members are what tokens ask of the cluster.
+// Members is the cluster as tokens need it.
 type Members interface {
-	// TimeOf returns what time a member has now, and false if this one does not know. The
-	// own one is known always, and neither is ever set.
+	// TimeOf returns a member's current time, or false if that is unknown. The local member's time
+	// is always known. These clocks never jump.
 	TimeOf(member uint64) (time.Time, bool)
-	// TokenKeys returns the keys that a member's tokens may be signed with, that which it signs
-	// with now first; nil if this one does not know them. The own ones are known always. Keys
-	// are in memory only, and renewed.
+	// TokenKeys returns the keys that may have signed a member's tokens, the current one first, or
+	// nil if they are unknown. The local member's keys are always known. Keys exist only in memory,
+	// and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys says whether all members have such keys, and those of the first
-	// version, which know only of the secret in the table, are gone for good.
+	// HaveTokenKeys reports whether all members have such keys, so that no member of the first
+	// version, which knows only the table's secret, can return.
 	HaveTokenKeys() bool
 }
 
-// DefaultTokenTTL is for how long a token is good that nobody uses.
+// DefaultTokenTTL is how long an unused token stays valid.
 const DefaultTokenTTL = 5 * time.Minute
 
-// maxTokens bounds the tokens that are remembered. One that is not is verified
-// again at each use.
+// maxTokens limits the cache of verified tokens. Other tokens are verified on each use.
 const maxTokens = 1 << 16
 
-// sweepInterval is the least time between two looks for tokens that have ended.
+// sweepInterval is the minimum time between two sweeps for expired tokens.
 const sweepInterval = 10 * time.Second
 
-// noTokens gives out none, as etcd does for an empty --auth-token.
+// noTokens issues no tokens, as etcd does for an empty --auth-token.
 type noTokens struct{}
 
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens are signed by the member that makes them, with a key that it tells the others:
-// a login writes nothing, and every member knows a token of any other. The key is nowhere
-// but in memory, so that no file and no backup has it, and ends with the process, or after some
-// time. What is
-// signed has the secret in the table, too, which is there while authentication is on, so
-// that a token does not outlive that.
+// simpleTokens are signed by the issuing member, with a key that it announces to the others. So a
+// login writes nothing, and every member can verify any token. The key exists only in memory, so no
+// file or backup has it, and it ends with the process or by rotation. The signature also covers the
+// table's secret, so a token does not survive disabling authentication.
 //
-// Members of the first version sign with that secret alone, which is in every backup. As
-// long as there may be one in the cluster, all do. From then on such a token is good for the
-// time that an unused one has left, and only where the change was seen.
+// Members of the first version sign with the secret alone, which is in every backup. All members do
+// so while the cluster may contain such a member. Afterwards those tokens stay valid for one more
+// TTL, and only on members that saw the switch.
 //
-// A token is good for a time since it was last used, as in etcd, but each member
-// knows only of the uses that it has seen: where there were none, the time counts
-// from when the token was made, by the time of the member that made it: clocks differ. A
-// client that goes to another member with an old token is told that it is invalid, and logs
-// in again. As in etcd a token ends when the member that made it restarts, as far as that
-// member is concerned.
+// As in etcd, a token is valid for a TTL after its last use, but each member sees only the uses on
+// that member. If it has seen none, it counts from the time of issue, on the issuer's clock,
+// because clocks differ. A client that moves to another member with an old token is refused, and
+// logs in again. As in etcd, a member refuses its own tokens after it restarts.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// shared is when tokens were good that are signed with the secret alone, in nanoseconds
-	// since 1970 by this member's time; 0 if that was before this process.
+	// shared is the last time at which tokens were signed with the secret alone, in Unix
+	// nanoseconds on this member's clock. It is 0 if that was before this process started.
 	shared atomic.Int64
-	// member made a token, in this life of its process if life is the token's.
+	// member is this member's ID, and life a random ID of its process. Both go into its tokens.
 	member, life uint64
 	serial       atomic.Uint64
 	seen         memory[*seenToken]
 }
 
-// seenToken is a token of which the signature was right.
+// seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is that of the table when it was signed; version says with what else.
+	// secret is the table's secret when the token was signed. version is the token's format.
 	secret, user string
 	version      byte
 	since        uint64
-	// used is when it was used last, in nanoseconds since 1970, by this member's time.
+	// used is the time of the last use, in Unix nanoseconds on this member's clock.
 	used atomic.Int64
 }
 
-// A token, before it is written in base64. It is the protocol between members:
+// The format of a token, before base64. It is part of the protocol between members:
 //
 //	version    uint8    see below
-//	member     uint64   that made it
-//	life       uint64   of that member's process
-//	serial     uint64   in that life
-//	issued     int64    seconds since 1970, by that member's time
+//	member     uint64   the issuer
+//	life       uint64   the ID of the issuer's process
+//	serial     uint64   a counter in that process
+//	issued     int64    Unix seconds on the issuer's clock
 //	since      uint64   User.Since
 //	user       bytes
-//	signature  32 bytes HMAC-SHA256 of all that stands before: in version 1 with the
-//	                    secret, in version 2 with the member's key, and the secret follows
-//	                    what is signed
+//	signature  32 bytes HMAC-SHA256 of the bytes above. In version 1 the key is the
+//	                    secret. In version 2 it is the member's key, and the secret is
+//	                    appended to the signed bytes
 const (
 	versionShared  = 1
 	versionOwn     = 2
@@ -137,7 +131,7 @@ func (t *simpleTokens) Issue(st *State, user string) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(append(b, sign(keys[0], st.secret, b)...)), nil
 }
 
-// version is that of the tokens that are made now.
+// version returns the format for new tokens.
 func (t *simpleTokens) version() byte {
 	if t.cluster.HaveTokenKeys() {
 		return versionOwn
@@ -152,7 +146,7 @@ func (t *simpleTokens) now() time.Time {
 	return now
 }
 
-// keys returns what a token may be signed with, none if its maker's keys are not known here.
+// keys returns the keys that may have signed a token, or none if the issuer's keys are unknown.
 func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	if b[0] == versionOwn {
 		return t.cluster.TokenKeys(binary.BigEndian.Uint64(b[1:]))
@@ -170,11 +164,11 @@ func sign(key []byte, secret string, b []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// takes says whether tokens of a version are good.
+// takes reports whether tokens of a version are accepted.
 func (t *simpleTokens) takes(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // also if this member does not know yet that all make them
+		return true // even before this member knows that all members issue them
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.shared.Load() <= int64(t.ttl)
 	}
@@ -203,8 +197,8 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 	return Identity{User: s.user, Revision: st.revision}, true
 }
 
-// parse reads a token that was not seen before, nil if the signature is wrong, or nobody
-// knows how old it is: this member has restarted, and has not met the one that made it.
+// parse verifies a token that is not cached. It returns nil if the signature is wrong, or if the
+// token's age is unknown because this member has not met the issuer since its own start.
 func (t *simpleTokens) parse(secret, token string) *seenToken {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(b) < tokenUser+tokenSignature || !t.takes(b[0], t.now()) || secret == "" {
@@ -230,9 +224,9 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 	return s
 }
 
-// memory remembers tokens.
+// memory is a cache of tokens.
 type memory[T any] struct {
-	mu     sync.RWMutex // guards the fields below; nothing is taken after it
+	mu     sync.RWMutex // guards the fields below. No other lock is taken while it is held
 	tokens map[string]T
 	swept  time.Time
 }
@@ -250,8 +244,7 @@ func (m *memory[T]) forget(token string) {
 	delete(m.tokens, token)
 }
 
-// put remembers a token. Those that are not good any more are forgotten then, unless
-// that was done a moment ago.
+// put caches a token. It also evicts the invalid ones, at most once per sweepInterval.
 func (m *memory[T]) put(token string, v T, now time.Time, good func(T) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

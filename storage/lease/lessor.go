@@ -13,26 +13,26 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// MaxTTL is the longest TTL that can be granted, in seconds; etcd's.
+// MaxTTL is the longest TTL that can be granted, in seconds, as in etcd.
 const MaxTTL = 9_000_000_000
 
 var (
-	// ErrNotFound means that there is no such lease, or none any more.
+	// ErrNotFound means that the lease does not exist.
 	ErrNotFound = errors.New("lease not found")
-	// ErrExists means that a lease can't be granted because its ID is taken.
+	// ErrExists means that a lease cannot be granted because its ID is taken.
 	ErrExists = errors.New("lease already exists")
-	// ErrTTLTooLarge means that a lease was asked for with a TTL over MaxTTL.
+	// ErrTTLTooLarge means that the requested TTL exceeds MaxTTL.
 	ErrTTLTooLarge = errors.New("too large lease TTL")
-	// ErrNotPrimary means that only the primary knows. Nothing has happened, and
-	// the request may go to the new one.
+	// ErrNotPrimary means that only the primary can serve the request. It had no effect, and may be
+	// sent to the new primary.
 	ErrNotPrimary = errors.New("not a primary lessor")
 )
 
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// Of etcd's 1000 revocations in a second, those that etcd lets a promotion
-	// plan for, so that leases which end by themselves find room beside them.
+	// As in etcd, a promotion plans for 750 of the 1000 revocations per second. The rest is left
+	// for ordinary expiries.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond spreads the checkpoints that a promotion plans.
 	maxCheckpointsPerSecond = 1000
@@ -41,12 +41,12 @@ const (
 	checkpointGrain = time.Second
 )
 
-// forever is the expiry of leases while nobody counts.
+// forever is the expiry of leases on a member that is not the primary.
 const forever = time.Duration(math.MaxInt64)
 
-// Config of a Lessor; every field has a usable zero value.
+// Config configures a Lessor. Every field has a usable zero value.
 type Config struct {
-	// Clock is where time comes from; nil is the system's.
+	// Clock defaults to the system clock.
 	Clock clock.Clock
 	// CheckpointInterval is the time between two checkpoints of a lease. Leases
 	// with no more than this left need none.
@@ -56,19 +56,19 @@ type Config struct {
 	// MaxExpiriesPerSecond bounds how many leases a promotion lets expire within
 	// any one second.
 	MaxExpiriesPerSecond int
-	// Registerer gets the metrics; nil is nobody.
+	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
 }
 
-// MinTTL returns the least TTL, in seconds, that etcd grants with a heartbeat
-// of tick and an election timeout of electionTicks ticks. A shorter lease could
-// end before its owner finds a new leader.
+// MinTTL returns the minimum TTL, in seconds, that etcd grants with a heartbeat of tick and an
+// election timeout of electionTicks ticks. A shorter lease could end before its owner finds a new
+// leader.
 func MinTTL(tick time.Duration, electionTicks int) int64 {
 	return int64(math.Ceil((time.Duration(3*electionTicks/2) * tick).Seconds()))
 }
 
-// GrantTTL returns the TTL that is granted to whom asks for ttl, where least is
-// the least, or ErrTTLTooLarge. It is for the leader that evaluates a grant.
+// GrantTTL returns the TTL to grant for a requested ttl, which is at least least, or
+// ErrTTLTooLarge.
 func GrantTTL(ttl, least int64) (int64, error) {
 	if ttl > MaxTTL {
 		return 0, ErrTTLTooLarge
@@ -79,48 +79,47 @@ func GrantTTL(ttl, least int64) (int64, error) {
 // Lessor is one member's view of all leases.
 type Lessor struct {
 	clock   clock.Clock
-	base    time.Time // what the durations below are counted from
+	base    time.Time // the origin of the durations below
 	cfg     Config
 	metrics metrics
-	// wake has room for one: it tells Wait that something is due earlier than
-	// what it sleeps for.
+	// wake tells Wait that an earlier deadline exists. It has a buffer of one.
 	wake chan struct{}
 
-	// mu guards everything below, and every lease. Nothing but the clock's own
-	// lock is taken after it.
+	// mu guards the fields below and every lease. Only the clock's lock may be taken while it is
+	// held.
 	mu      sync.RWMutex
 	primary bool
-	// paused says that no lease runs out.
+	// paused is set while no lease may expire.
 	paused bool
 	leases map[int64]*lease
-	// queues hold, on the primary, what is to come; on others they are empty.
+	// queues holds the planned expiries and checkpoints. They are empty except on the primary.
 	queues [numQueues]queue
-	// revoking counts the leases that are handed out.
+	// revoking counts the leases that Expired has returned.
 	revoking int
-	// waiting has a channel for each lease that renewals wait for. It is closed
-	// when the lease's fate is decided.
+	// waiting has a channel for each lease that renewals wait for. It is closed when the lease's
+	// revocation or checkpoint completes.
 	waiting map[int64]chan struct{}
 	// armed is the deadline that Wait sleeps for.
 	armed time.Duration
 }
 
-// lease is kept small, there may be millions: 64 bytes.
+// lease is kept at 64 bytes, because there may be millions.
 type lease struct {
 	id  int64
 	ttl int64 // seconds
-	// remaining is what the last checkpoint left, in seconds; 0 is none.
+	// remaining is the time left at the last checkpoint, in seconds, or 0 without one.
 	remaining int64
-	// due and pos are the lease's key and place in each queue. due[byExpiry] is
-	// when it expires also while it is in no queue.
+	// due and pos are the lease's key and index in each queue. due[byExpiry] is valid even while
+	// the lease is in no queue.
 	//
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	due [numQueues]time.Duration
 	pos [numQueues]int32
 	// Invariant: revoking implies primary and no place in byCheckpoint.
 	revoking bool
-	// checkpointing says that DueCheckpoints has handed the lease out.
+	// checkpointing is set from DueCheckpoints until CheckpointDone.
 	checkpointing bool
-	// unsettled says that a checkpoint failed, and may be applied after all.
+	// unsettled is set if a checkpoint has failed but may still be applied.
 	unsettled bool
 }
 
@@ -156,16 +155,14 @@ func New(cfg Config) *Lessor {
 	return le
 }
 
-// Granted notes that the log has granted a lease. One of the same ID is
-// replaced.
+// Granted applies a grant from the log. It replaces a lease with the same ID.
 func (le *Lessor) Granted(id, ttl int64) {
 	le.metrics.granted.Inc()
 	le.metrics.ttl.Observe(float64(ttl))
 	le.Load(id, ttl, 0)
 }
 
-// Load notes a lease that the store holds; remaining is its last checkpoint's,
-// 0 if it has none.
+// Load adds a lease from the store. remaining is the value of its last checkpoint, or 0.
 func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -184,8 +181,7 @@ func (le *Lessor) Load(id, ttl, remaining int64) {
 	}
 }
 
-// Revoked notes that the log has ended a lease. Renewals that wait for it get
-// ErrNotFound.
+// Revoked applies a revocation from the log. Waiting renewals get ErrNotFound.
 func (le *Lessor) Revoked(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -201,9 +197,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed notes what remains of a lease by the log's word; 0 takes back an
-// earlier checkpoint. It does not change when the lease expires here: it is for
-// the next primary.
+// Checkpointed applies a checkpoint from the log; 0 resets an earlier one. It does not change when
+// the lease expires here, only on the next primary.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -213,8 +208,8 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Reset forgets all leases, because a raft snapshot is about to replace the
-// store. The new ones come by Load. REQUIRES: not primary.
+// Reset forgets all leases, because a raft snapshot is about to replace the store. The caller then
+// calls Load for the new ones. REQUIRES: not primary.
 func (le *Lessor) Reset() {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -225,21 +220,20 @@ func (le *Lessor) Reset() {
 	le.settleAllLocked()
 }
 
-// Promote makes this member the one that counts: every lease gets all of its
-// time to live, or what its last checkpoint left of it, plus extend. Where more
-// than MaxExpiriesPerSecond of them would end within a second, as after an
-// outage in which nobody could renew, the later ones get some more.
+// Promote makes this member the primary. Every lease gets its full TTL, or the time left at its
+// last checkpoint, plus extend. If more than MaxExpiriesPerSecond leases would expire within a
+// second, as after an outage, the later ones are extended further.
 //
-// REQUIRES: whatever earlier leaders have put in the log is applied, so that no
-// revocation of theirs can come later.
+// REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can
+// follow.
 func (le *Lessor) Promote(extend time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	le.promoteLocked(extend)
 }
 
-// Pause has all leases stand still, on any member, or run again: then they have, on the
-// primary, as much as Promote gives them.
+// Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary
+// gives the leases the same time as Promote does.
 func (le *Lessor) Pause(on bool, extend time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -261,8 +255,7 @@ func (le *Lessor) promoteLocked(extend time.Duration) {
 
 	all := le.entriesLocked(func(l *lease) time.Duration { return after(now, seconds(l.left()), extend) })
 	sortEntries(all)
-	// Sorted is a heap already, and stays sorted: both sides of the max only
-	// grow with i.
+	// A sorted slice is a valid heap. It stays sorted, because both arguments of max grow with i.
 	items := make([]*lease, len(all))
 	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
 		if i >= rate {
@@ -282,8 +275,8 @@ func (le *Lessor) promoteLocked(extend time.Duration) {
 	le.kickLocked()
 }
 
-// Demote ends this member's counting: no lease expires here any more, and
-// waiting renewals get ErrNotPrimary.
+// Demote ends this member's role as the primary. Leases no longer expire here, and waiting renewals
+// get ErrNotPrimary.
 func (le *Lessor) Demote() {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -307,9 +300,8 @@ func (le *Lessor) TTL(id int64) (ttl int64, ok bool) {
 	return 0, false
 }
 
-// TimeToLive returns the TTL with which the lease was granted and the whole
-// seconds that are left of it: 0 for one that has expired and whose revocation
-// is still to be applied.
+// TimeToLive returns a lease's granted TTL and its remaining whole seconds. Those are 0 if it has
+// expired and its revocation is not applied yet.
 func (le *Lessor) TimeToLive(id int64) (granted, remaining int64, err error) {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
@@ -348,8 +340,7 @@ func (le *Lessor) Leases() []int64 {
 	return ids
 }
 
-// entry is what leases are sorted by, copied, so that sorting a million of them
-// does not visit each twenty times.
+// entry is a copy of a lease's sort key, so that sorting a million leases does not chase pointers.
 type entry struct {
 	due   time.Duration
 	id    int64
@@ -375,8 +366,7 @@ func sortEntries(all []entry) {
 
 func (le *Lessor) now() time.Duration { return le.clock.Since(le.base) }
 
-// stopLocked takes back everything that the last primary of this member has
-// planned and promised.
+// stopLocked discards the primary's plans and wakes all waiting renewals.
 func (le *Lessor) stopLocked() {
 	for _, l := range le.leases {
 		for q := range numQueues {
@@ -391,7 +381,7 @@ func (le *Lessor) stopLocked() {
 	le.settleAllLocked()
 }
 
-// dropLocked takes l out of everything but the map of leases.
+// dropLocked removes l from everything but the map of leases.
 func (le *Lessor) dropLocked(l *lease) {
 	for q := range le.queues {
 		le.queues[q].remove(l)
@@ -409,8 +399,7 @@ func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 	le.kickLocked()
 }
 
-// waitingLocked returns the channel that is closed when the fate of id is
-// decided.
+// waitingLocked returns the channel on which renewals of a lease wait.
 func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]
 	if c == nil {
@@ -449,8 +438,7 @@ func ceilSeconds(d time.Duration) int64 {
 	return n
 }
 
-// after returns t plus all of ds, or forever where that is too much. REQUIRES:
-// none is negative.
+// after returns the sum of t and ds, or forever on overflow. REQUIRES: none is negative.
 func after(t time.Duration, ds ...time.Duration) time.Duration {
 	for _, d := range ds {
 		if t > forever-d {

@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// metrics are etcd's, under etcd's names, and how full this room is.
+// metrics holds etcd's lease metrics, under etcd's names.
 type metrics struct {
 	granted, revoked, renewed, expired prometheus.Counter
 	ttl                                prometheus.Histogram

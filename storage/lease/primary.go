@@ -5,24 +5,21 @@ import (
 	"time"
 )
 
-// Remaining is a lease and the seconds that a checkpoint leaves of it.
+// Remaining is a lease's remaining seconds in a checkpoint.
 type Remaining struct{ ID, Seconds int64 }
 
 // Renew gives a lease its full TTL again and returns it.
 //
-// If reset is true the caller must not acknowledge the renewal before a
-// checkpoint of this lease with 0 has been applied: a former checkpoint says,
-// or may come to say, that less is left, and the next primary would believe it.
+// If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges
+// the renewal. Otherwise the next primary would use an earlier checkpoint with less time.
 //
-// The caller must also confirm that this member still leads core, by a round of
-// heartbeats that began after Renew returned (a reset that was applied will do
-// as well). Only then any other member's Promote comes later than the renewal.
+// The caller must also confirm that this member still leads core, by a round of heartbeats that
+// begins after Renew returns, or by an applied reset. That ensures that any other member's Promote
+// follows the renewal.
 //
-// A lease that has expired but was not handed out yet is renewed like any
-// other: all its keys are still there. One that was handed out by Expired is
-// lost: Renew waits until its revocation is applied, and returns ErrNotFound; or
-// ErrNotPrimary if this member is demoted before, since the next primary may
-// have it alive.
+// A lease whose time is up can be renewed until Expired returns it, because its keys still exist.
+// After that, Renew waits until the revocation is applied and returns ErrNotFound. If this member
+// is demoted first, it returns ErrNotPrimary, because the lease may live on at the next primary.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -37,8 +34,7 @@ func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, e
 	}
 }
 
-// renew is one try of Renew. If it returns a channel the caller has to wait for
-// that and try again.
+// renew is one attempt of Renew. If it returns a channel, the caller must wait on it and retry.
 func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, err error) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -54,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is safe here meanwhile, but a reset that overtakes the
-		// checkpoint in the log would be undone by it.
+		// The lease is renewed here, but a checkpoint in flight would undo a reset that overtook it
+		// in the log.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -65,9 +61,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	return l.ttl, l.remaining > 0 || l.unsettled, nil, nil
 }
 
-// Wait returns nil when Expired or DueCheckpoints has work, at once if it has
-// some already, and else the context's error. It is meant for one caller, the
-// expiry loop:
+// Wait blocks until Expired or DueCheckpoints has work, and returns nil, or until the context ends.
+// It is meant for one caller, the expiry loop:
 //
 //	for le.Wait(ctx) == nil {
 //		for _, id := range le.Expired(limit) {
@@ -108,9 +103,8 @@ func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// Expired hands out the leases that have expired, at most limit of them, those
-// that expired first coming first. Each has to be revoked, and is not handed
-// out again unless RevokeFailed says that it was not.
+// Expired returns up to limit expired leases, oldest first. The caller must revoke each. A lease is
+// returned again only after RevokeFailed.
 func (le *Lessor) Expired(limit int) []int64 {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -132,9 +126,8 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
-// RevokeFailed says that the revocation of a lease that was handed out has
-// failed, or that its outcome is not known. It is handed out again after the
-// RetryInterval; until then it stays expired.
+// RevokeFailed reports that the revocation of an expired lease has failed, or that its outcome is
+// unknown. The lease stays expired, and Expired returns it again after RetryInterval.
 func (le *Lessor) RevokeFailed(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -143,9 +136,9 @@ func (le *Lessor) RevokeFailed(id int64) {
 	}
 }
 
-// DueCheckpoints hands out what is left of the leases whose checkpoint is due.
-// It looks at no more than limit leases, so it may return none although more
-// are due. The caller proposes them in one entry and calls CheckpointDone.
+// DueCheckpoints returns the remaining time of the leases whose checkpoint is due. It examines at
+// most limit leases, so it may return none although more are due. The caller proposes them in one
+// entry and calls CheckpointDone.
 func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -163,10 +156,9 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// It is about to be handed out by Expired. A renewal that comes
-			// before that plans the next checkpoint.
+			// Expired is about to return it. A renewal before that plans the next checkpoint.
 		case left >= l.left():
-			// Renewed since; there is nothing to take away.
+			// It has been renewed, so a checkpoint would not shorten it.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
@@ -176,9 +168,9 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	return due
 }
 
-// CheckpointDone says what has become of leases that DueCheckpoints handed out:
-// err is nil once their checkpoint has been applied here. After an error they
-// are due again after the RetryInterval, with the values of then.
+// CheckpointDone reports the outcome for a batch from DueCheckpoints. err is nil if the checkpoint
+// has been applied here. After an error the leases are due again after RetryInterval, with new
+// values.
 func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -203,8 +195,8 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	}
 }
 
-// planCheckpointLocked plans the next checkpoint of a lease, counted from now,
-// if it lives for long enough to need one, and reports whether it does.
+// planCheckpointLocked plans a lease's next checkpoint, counted from now, if the lease lives long
+// enough to need one. It reports whether it did.
 func (le *Lessor) planCheckpointLocked(l *lease, now time.Duration) bool {
 	if l.due[byExpiry] == forever || l.due[byExpiry]-now <= le.cfg.CheckpointInterval {
 		return false
@@ -228,7 +220,7 @@ func (le *Lessor) nextLocked() time.Duration {
 	return min(expiry, checkpoint)
 }
 
-// kickLocked wakes Wait if something is due earlier than what it sleeps for.
+// kickLocked wakes Wait if something is due before its deadline.
 func (le *Lessor) kickLocked() {
 	if next := le.nextLocked(); next < le.armed {
 		le.armed = next

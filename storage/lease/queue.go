@@ -2,7 +2,7 @@ package lease
 
 import "time"
 
-// The queues that a lease may stand in.
+// The queues of leases.
 const (
 	byExpiry     = iota // to be revoked
 	byCheckpoint        // to be checkpointed
@@ -34,7 +34,7 @@ func (q *queue) first() (*lease, time.Duration) {
 	return q.items[0], q.items[0].due[q.by]
 }
 
-// set puts l in, or moves it, so that it is due at at.
+// set inserts or moves l, so that it is due at the given time.
 func (q *queue) set(l *lease, at time.Duration) {
 	l.due[q.by] = at
 	if l.pos[q.by] < 0 {
@@ -44,7 +44,7 @@ func (q *queue) set(l *lease, at time.Duration) {
 	q.fix(int(l.pos[q.by]))
 }
 
-// remove takes l out if it is in.
+// remove removes l if it is in the queue.
 func (q *queue) remove(l *lease) {
 	i := int(l.pos[q.by])
 	if i < 0 {

@@ -85,22 +85,22 @@ func (t *Transport) newServer() *grpc.Server {
 	return s
 }
 
-// doorkeeper finishes TLS handshakes, and lets handlers find the connection under a
-// stream. It implements gRPC's TransportCredentials.
+// doorkeeper implements gRPC's TransportCredentials. It completes TLS handshakes, and lets handlers
+// find the connection under a stream.
 type doorkeeper struct{ t *Transport }
 
 var _ credentials.TransportCredentials = (*doorkeeper)(nil)
 
-// acceptedConn is what the doorkeeper tells of a connection.
+// acceptedConn is the AuthInfo of an accepted connection.
 type acceptedConn struct {
 	credentials.CommonAuthInfo
 	raw net.Conn
 }
 
-// AuthType names the kind of information.
+// AuthType implements credentials.AuthInfo.
 func (acceptedConn) AuthType() string { return "peer" }
 
-// ServerHandshake makes a connection ready. gRPC has set a deadline.
+// ServerHandshake completes the TLS handshake, if there is one. gRPC has set a deadline.
 func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	inner := c
 	if l, ok := c.(*limitedConn); ok {
@@ -110,7 +110,7 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			// The error has times and ports in it, so all count as one reason.
+			// The error text contains times and ports, so all such errors count as one reason.
 			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
 				d.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))
@@ -123,12 +123,12 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 	return c, info, nil
 }
 
-// ClientHandshake is not for a doorkeeper.
+// ClientHandshake always fails.
 func (*doorkeeper) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return nil, nil, errors.New("peer: the doorkeeper is for servers")
 }
 
-// Info names the protocol.
+// Info implements credentials.TransportCredentials.
 func (*doorkeeper) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
 // Clone returns the doorkeeper itself.
@@ -146,8 +146,8 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit takes the greeting of a stream, and answers it if it is not fine. Then it
-// returns false, or an error if the stream broke.
+// admit reads and checks the greeting of a stream. If it refuses the member, it sends the refusal
+// and returns false. It returns an error if the stream breaks.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
 	timer := t.clock.NewTimer(t.cfg.DialTimeout)
@@ -200,17 +200,17 @@ type inbound struct {
 	ctx context.Context
 	// callsBack reports whether the member understands a request to call back.
 	callsBack bool
-	// finished is closed when nothing of it is passed on any more, replies excepted.
+	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
-	// came are the calls of the frame that is being read; they belong to the reader.
+	// came collects the calls of the frame being read. The reader owns it.
 	came []*Incoming
 
-	// mu guards the fields below. Nothing is taken after it.
+	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// open are the calls that are being handled, bytes those of their payloads.
+	// open holds the calls being handled, and bytes is the size of their payloads.
 	open  map[uint64]*Incoming
 	bytes int
-	// count is the number of calls whose answer the writer has not taken.
+	// count is the number of calls whose answers the writer has not taken yet.
 	count int
 }
 
@@ -229,12 +229,12 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 			member: from,
 			stream: st,
 			cut: func() {
-				// In this order: what a handler returns because its context has ended
-				// is no answer for the caller.
+				// Close first, so that a handler's cancellation error is not sent to the caller as
+				// its answer.
 				_ = raw.Close()
 				cancel()
 			},
-			// No caller waits for more answers, those that it is refused included.
+			// No caller has more calls outstanding, including refused ones.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -253,7 +253,7 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 		return err
 	}
 	if p := t.peer(from); p != nil {
-		p.kick() // It is up.
+		p.kick() // The member is up, so dial it soon.
 	}
 	var writer sync.WaitGroup
 	writer.Go(func() { in.write(in.repliesTaken) })
@@ -264,8 +264,8 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 	return err
 }
 
-// enter makes in the connection from its member, once the one before has ended. It
-// returns false if the Transport is closed.
+// enter registers in as its member's connection, and waits for the previous one to end. It returns
+// false if the Transport is closed.
 func (t *Transport) enter(in *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[in.member]
@@ -287,7 +287,7 @@ func (t *Transport) leave(in *inbound) {
 	}
 }
 
-// take takes what another member sends.
+// take handles a record from the other member.
 func (s *inbound) take(r *record) error {
 	h := s.t.cfg.Handler
 	switch r.kind {
@@ -305,7 +305,7 @@ func (s *inbound) take(r *record) error {
 	return nil
 }
 
-// begin takes a call, if there are not too many.
+// begin accepts a call, or refuses it if there are too many.
 func (s *inbound) begin(r *record) error {
 	c := &Incoming{in: s, id: r.id, method: r.method, payload: r.payload, size: len(r.payload)}
 	c.callContext.Context = s.ctx
@@ -333,7 +333,7 @@ func (s *inbound) begin(r *record) error {
 	return nil
 }
 
-// handOver passes the calls on that a frame has brought.
+// handOver passes the calls of a frame to Config.HandleBatch.
 func (s *inbound) handOver() {
 	if len(s.came) > 0 {
 		s.t.cfg.HandleBatch(s.member, s.came)
@@ -351,13 +351,13 @@ func (s *inbound) cancelCall(id uint64) {
 	}
 }
 
-// handle is run by a worker.
+// handle runs the call's handler, on a worker.
 func (c *Incoming) handle() {
 	reply, err := c.in.t.cfg.Handler.Call(c.make(), c.in.member, c.method, c.payload)
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
-// answer ends a call, and makes the answer that goes to the caller.
+// answer ends a call and returns the record for the caller.
 func (c *Incoming) answer(reply []byte, err error) record {
 	c.end()
 	if err == nil && len(reply) <= MaxPayloadBytes {
@@ -370,7 +370,7 @@ func (c *Incoming) answer(reply []byte, err error) record {
 	return f.record(c.id)
 }
 
-// answer sends the answers to calls that are open.
+// answer sends the answers to open calls.
 func (s *inbound) answer(answers []record) {
 	s.mu.Lock()
 	for i := range answers {
@@ -381,13 +381,13 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // There was no room for the first of them, which may be longer.
+			continue // The first did not fit, but shorter ones may.
 		}
 		if r.kind == recordFailure {
-			s.cut() // The caller will know that it does not know.
+			s.cut() // The caller gets ErrUnknown.
 			continue
 		}
-		// There is no room for the reply's bytes, or no connection any more.
+		// The reply does not fit in the queue, or the connection is closed.
 		_ = s.fail(r.id, failure{class: classUnknown, message: "too many bytes of replies wait"})
 	}
 }
@@ -396,12 +396,12 @@ func (s *inbound) answer(answers []record) {
 func (s *inbound) fail(id uint64, f failure) error {
 	err := s.out.push(f.record(id), false)
 	if err != nil {
-		s.cut() // The caller will know that it does not know.
+		s.cut() // The caller gets ErrUnknown.
 	}
 	return err
 }
 
-// repliesTaken notes that answers are on their way.
+// repliesTaken records that the writer has taken answers.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -412,7 +412,7 @@ func (s *inbound) repliesTaken(batch []record) {
 	}
 }
 
-// limitedListener closes connections that are too many.
+// limitedListener closes connections over the limit.
 type limitedListener struct {
 	net.Listener
 	entrance *entrance.Entrance
@@ -436,8 +436,8 @@ type limitedConn struct {
 	guest *entrance.Guest
 }
 
-// SetDeadline is called by gRPC on what it has accepted: first with the time that the
-// connection has to be set up, then, when that is over, with none.
+// SetDeadline detects the end of the handshake: gRPC sets a deadline on an accepted connection, and
+// clears it once the connection is set up.
 func (c *limitedConn) SetDeadline(t time.Time) error {
 	if t.IsZero() {
 		c.guest.Settle()

@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Ask makes a call of whatever member is at one of the URLs, as nobody: its Handler
-// is told that the call is from member 0. Each URL is tried in turn until one of them
-// has taken the call. The errors are those of Transport.Call.
+// Ask makes an anonymous call to the member at one of the URLs, whose Handler sees it as coming
+// from member 0. It tries the URLs in order until one accepts the call. The errors are those of
+// Transport.Call.
 func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
 	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferPool)}
 	if len(payload) > MaxPayloadBytes {
@@ -39,7 +39,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 	defer l.close()
-	// A ping comes first: what fails before it is answered was not sent.
+	// Ping first, so that a failure to connect is known to have sent nothing.
 	if err := d.reach(ctx, l); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
@@ -71,7 +71,7 @@ func (d *dialer) reach(ctx context.Context, l *link) error {
 	return orContext(ctx, err)
 }
 
-// orContext returns ctx's error if it has ended and that is why err came about.
+// orContext returns ctx's error if that caused err, and err otherwise.
 func orContext(ctx context.Context, err error) error {
 	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded) {
 		return ctx.Err()

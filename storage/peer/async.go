@@ -7,30 +7,29 @@ import (
 	"sync/atomic"
 )
 
-// Members call each other for many requests at once. A goroutine for each would cost as much as
-// the rest. So a caller may be told of the answers that one frame has brought (CallAsync), and a
-// member may take the calls that one frame has brought, and answer those together that are done
-// together (Config.HandleBatch, Answers). On the way they are like any other call.
+// Members make many concurrent calls, and a goroutine for each would double their cost. So a caller
+// can receive the answers of one frame as a batch (CallAsync), and the other side can handle and
+// answer calls in batches (Config.HandleBatch, Answers). On the wire they are ordinary calls.
 
 // AsyncCall is a call whose caller does not wait.
 type AsyncCall struct {
-	// Caller is whose call it is.
+	// Caller is opaque data of the caller.
 	Caller any
 	Method byte
-	// Payload is as that of Transport.Call.
+	// Payload is as in Transport.Call.
 	Payload []byte
 
 	pending pendingCall
 	id      uint64
-	// via is the connection that the call has an id of.
+	// via is the connection on which id is valid.
 	via atomic.Pointer[outbound]
 }
 
-// Outcome is what Transport.Call returns.
-// REQUIRES: Config.Answered was told.
+// Outcome returns the result as Transport.Call would. REQUIRES: Config.Answered has received the
+// call.
 func (c *AsyncCall) Outcome() (reply []byte, err error) { return c.pending.reply, c.pending.err }
 
-// CallAsync makes calls of a member that go together. Config.Answered is told of the outcomes, maybe
+// CallAsync sends a batch of calls to a member. Config.Answered receives the outcomes, possibly
 // before CallAsync returns.
 func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	s := t.session(to)
@@ -62,7 +61,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	if len(records) > 0 {
 		queued, err := s.out.pushAll(records)
 		for _, r := range records[queued:] {
-			// If it is not there, the connection was lost, and has answered it.
+			// If the call is gone, the loss of the connection has already failed it.
 			if c := s.calls.remove(r.id); c != nil {
 				fail(c.later, notSent(err))
 			}
@@ -71,8 +70,8 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	t.answered(failed)
 }
 
-// GiveUp ends a call whose outcome nobody waits for any more. If it was not answered yet, the other
-// side is told that, and Config.Answered is not.
+// GiveUp cancels a call. If it is not answered yet, the other side is notified, and Config.Answered
+// does not receive it.
 func (c *AsyncCall) GiveUp() {
 	s := c.via.Load()
 	if s == nil || s.calls.remove(c.id) == nil {
@@ -97,21 +96,20 @@ type Incoming struct {
 	size    int
 }
 
-// Context ends when the caller gives up or is not reachable.
+// Context returns a context that ends when the caller gives up or becomes unreachable.
 func (c *Incoming) Context() context.Context { return &c.callContext }
 
-// Method is what is asked for.
+// Method returns the call's method.
 func (c *Incoming) Method() byte { return c.method }
 
-// Payload is the handler's.
+// Payload returns the call's payload, which the handler owns.
 func (c *Incoming) Payload() []byte { return c.payload }
 
-// Serve has Handler.Call answer a call that Config.HandleBatch was given, on a goroutine of its own.
-// REQUIRES: it was not answered.
+// Serve passes a call from Config.HandleBatch to Handler.Call, on a worker goroutine. REQUIRES: the
+// call is not answered.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
-// Answers gathers answers to calls that Config.HandleBatch was given, and sends them together. It is
-// for one goroutine.
+// Answers batches the answers to calls from Config.HandleBatch. It is not safe for concurrent use.
 type Answers struct{ of []answersTo }
 
 type answersTo struct {
@@ -119,7 +117,7 @@ type answersTo struct {
 	records []record
 }
 
-// Add answers a call as Handler.Call does by what it returns.
+// Add answers a call. reply and err are as the results of Handler.Call.
 func (a *Answers) Add(c *Incoming, reply []byte, err error) {
 	r := c.answer(reply, err)
 	for i := range a.of {
@@ -131,7 +129,7 @@ func (a *Answers) Add(c *Incoming, reply []byte, err error) {
 	a.of = append(a.of, answersTo{c.in, []record{r}})
 }
 
-// Send sends the answers. It does not wait for anybody.
+// Send queues the answers. It does not block.
 func (a *Answers) Send() {
 	for _, to := range a.of {
 		to.in.answer(to.records)
@@ -139,14 +137,14 @@ func (a *Answers) Send() {
 	a.of = nil
 }
 
-// callContext is the context of a call that another member has made. It makes nothing before
-// somebody asks for its end: most calls are answered before that.
+// callContext is the context of an incoming call. It allocates lazily, because most calls are
+// answered before anything waits on Done.
 type callContext struct {
 	// Context is the connection's.
 	context.Context //nolint:containedctx // It is one.
 	gone            atomic.Bool
 
-	// mu guards the fields below. The locks of contexts may be taken after it.
+	// mu guards the fields below. The locks of contexts may be taken while it is held.
 	mu     sync.Mutex
 	whole  context.Context //nolint:containedctx // As above.
 	cancel context.CancelFunc
@@ -163,7 +161,7 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.make().Done() }
 
-// make returns a context of package context that ends with this one: what is made of that needs no
+// make returns a standard context that ends with this one. Contexts derived from it need no
 // goroutine.
 func (x *callContext) make() context.Context {
 	x.mu.Lock()

@@ -11,11 +11,11 @@ import (
 	"time"
 )
 
-// A member may be unable to dial another one that can dial it: a firewall or a NAT is in between, a name
-// does not resolve yet, or its certificate lacks the address that it connects from. It then asks the other
-// member to call back. On that connection the two swap roles, and go on as if the asking member had dialed.
+// A member may be unable to dial another one that can dial it: a firewall or a NAT is in between, a name does not
+// resolve yet, or its certificate lacks the address that it connects from. It then asks the other member to call back.
+// On that connection the two swap roles, and continue as if the asking member had dialed.
 
-// callbackURL stands for the URL of a callback, also in the log.
+// callbackURL is the placeholder URL of a callback, also in the log.
 const callbackURL = "(callback)"
 
 var errNoCallback = errors.New("peer: the member does not call back")
@@ -35,7 +35,7 @@ func (c *callback) close() {
 	c.release()
 }
 
-// watch has nothing to do: gRPC's keepalive watches accepted connections.
+// watch does nothing, because gRPC's keepalive watches accepted connections.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
 // askForCallback returns a greeted stream of a method, within the dial timeout. The stream ends with ctx.
@@ -87,7 +87,7 @@ func (t *Transport) takeCallback(st stream, raw net.Conn) error {
 	select {
 	case p.callbacks <- &callback{st, raw, sync.OnceFunc(func() { close(released) })}:
 		<-released
-	case <-limit.Done(): // It has come too late.
+	case <-limit.Done(): // Nothing is waiting for the callback any more.
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func (p *peer) serveCallback() error {
 	default:
 		err = ErrProtocol
 	}
-	// The last answer may still be on its way. The other side ends the stream when it has that.
+	// The last answer may still be in flight. The other side ends the stream when it has received it.
 	for err == nil && st.RecvMsg(&m) == nil {
 		m.free()
 	}

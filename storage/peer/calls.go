@@ -6,10 +6,10 @@ import (
 	"sync"
 )
 
-// pendingCall is a call at its caller.
+// pendingCall is the caller's side of a call.
 type pendingCall struct {
-	// done has room for one, and gets one when reply and err are set. A call whose caller does not
-	// wait has later instead.
+	// done has a buffer of one, and is signaled when reply and err are set. An asynchronous call
+	// has later instead.
 	done  chan struct{}
 	later *AsyncCall
 	reply []byte
@@ -17,8 +17,8 @@ type pendingCall struct {
 	// method is set before the call enters the table.
 	method byte
 
-	// sent says that the writer has taken the call, withdrawn that it shall not.
-	// The outbox's lock guards them.
+	// sent is set once the writer has taken the call, and withdrawn if it must not. The outbox's
+	// lock guards both.
 	sent, withdrawn bool
 }
 
@@ -31,17 +31,16 @@ func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
 	return later
 }
 
-// callTable gives the calls of a connection their ids. An id is the number of a slot
-// and how often that was used, so that a reply that comes too late finds nobody.
+// callTable assigns IDs to the calls of a connection. An ID combines a slot with its use count, so
+// that a late reply matches no call.
 type callTable struct {
-	// max bounds the calls at once; it is not greater than 1 << slotBits.
+	// max limits the concurrent calls. It is at most 1 << slotBits.
 	max int
 
-	// mu guards the fields below. Nothing is taken after it.
+	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
 	slots []callSlot
-	// free are the slots without a call. The last one is used first, so that there
-	// are no more slots than there ever were calls at once.
+	// free is a stack of unused slots, so the table grows only to the peak number of calls.
 	free   []uint32
 	closed bool
 }
@@ -75,8 +74,8 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	return s.uses<<slotBits | uint64(slot), nil
 }
 
-// remove returns the call with the id, and nil if it is not there any more. Whoever
-// has removed a call has to answer it.
+// remove removes and returns the call with the ID, or nil if it is gone. The caller must then
+// finish the call.
 func (t *callTable) remove(id uint64) *pendingCall {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,8 +106,8 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close answers all calls, and returns those whose callers do not wait. REQUIRES: the outbox is
-// closed, so that what is sent does not change any more.
+// close fails all calls, and returns the asynchronous ones. REQUIRES: the outbox is closed, so that
+// no call's sent flag changes.
 func (t *callTable) close(cause error) (later []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -138,7 +137,7 @@ func (t *callTable) len() int {
 	return len(t.slots) - len(t.free)
 }
 
-// callPool has the calls that nothing refers to any more.
+// callPool recycles pendingCalls.
 type callPool struct{ pool sync.Pool }
 
 func (p *callPool) get() *pendingCall {
@@ -148,7 +147,7 @@ func (p *callPool) get() *pendingCall {
 	return &pendingCall{done: make(chan struct{}, 1)}
 }
 
-// put takes a call back. REQUIRES: it is neither in the table nor in the queue.
+// put recycles a call. REQUIRES: it is neither in the table nor in the queue.
 func (p *callPool) put(c *pendingCall) {
 	*c = pendingCall{done: c.done}
 	p.pool.Put(c)
@@ -167,7 +166,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 	}
 	if err := s.out.push(record{kind: recordCall, method: method, id: id, payload: payload, call: c}, false); err != nil {
 		if s.calls.remove(id) == nil {
-			<-c.done // The connection was lost, and answers it.
+			<-c.done // The loss of the connection fails the call.
 		}
 		s.t.calls.put(c)
 		return nil, notSent(err)
@@ -178,7 +177,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 		if s.calls.remove(id) != nil {
 			return nil, fmt.Errorf("%w: %w", s.retract(id, c), ctx.Err())
 		}
-		<-c.done // The answer is there, or as good as.
+		<-c.done // The answer is being delivered.
 	}
 	reply, err := c.reply, c.err
 	if !c.withdrawn { // The queue still refers to a withdrawn call.
@@ -209,7 +208,7 @@ func (s *outbound) abandon(matches func(method byte) bool) {
 	s.t.answered(later)
 }
 
-// notSent says to a caller why its call was not queued.
+// notSent converts an error of the queue or the table for the caller.
 func notSent(err error) error {
 	if err == errFull { //nolint:errorlint // It is ours, and never wrapped.
 		return ErrBusy
@@ -217,7 +216,7 @@ func notSent(err error) error {
 	return fmt.Errorf("%w: %w", ErrNotSent, err)
 }
 
-// answered gives a call its answer. One that was given up has none to give to.
+// answered delivers an answer to its call, unless the caller has given up.
 func (s *outbound) answered(r *record) {
 	c := s.calls.remove(r.id)
 	if c == nil {

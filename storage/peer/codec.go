@@ -9,14 +9,14 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// message is what goes through gRPC: bytes as they are.
+// message is an opaque gRPC message.
 type message struct {
-	// buffers hold a reference of the message each. Sending consumes them; who has
-	// received them frees them.
+	// The message holds one reference to each buffer. Sending consumes the references; a receiver
+	// must free them.
 	buffers mem.BufferSlice
 }
 
-// outgoing returns a message of b, which must not be changed any more.
+// outgoing wraps b, which must not be modified afterwards.
 func outgoing(b []byte) *message {
 	return &message{buffers: mem.BufferSlice{mem.SliceBuffer(b)}}
 }
@@ -34,15 +34,15 @@ func (m *message) free() {
 	m.buffers = m.buffers[:0]
 }
 
-// codec passes messages on.
+// codec passes messages through unchanged.
 type codec struct{}
 
 var _ encoding.CodecV2 = codec{}
 
-// Name is the content subtype.
+// Name returns the content subtype.
 func (codec) Name() string { return "pebbledash-peer" }
 
-// Marshal gives gRPC the references.
+// Marshal passes the message's references to gRPC.
 func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*message)
 	if !ok {
@@ -51,7 +51,7 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.buffers, nil
 }
 
-// Unmarshal takes references of its own; data and its array are gRPC's.
+// Unmarshal takes its own references, because gRPC owns data and its array.
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {
@@ -62,22 +62,22 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return nil
 }
 
-// minPooled and maxPooled are the least and the greatest size of pooled buffers, as
-// powers of two. gRPC gives no smaller ones back, and larger ones are rare.
+// minPooled and maxPooled are the binary logarithms of the smallest and the largest pooled size.
+// gRPC does not return smaller buffers, and larger ones are rare.
 const (
 	minPooled = 11
 	maxPooled = 21
 )
 
-// bufferPool keeps buffers in tiers of powers of two. Unlike gRPC's own it does not
-// clear what it gives out: whoever takes a buffer fills it before it is read.
+// bufferPool keeps buffers in tiers of powers of two. Unlike gRPC's pool it does not zero them,
+// because every user overwrites its buffer.
 type bufferPool struct {
 	tiers [maxPooled + 1]sync.Pool
 }
 
 var _ mem.BufferPool = (*bufferPool)(nil)
 
-// Get returns a buffer of that length, with anything in it.
+// Get returns a buffer of the given length, with undefined contents.
 func (p *bufferPool) Get(length int) *[]byte {
 	tier := bits.Len(uint(max(length, 1) - 1))
 	if tier < minPooled || tier > maxPooled {

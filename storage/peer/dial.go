@@ -22,12 +22,11 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are how much may be on the way, and so what the
-	// other side can make us hold of a stream and of a connection. They stand
-	// still, where gRPC would send pings to estimate what is right.
+	// streamWindow and connWindow are the flow control windows, which limit what the other side can
+	// make us buffer. They are static, which saves the pings with which gRPC would size them.
 	streamWindow = 2 << 20
 	connWindow   = 4 << 20
-	// ioBuffer is the size of the buffers before the system calls.
+	// ioBuffer is the size of gRPC's read and write buffers.
 	ioBuffer = 64 << 10
 )
 
@@ -40,10 +39,10 @@ const (
 	pingMethod     = "/" + serviceName + "/Ping"
 )
 
-// Origin says how a member presents itself when it connects to another.
+// Origin configures a member's outgoing connections.
 type Origin struct {
-	// TLS returns the configuration of one connection to an https URL. Without a ServerName
-	// the URL's host is taken. May be nil.
+	// TLS, if set, returns the configuration for one connection to an https URL. ServerName
+	// defaults to the URL's host.
 	TLS func() *tls.Config
 	// Addr is the source address of TCP connections. If it is zero, the system chooses one.
 	Addr netip.Addr
@@ -73,13 +72,13 @@ type link struct {
 	cancel context.CancelFunc
 	// conn is the connection, below TLS, once there is one.
 	conn atomic.Pointer[meter]
-	// refused says that nobody listens.
+	// refused is set if nothing listens at the address.
 	refused atomic.Bool
-	// failed is why the handshake of TLS has failed.
+	// failed is the error of the TLS handshake.
 	failed atomic.Pointer[error]
 }
 
-// meter counts what is read from a connection.
+// meter counts the bytes read from a connection.
 type meter struct {
 	net.Conn
 	read atomic.Int64
@@ -93,7 +92,7 @@ func (m *meter) Read(b []byte) (int, error) {
 
 func isSecure(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
-// open returns a link to what is at a URL. It connects when it is used first.
+// open returns a link to a URL. The link connects on first use.
 func (d *dialer) open(rawURL string) (*link, error) {
 	u, err := url.Parse(rawURL)
 	if err != nil {
@@ -102,7 +101,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	var config *tls.Config
 	network, address := "tcp", u.Host
 	if u.Scheme == "unix" || u.Scheme == "unixs" {
-		network, address = "unix", u.Host+u.Path // as whoever listens there writes it
+		network, address = "unix", u.Host+u.Path // the same path that the listener uses
 	}
 	secure := isSecure(u)
 	switch {
@@ -152,7 +151,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		return t, nil
 	}
 	l.cc, err = grpc.NewClient("passthrough:///"+cmp.Or(u.Host, "localhost"),
-		// TLS is ours: gRPC's would insist on a server that negotiates protocols.
+		// connect handles TLS, because gRPC's credentials would require ALPN from the server.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(connect),
 		grpc.WithNoProxy(),
@@ -179,8 +178,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	return l, nil
 }
 
-// cut ends the stream and closes the connection under TLS and gRPC, which would wait
-// for what has not been written.
+// cut ends the stream and closes the raw connection. Closing TLS or gRPC would wait for unwritten
+// data.
 func (l *link) cut() {
 	l.cancel()
 	if c := l.conn.Load(); c != nil {
@@ -233,14 +232,13 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 	return s, h.say(s)
 }
 
-// unreachableError says that nobody listens at a URL.
+// unreachableError means that nothing listens at a URL.
 type unreachableError struct{ error }
 
 func (e *unreachableError) Unwrap() error { return e.error }
 
-// watch pings the other side, and cuts the connection when nothing has come from it
-// for some pings. Anything that comes is a sign of life, for a long message in front
-// of the answer would hold that up.
+// watch pings the other side, and cuts the connection after several pings without any input. Any
+// input counts as a sign of life, because a long message may delay the answer to a ping.
 func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
 	c := cfg.Clock
 	ticker := c.NewTicker(cfg.PingInterval)
@@ -254,7 +252,7 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 	)
 	defer func() {
 		cancel()
-		pinging <- struct{}{} // The last ping has come back.
+		pinging <- struct{}{} // Wait for the last ping.
 	}()
 	for {
 		select {
@@ -277,8 +275,7 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 		case now != last:
 			last, silent = now, 0
 		default:
-			// Ticks are counted and not time, which also passes when it is we who
-			// were stopped.
+			// Count ticks, not time, which also passes while this process is stopped.
 			if silent++; silent >= cfg.silentPings() {
 				l.cut()
 				return

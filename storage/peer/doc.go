@@ -1,21 +1,21 @@
 // Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
-// and their replies, notices of which only the newest counts, and snapshots. It does not know their
-// meaning. storage/member passes bytes to it, and receives those of others through a Handler.
+// and their replies, notices of which only the newest counts, and snapshots. The bytes are opaque
+// to it. storage/member passes bytes to it, and receives those of others through a Handler.
 //
 // Each member connects to each other one, so there are two connections between two members. A
 // member sends its messages, and receives the replies to its calls, over the connection that it
-// made. All groups share it. A snapshot has a connection of its own, so that nothing waits behind
-// it. A member that can't dial another asks that one to dial for it (callback.go).
+// made. All groups share it. A snapshot has a connection of its own, so that it delays nothing
+// else. A member that cannot dial another asks the other to call back (callback.go).
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
 //	   Call ──────────▶                                       └▶ workers ─▶ Handler.Call
 //	   reply ◀──────────────────── reader ◀══ stream ══ writer ◀─ outbox ◀───┘
 //
-// A stream carries frames. A frame holds everything that was waiting when the writer came, up to
-// about a MiB. Below are gRPC, HTTP/2, and TLS if the URL begins with https.
+// A stream carries frames. A frame holds all records that were queued when the writer ran, up to
+// about a MiB. The streams run over gRPC, with TLS if the URL begins with https.
 //
-// The calls of one frame may also be handled together, without workers, and so may its replies
+// The calls of one frame, and their replies, may also be handled as a batch, without workers
 // (async.go).
 //
 // # Invariants
@@ -27,13 +27,13 @@
 //     old one after that has been read to its end.
 //  3. The other side has not handled, and will not handle, a call that failed with ErrNotSent or
 //     ErrBusy. A call that failed with ErrUnknown may have been handled, or may still be.
-//  4. The context of a call that a Handler answers ends when the caller gives up or is not
-//     reachable.
-//  5. Everything received is bounded: its size before it is read, and the number of calls,
-//     snapshots and connections.
+//  4. The context of a call that a Handler serves ends when the caller gives up or becomes
+//     unreachable.
+//  5. All input is limited: its size before it is read, and the number of calls, snapshots and
+//     connections.
 //
 // All methods of a Transport may be called concurrently; call Serve once. The methods of a Handler
-// are called concurrently, unless they say otherwise.
+// are called concurrently, unless noted.
 //
 // # The protocol
 //
@@ -50,13 +50,13 @@
 //	         6 failure   id, class byte, code byte, length, message
 //	         7 call back (since version 2)
 //
-// The dialing side sends 1 to 4, the other side 5 to 7. All streams begin with the greeting,
-// one message of each side:
+// The dialing side sends 1 to 4, the other side 5 to 7. All streams begin with the greeting, one
+// message from each side:
 //
 //	hello    newest and oldest version: a byte each; cluster, sender, receiver:
-//	         8 bytes each; optionally Config.FirstState, behind 2 bytes of length
+//	         8 bytes each; optionally Config.FirstState, after 2 bytes of length
 //	welcome  0, version byte, cluster, member: 8 bytes each
-//	refusal  why byte (not 0), code byte, message
+//	refusal  class byte (not 0), code byte, message
 //
 // Method Snapshot, a stream, after the greeting; the last message is the receiver's:
 //

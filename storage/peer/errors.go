@@ -6,23 +6,20 @@ import (
 )
 
 var (
-	// ErrNotSent says that a call or a snapshot has not reached the other member
-	// and will not.
+	// ErrNotSent means that a call or a snapshot has not reached the other member and will not.
 	ErrNotSent = errors.New("peer: not sent")
-	// ErrUnknown says that the connection was lost, or that the caller gave up,
-	// after something may have been sent. Whether it took effect is not known.
+	// ErrUnknown means that the connection was lost, or the caller gave up, after the call may have
+	// been sent. It may or may not take effect.
 	ErrUnknown = errors.New("peer: sent, but the outcome is not known")
-	// ErrBusy says that too many calls, or too many bytes, are under way. This one
-	// was not handled.
+	// ErrBusy means that too many calls or bytes are in flight. The call was not handled.
 	ErrBusy = errors.New("peer: too many calls")
-	// ErrClusterMismatch says that the other side is of another cluster.
+	// ErrClusterMismatch means that the other side belongs to another cluster.
 	ErrClusterMismatch = errors.New("peer: the member is of another cluster")
-	// ErrMemberMismatch says that at a member's URL there is another one.
+	// ErrMemberMismatch means that a different member answers at a member's URL.
 	ErrMemberMismatch = errors.New("peer: another member is at this URL")
-	// ErrVersionMismatch says that two members have no version of the protocol in
-	// common.
+	// ErrVersionMismatch means that two members have no protocol version in common.
 	ErrVersionMismatch = errors.New("peer: no version of the protocol in common")
-	// ErrProtocol says that the other side does not keep to the protocol.
+	// ErrProtocol means that the other side has violated the protocol.
 	ErrProtocol = errors.New("peer: the protocol was violated")
 
 	errFull   = errors.New("peer: the queue is full")
@@ -50,16 +47,16 @@ const (
 	classVersion = 6
 )
 
-// maxMessage bounds the text of an error on its way.
+// maxMessage limits the text of an error on the wire.
 const maxMessage = 4 << 10
 
-// failure is an error in the form in which it travels.
+// failure is the wire form of an error.
 type failure struct {
 	class, code byte
 	message     string
 }
 
-// failureOf translates what a Handler returned.
+// failureOf converts a Handler's error to its wire form.
 func failureOf(err error) failure {
 	var remote *RemoteError
 	f := failure{class: classRemote}
@@ -75,7 +72,7 @@ func failureOf(err error) failure {
 	return f
 }
 
-// err translates what the other side said.
+// err converts a received failure to an error.
 func (f failure) err() error {
 	switch f.class {
 	case classRemote:
@@ -95,7 +92,7 @@ func (f failure) err() error {
 	}
 }
 
-// record is f as the answer to a call.
+// record returns f as the answer to a call.
 func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Bounds of what goes over a stream.
+// Limits on the data of a stream.
 const (
 	// MaxPayloadBytes bounds one payload: of a raft message, a call, a reply, or one
 	// chunk of a snapshot.
@@ -17,13 +17,13 @@ const (
 	MaxNoticeBytes = 1 << 20
 	// maxFrameBytes bounds a frame, unless one payload alone is larger.
 	maxFrameBytes = 1 << 20
-	// maxMessageBytes bounds what gRPC lets in.
+	// maxMessageBytes limits the size of a gRPC message.
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
-	// maxRecordHead is the most that a record takes besides its payload: the kind,
-	// an id, two bytes, and a length.
+	// maxRecordHead is the maximum size of a record without its payload: the kind, an ID, two
+	// bytes, and a length.
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
-	// copyBelow is the size up to which a payload is copied into the frame. Larger
-	// ones are sent from where they are.
+	// copyBelow is the size below which a payload is copied into the frame. Larger ones are sent by
+	// reference.
 	copyBelow = 8 << 10
 )
 
@@ -38,21 +38,21 @@ const (
 	recordCallBack = 7
 )
 
-// record is one thing in a frame, or in the queue for it.
+// record is one item of a frame.
 type record struct {
 	kind byte
-	// method is a call's, and a failure's class.
+	// method is the method of a call, or the class of a failure.
 	method byte
-	// code is a failure's.
+	// code is the code of a failure.
 	code byte
-	// id is a call's, or the group of a raft message.
+	// id is the ID of a call, or the group of a raft message.
 	id      uint64
 	payload []byte
-	// call is the caller's side of a call, as long as it is queued.
+	// call is the caller's side of a call, while it is queued.
 	call *pendingCall
 }
 
-// size is about what a record takes in a frame.
+// size returns an upper bound of the record's encoded size.
 func (r *record) size() int { return maxRecordHead + len(r.payload) }
 
 func (r *record) appendHead(b []byte) []byte {
@@ -73,7 +73,7 @@ func (r *record) appendHead(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(len(r.payload)))
 }
 
-// encode makes a frame of records, of which there is one at least.
+// encode builds a frame from one or more records.
 func encode(records []record, pool *bufferPool) mem.BufferSlice {
 	small, large := 0, 0
 	for i := range records {
@@ -94,7 +94,7 @@ func encode(records []record, pool *bufferPool) mem.BufferSlice {
 		return mem.BufferSlice{mem.NewBuffer(buf, pool)}
 	}
 
-	// Between the large payloads stand parts of the buffer.
+	// The frame alternates between slices of the buffer and the large payloads.
 	ends := make([]int, 0, large)
 	for i := range records {
 		b = records[i].appendHead(b)
@@ -121,11 +121,10 @@ func encode(records []record, pool *bufferPool) mem.BufferSlice {
 	return frame
 }
 
-// decoder reads the records of a received frame. After a mistake there are no more.
+// decoder reads the records of a received frame. It stops at the first error.
 type decoder struct {
 	rest mem.BufferSlice
-	// cur is what has not been read of the buffer before rest, left what has not
-	// been read of the frame.
+	// cur is the unread part of the buffer before rest. left counts the unread bytes of the frame.
 	cur  []byte
 	left int
 	// block is memory for the next small payloads.
@@ -133,8 +132,8 @@ type decoder struct {
 	err   error
 }
 
-// blockBytes is the size of the blocks that small payloads are cut from, and so
-// what one that is kept can keep from being freed; smallBytes is what is small.
+// Payloads up to smallBytes are allocated from blocks of blockBytes. A retained payload pins its
+// block.
 const (
 	blockBytes = 8 << 10
 	smallBytes = 1 << 10
@@ -145,8 +144,7 @@ func (d *decoder) begin(m *message) {
 	d.rest, d.cur, d.left, d.err = m.buffers, nil, m.buffers.Len(), nil
 }
 
-// next reads one record into r and says whether there was one. The payload is the
-// caller's.
+// next reads a record into r and reports whether there was one. The caller owns the payload.
 func (d *decoder) next(r *record) bool {
 	if d.left == 0 || d.err != nil {
 		return false
@@ -183,8 +181,7 @@ func (d *decoder) fail(what string) {
 	d.rest, d.cur, d.left = nil, nil, 0
 }
 
-// fill moves on to the next buffer if the one before has been read.
-// REQUIRES: left > 0.
+// fill advances to the next buffer if the current one is exhausted. REQUIRES: left > 0.
 func (d *decoder) fill() {
 	for len(d.cur) == 0 {
 		d.cur, d.rest = d.rest[0].ReadOnlyData(), d.rest[1:]

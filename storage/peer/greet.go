@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// version is the newest version of the protocol, oldestVersion the oldest, that this
-// code speaks.
+// version and oldestVersion are the newest and the oldest supported version of the protocol.
 const (
 	version       = 2
 	oldestVersion = 1
@@ -18,11 +17,11 @@ const (
 const wrongClusterRemedy = "if one of the two is new and has never served clients, stop it, correct its --initial-cluster, " +
 	"--initial-cluster-token and --initial-cluster-state, and delete its data directory, which keeps the flags of the first start"
 
-// hello is what the dialing side says first.
+// hello is the dialing side's first message.
 type hello struct {
 	newest, oldest    byte
 	cluster, from, to uint64
-	// firstState is Config.FirstState. Unless it is empty it follows the rest, behind two bytes of length.
+	// firstState is Config.FirstState. If it is not empty, it comes last, after two bytes of length.
 	firstState string
 }
 
@@ -44,7 +43,7 @@ func (h hello) encode() []byte {
 }
 
 func decodeHello(b []byte) (hello, error) {
-	// A newer version may say more.
+	// A newer version may append fields.
 	if len(b) < helloBytes {
 		return hello{}, fmt.Errorf("%w: a greeting of %d bytes", ErrProtocol, len(b))
 	}
@@ -62,7 +61,7 @@ func decodeHello(b []byte) (hello, error) {
 	}, nil
 }
 
-// check says why a member that greets so may not come in, if it may not.
+// check returns the reason to refuse a greeting, or nil.
 func (h hello) check(cluster, member uint64) *failure {
 	refuse := func(class byte, format string, args ...any) *failure {
 		return &failure{class: class, message: fmt.Sprintf(format, args...)}
@@ -81,7 +80,7 @@ func (h hello) check(cluster, member uint64) *failure {
 	}
 }
 
-// welcome makes the answer to a greeting that is fine.
+// welcome returns the answer to an accepted greeting.
 func (h hello) welcome() []byte {
 	b := make([]byte, 0, welcomeBytes)
 	b = append(b, classNone, min(version, h.newest))
@@ -101,8 +100,7 @@ func (h hello) say(s stream) error {
 	return h.checkAnswer(m.take())
 }
 
-// checkAnswer returns why the other side did not take our greeting, or is not who we
-// look for.
+// checkAnswer returns an error if the other side refused the greeting, or is not the expected member.
 func (h hello) checkAnswer(b []byte) error {
 	b, err := answer(b)
 	if err != nil {
@@ -123,7 +121,7 @@ func (h hello) checkAnswer(b []byte) error {
 	return nil
 }
 
-// refusedError is what the other side says when it does not take a connection.
+// refusedError is the other side's reason for refusing a connection.
 type refusedError struct{ error }
 
 func (e *refusedError) Unwrap() error { return e.error }

@@ -8,10 +8,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// formatID writes an id as etcd does in labels and logs.
+// formatID formats an ID as etcd does in labels and logs.
 func formatID(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// metrics are etcd's, under etcd's names, and how full the queues are.
+// metrics holds etcd's peer metrics, under etcd's names, and our own.
 type metrics struct {
 	local string
 
@@ -104,10 +104,10 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 	return m
 }
 
-// fullness collects how full the queues are when somebody asks.
+// fullness reports the lengths of the queues at scrape time.
 type fullness struct {
 	t *Transport
-	// mu lets one collect at a time. The locks of what is asked are taken after it.
+	// mu serializes Collect. The locks of the call tables may be taken while it is held.
 	mu                    sync.Mutex
 	bytes, records, calls *prometheus.GaugeVec
 }

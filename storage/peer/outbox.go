@@ -8,42 +8,41 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox is what waits for one stream's writer: records in their order, and the
-// newest notice, which has a place among them.
+// outbox is the queue of one stream's writer. It holds records in order, and the newest notice with
+// its position among them.
 type outbox struct {
-	// The bounds do not hold for the only record in the queue, nor for cancels, and
-	// that of bytes not for failures: those are few and small.
+	// The limits do not apply to the first record in the queue or to cancels, and maxBytes does not
+	// apply to failures. Those are few and small.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
-	// timer fires when records that may wait have waited enough. The writer alone
-	// receives from it.
+	// timer fires when lazy records have waited for lazyDelay. Only the writer receives from it.
 	timer clock.Timer
-	// wake has room for one: whoever finds the writer idle, wakes it.
+	// wake wakes the idle writer. It has a buffer of one.
 	wake chan struct{}
 
-	// bytes and messages are what is queued. They are written under mu.
+	// bytes and messages measure the queue. They are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below, and sent and withdrawn of the calls in the
-	// queue. Nothing but a manual clock's lock is taken after it.
+	// mu guards the fields below, and sent and withdrawn of the calls in the queue. Only a manual
+	// clock's lock may be taken while it is held.
 	mu sync.Mutex
-	// queue[head:] is what waits.
+	// queue[head:] holds the queued records.
 	queue []record
 	head  int
-	// pushed and taken count the records that ever came and went.
+	// pushed and taken count all records that have entered and left the queue.
 	pushed, taken uint64
-	// first is the notice that goes out next. It keeps its place once a frame was
-	// filled before its turn came, so that a stream of newer ones does not put it
-	// off for ever; they replace second then.
+	// first is the next notice to send, and a newer notice normally replaces it. Once a frame has
+	// gone out without it (passedOver), it keeps its position and newer notices replace second.
+	// Otherwise a stream of notices could postpone it forever.
 	first, second notice
 	passedOver    bool
-	// urgent says that there is something that does not wait for company, armed
-	// that timer runs for what does.
+	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
+	// records.
 	urgent, armed bool
 	idle, closed  bool
 }
 
-// notice is a notice that has not been sent, and behind how many records it goes.
+// notice is an unsent notice. It follows the first after records.
 type notice struct {
 	payload []byte
 	after   uint64
@@ -62,8 +61,8 @@ func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock
 	return o
 }
 
-// push queues r, if there is room. With lazy it may wait for company. It returns
-// errFull or errClosed, and then has not kept r.
+// push queues r, or returns errFull or errClosed. A lazy record may wait for others to share its
+// frame.
 func (o *outbox) push(r record, lazy bool) error {
 	size := int64(r.size())
 	o.mu.Lock()
@@ -88,8 +87,8 @@ func (o *outbox) push(r record, lazy bool) error {
 	return nil
 }
 
-// pushAll queues records in their order, as many as there is room for, and returns how many they
-// were. If not all, the error is errFull or errClosed.
+// pushAll queues as many records as fit, in order, and returns their number. If that is not all,
+// the error is errFull or errClosed.
 func (o *outbox) pushAll(rs []record) (queued int, err error) {
 	o.mu.Lock()
 	if o.closed {
@@ -120,8 +119,8 @@ func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	return n < int64(o.maxMessages) && (r.kind == recordFailure || o.bytes.Load()+size <= int64(o.maxBytes))
 }
 
-// pushLocked queues r. If half of the array is behind head, what waits is moved to
-// its beginning instead of into a larger one.
+// pushLocked queues r. If more than half of a full array is consumed, it compacts the array instead
+// of growing it.
 func (o *outbox) pushLocked(r record, size int64) {
 	if len(o.queue) == cap(o.queue) && o.head > len(o.queue)/2 {
 		n := copy(o.queue, o.queue[o.head:])
@@ -134,7 +133,7 @@ func (o *outbox) pushLocked(r record, size int64) {
 	o.bytes.Add(size)
 }
 
-// unlockAndWake releases mu and lets the writer take what is there.
+// unlockAndWake releases mu and wakes the writer.
 func (o *outbox) unlockAndWake() {
 	wake := o.idle
 	o.urgent, o.idle = true, false
@@ -147,8 +146,7 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a notice behind everything that is queued now, in place of one that
-// has not been sent.
+// notify queues a notice after all queued records. It replaces an unsent one.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -165,8 +163,7 @@ func (o *outbox) notify(payload []byte) error {
 	return nil
 }
 
-// withdraw takes a call back that its caller has given up, and says whether it was
-// still in the queue.
+// withdraw removes an abandoned call, and reports whether it was still queued.
 func (o *outbox) withdraw(c *pendingCall) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -244,7 +241,7 @@ func (o *outbox) take(batch []record) []record {
 	return batch
 }
 
-// takeNoticeLocked returns the notice whose turn has come.
+// takeNoticeLocked returns the notice that is due, if any.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.second.there && o.second.after <= o.taken:

@@ -20,11 +20,11 @@ type peer struct {
 	id      uint64
 	log     *slog.Logger
 	dropped prometheus.Counter
-	// complaints bounds what is logged of messages that are dropped.
+	// complaints throttles the log lines about dropped messages.
 	complaints throttle.Throttle
 	ctx        context.Context
 	cancel     context.CancelFunc
-	// kicked has room for one, and shortens a pause between two attempts.
+	// kicked shortens the pause between two attempts to connect. It has a buffer of one.
 	kicked chan struct{}
 	// callbacks passes a callback of the member to a goroutine that has asked for one.
 	callbacks chan *callback
@@ -34,14 +34,14 @@ type peer struct {
 	// session is the connection, nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
 
-	// mu guards the fields below. The outbox's lock may be taken after it.
+	// mu guards the fields below. The outbox's lock may be taken while it is held.
 	mu   sync.Mutex
 	urls []string
 	// notice waits for a connection.
 	notice notice
 
-	// failures has why the last attempt failed at each URL, so that the log does not
-	// fill with it. It belongs to the goroutine that runs the peer.
+	// failures holds the last error for each URL, so that repeats are not logged. The goroutine
+	// that runs the peer owns it.
 	failures map[string]string
 }
 
@@ -52,8 +52,7 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers are those of the frame that is being read to calls whose callers do not wait; they
-	// belong to the reader.
+	// answers collects the asynchronous calls that the current frame answers. The reader owns it.
 	answers []*AsyncCall
 }
 
@@ -70,21 +69,20 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		failures:    map[string]string{},
 	}
 	for _, why := range [...]string{dropUnconnected, dropFull, dropLong} {
-		t.metrics.dropped.WithLabelValues(formatID(id), why) // 0 is worth to be seen, too
+		t.metrics.dropped.WithLabelValues(formatID(id), why) // Export the series at zero.
 	}
 	p.ctx, p.cancel = context.WithCancel(t.ctx)
 	return p
 }
 
-// Why raft messages are dropped: labels of a metric, and in the log.
+// The reasons for dropping raft messages, in metric labels and in the log.
 const (
 	dropUnconnected = "not connected"
 	dropFull        = "too much waits"
 	dropLong        = "too long"
 )
 
-// drop notes that raft messages are dropped. That a member is not connected is in the log
-// otherwise.
+// drop counts and logs dropped raft messages. A missing connection is logged elsewhere.
 func (p *peer) drop(why string, n int) {
 	p.dropped.Add(float64(n))
 	p.t.metrics.dropped.WithLabelValues(formatID(p.id), why).Add(float64(n))
@@ -96,9 +94,8 @@ func (p *peer) drop(why string, n int) {
 	}
 }
 
-// setURLs changes the URLs. A connection that is there stays, wherever it leads: it
-// is the member's, which has proved who it is, and may carry the very call whose
-// effect the new URLs are.
+// setURLs changes the URLs. An open connection stays: it is known to lead to the member, and may
+// carry the very call that changed the URLs.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -109,7 +106,7 @@ func (p *peer) setURLs(urls []string) {
 	p.kick()
 }
 
-// kick makes the peer connect soon if it pauses.
+// kick shortens the current pause between attempts to connect.
 func (p *peer) kick() {
 	select {
 	case p.kicked <- struct{}{}:
@@ -126,12 +123,12 @@ func (p *peer) notify(payload []byte) {
 	p.notice = notice{payload: payload, there: true}
 }
 
-// run connects, and connects again, until the peer is removed.
+// run keeps the peer connected until it is removed.
 func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// gone says that a connection broke, and Lost was not told.
+		// gone is set if a connection has broken and Handler.Lost has not been called.
 		gone bool
 		// grace ends the time that the member has to dial again after a callback broke. Its URLs
 		// may refuse connections while it runs.
@@ -155,8 +152,8 @@ func (p *peer) run() {
 				grace = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
 			if p.t.clock.Since(s.since) >= p.t.cfg.RedialMax {
-				// It broke and did not just fail to begin: see at once whether
-				// somebody is there.
+				// The connection had been working, so check at once whether the member is still
+				// there.
 				pause = 0
 				continue
 			}
@@ -172,8 +169,8 @@ func (p *peer) run() {
 	}
 }
 
-// sleep returns false if the peer was removed in the meantime. A kick ends it early,
-// but not at once: kicks may come as fast as connections fail.
+// sleep pauses for d, and returns false if the peer is removed meanwhile. A kick shortens the pause
+// to RedialMin, not to zero, because kicks may come as fast as connections fail.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicked:
@@ -201,8 +198,8 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect tries each URL, and then a callback. Without a connection it reports whether nobody
-// listened at any of the URLs.
+// connect tries each URL, and then a callback. If all fail, it reports whether every URL refused
+// the connection.
 func (p *peer) connect() (s *outbound, nobody bool) {
 	urls := p.routes()
 	nobody = len(urls) > 0
@@ -251,7 +248,7 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed tells of an attempt to connect that failed.
+// failed reports a failed attempt to connect.
 func (p *peer) failed(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {
@@ -288,7 +285,7 @@ func (p *peer) newSession(url string, l line, st stream) *outbound {
 	}
 }
 
-// converse lets s be used, until it breaks.
+// converse runs the connection s until it breaks.
 func (p *peer) converse(s *outbound) {
 	defer s.link.close()
 	var ends sync.WaitGroup
@@ -330,7 +327,7 @@ func (p *peer) begin(s *outbound) {
 	p.session.Store(s)
 }
 
-// end fails what waits in s.
+// end removes s and fails its pending calls.
 func (p *peer) end(s *outbound, cause error) {
 	p.mu.Lock()
 	p.session.Store(nil)
@@ -345,7 +342,7 @@ func (p *peer) end(s *outbound, cause error) {
 	p.t.answered(s.calls.close(cause))
 }
 
-// take takes what comes back.
+// take handles a record from the accepting side.
 func (p *peer) take(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:

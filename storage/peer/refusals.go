@@ -19,7 +19,7 @@ var errHandshake = errors.New("peer: the TLS handshake failed")
 // refusals decides which refused connections are logged: one for each host and reason in a period.
 // A refused member tries again twice a second, for as long as it runs.
 type refusals struct {
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	began   time.Time
 	logged  []refusal
 	skipped int

@@ -16,30 +16,28 @@ type stream interface {
 	RecvMsg(m any) error
 }
 
-// session is one connection over which frames go, at one of its ends.
+// session is one end of a connection that carries frames.
 type session struct {
 	t *Transport
 	// member is the other side.
 	member uint64
 	stream stream
-	// cut closes the connection under TLS, so that nothing waits for the other side
-	// any more, and ends the stream's context. It may be called more than once.
+	// cut closes the raw connection, so that nothing blocks on the other side, and ends the
+	// stream's context. It may be called more than once.
 	cut func()
 	out *outbox
 
 	sent, received prometheus.Counter
 }
 
-// write is the writer: it sends what is in the outbox until that is closed or the
-// connection is lost.
+// write is the writer's loop. It sends the outbox until that is closed or the connection is lost.
 func (s *session) write(taken func(batch []record)) {
 	var (
 		batch []record
 		frame message
 	)
 	for s.out.wait() {
-		// Those who are about to queue something, do it first: one frame for many
-		// costs little more than one frame for one.
+		// Yield, so that other goroutines can add their records to this frame.
 		runtime.Gosched()
 		batch = s.out.take(batch[:0])
 		if len(batch) == 0 {
@@ -52,15 +50,15 @@ func (s *session) write(taken func(batch []record)) {
 		clear(batch)
 		s.sent.Add(float64(frame.buffers.Len()))
 		if err := s.stream.SendMsg(&frame); err != nil {
-			// The reader finds out why.
+			// The reader reports the cause.
 			s.cut()
 			return
 		}
 	}
 }
 
-// read is the reader: it passes the records on to handle until the connection is
-// lost. After each frame it calls end.
+// read is the reader's loop. It passes records to handle until the connection is lost, and calls
+// end after each frame.
 func (s *session) read(handle func(r *record) error, end func()) error {
 	var (
 		m message

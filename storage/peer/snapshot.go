@@ -13,22 +13,19 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// What the messages of a snapshot begin with. It is part of the protocol, and should
-// not be changed.
+// The first byte of a snapshot's messages. It is part of the protocol, and should not be changed.
 const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// A chunk that is longer than a message may be is sent as parts and then, with the rest of
-	// it, a chunk. Members of before do not know them, and could not take such a chunk at all.
+	// A chunk that is too long for one message is sent as parts, followed by a chunk with the rest.
+	// Older members do not know parts, but could not receive such a chunk anyway.
 	snapshotPart = 4
 )
 
-// SendSnapshot sends the chunks that next returns until it returns io.EOF, over a
-// connection of their own, and returns what the other side's Handler.Snapshot
-// returned: nil, or an error as by Call. It takes no more chunks than the other side
-// takes from it, but for a few MiB, and has sent or copied a chunk when it calls next
-// again.
+// SendSnapshot sends the chunks that next returns, until io.EOF, over a separate connection. It
+// returns the result of the other side's Handler.Snapshot, with errors as in Call. It reads at most
+// a few MiB ahead of the receiver. next may reuse a chunk's memory for the following chunk.
 func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, next func() ([]byte, error)) error {
 	p := t.peer(to)
 	if p == nil {
@@ -84,7 +81,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 			break
 		}
 		if err != nil {
-			return err // The other side sees that the connection ends too soon.
+			return err // The other side sees the connection end early.
 		}
 		for ; err == nil && len(chunk) > p.t.cfg.MaxChunkBytes; chunk = chunk[p.t.cfg.MaxChunkBytes:] {
 			err = out.send(snapshotPart, chunk[:p.t.cfg.MaxChunkBytes])
@@ -103,7 +100,8 @@ func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot opens a line in the way that has worked for messages, or else in the other.
+// dialForSnapshot opens a line by dialing or by callback, trying first the way that works for
+// messages.
 func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
 	s := p.session.Load()
 	viaCallback := s != nil && s.url == callbackURL
@@ -127,8 +125,8 @@ type snapshotSender struct {
 	buffers *bufferPool
 }
 
-// send sends b, of which it has a copy when it returns. io.EOF means that the stream has ended, and
-// its reader knows why.
+// send sends a copy of b. It returns io.EOF if the stream has ended; the stream's reader gets the
+// cause.
 func (s *snapshotSender) send(kind byte, b []byte) error {
 	if len(b) > MaxPayloadBytes {
 		return fmt.Errorf("peer: %d bytes of a snapshot at once", len(b))
@@ -165,7 +163,7 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	m.seconds.WithLabelValues(id).Observe(t.clock.Since(start).Seconds())
 	if err != nil {
 		m.failures.WithLabelValues(id).Inc()
-		// It is sent again and again, and may not be taken for the same reason for hours.
+		// A snapshot is retried, and may fail for the same reason for hours.
 		if before, _ := t.notTaken.Swap(h.from, err.Error()); before != err.Error() {
 			t.log.Warn("a snapshot was not taken", slog.String("peer", id), slog.Any("error", err))
 		}
@@ -188,7 +186,7 @@ func (t *Transport) takeSnapshot(st stream, from uint64) error {
 // snapshotReceiver receives the messages of a snapshot.
 type snapshotReceiver struct {
 	stream stream
-	// err is what next returns from now on.
+	// err is the final result of next.
 	err error
 }
 
@@ -219,7 +217,7 @@ func (s *snapshotReceiver) next() ([]byte, error) {
 	}
 }
 
-// receive returns what follows in a message of that kind.
+// receive returns the content of the next message, which must be of the given kind.
 func (s *snapshotReceiver) receive(kind byte) ([]byte, error) {
 	got, b, err := s.receiveAny()
 	if err == nil && got != kind {
@@ -232,7 +230,7 @@ func (s *snapshotReceiver) receiveAny() (kind byte, content []byte, err error) {
 	var m message
 	err = s.stream.RecvMsg(&m)
 	if errors.Is(err, io.EOF) {
-		err = io.ErrUnexpectedEOF // The end of the stream is not that of the snapshot.
+		err = io.ErrUnexpectedEOF // The stream has ended before the snapshot.
 	}
 	if err != nil {
 		return 0, nil, fmt.Errorf("peer: receiving a snapshot: %w", err)

@@ -19,51 +19,50 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
-// Handler takes what comes from other members. Its methods are called concurrently,
-// but those that say so. None of them may call Close.
+// Handler receives the input from other members. Its methods are called concurrently, unless noted.
+// They must not call Close.
 type Handler interface {
-	// Raft takes a raft message of a group. It must not block. Messages of one
-	// member come one after another. The payload is the handler's.
+	// Raft receives a raft message of a group, and owns the payload. Calls for one member are
+	// sequential. It must not block.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice takes the newest notice of a member, in order with its raft messages.
-	// It must not block. The payload is the handler's.
+	// Notice receives the newest notice of a member, in order with its raft messages, and owns the
+	// payload. It must not block.
 	Notice(from uint64, payload []byte)
-	// Call answers a call; from is 0 if it came by Ask. ctx ends when the caller
-	// gives up or is lost. A *RemoteError arrives as it is, ErrBusy as ErrBusy, any
-	// other error as a *RemoteError with code 0. The payload is the handler's, and
-	// the reply must not be changed any more.
+	// Call answers a call; from is 0 for an Ask. ctx ends when the caller gives up or is lost. A
+	// *RemoteError or ErrBusy reaches the caller unchanged, and any other error as a *RemoteError
+	// with code 0. The handler owns the payload, and must not modify the reply afterwards.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
-	// Snapshot takes a snapshot. next returns its chunks, which are the handler's,
-	// and then io.EOF if the sender has finished properly, or any other error if not.
-	// What Snapshot returns is what SendSnapshot returns at the other side.
+	// Snapshot receives a snapshot. next returns its chunks, which the handler owns, and then
+	// io.EOF if the snapshot is complete, or another error. The result of Snapshot is returned by
+	// the sender's SendSnapshot.
 	Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error
-	// Admit is asked whether a member may connect. An error refuses it, and is told
-	// to it as by Call. It must not block.
+	// Admit decides whether a member may connect. An error refuses the member, and reaches it as in
+	// Call. Admit must not block.
 	Admit(from uint64) error
 
-	// Connected is told that there is a connection to a member, Lost that there was
-	// one, it broke, and then nobody listened at any of the member's URLs: its
-	// process is gone. Lost is told once for each loss. Refused is told that a
-	// member did not take our connection, each time, with what its Admit said (a
-	// *RemoteError or ErrBusy) or an ErrClusterMismatch. All three are told by one
-	// goroutine for each member, and must not block.
+	// Connected is called when a connection to a member is established. Lost is called once when a
+	// connection has broken and nothing listens at the member's URLs, so its process is gone.
+	// Refused is called each time a member refuses a connection, with the error of its Admit (a
+	// *RemoteError or ErrBusy) or ErrClusterMismatch. One goroutine per member calls all three, and
+	// they must not block.
 	Connected(member uint64)
 	Lost(member uint64)
 	Refused(by uint64, err error)
 }
 
-// Config is what a Transport is made of. Handler, ClusterID and MemberID must be
-// given; what else is zero gets a default.
+// Config configures a Transport. Handler, ClusterID and MemberID are required. Other zero values
+// select the defaults.
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState is a short text that each greeting carries. AdmitFirstState, if not nil, is given that
-	// of a member that connects and has one. An error refuses the member with ErrClusterMismatch.
+	// FirstState is a short text that each greeting carries. AdmitFirstState, if set, checks a
+	// connecting member's non-empty FirstState. An error refuses the member with
+	// ErrClusterMismatch.
 	FirstState      string
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if not nil, takes the calls that have come in one frame, in place of Handler.Call.
-	// Each has to be answered once, by Answers, or given to Handler.Call by Serve. It is called as
-	// Handler.Raft is. Answered is told of answers to CallAsync. Neither may block.
+	// HandleBatch, if set, receives the calls of one frame instead of Handler.Call. It must have
+	// each answered once through Answers, or pass it to Incoming.Serve. Calls for one member are
+	// sequential. Answered receives the outcomes of CallAsync. Neither may block.
 	HandleBatch func(from uint64, calls []*Incoming)
 	Answered    func(calls []*AsyncCall)
 	// TLSOnly reports whether all Listeners use TLS. Callbacks are then served only over TLS.
@@ -85,23 +84,22 @@ type Config struct {
 	// MaxSilence is how long a member may be silent and keep its connections, two ping intervals
 	// at least. The dialing side cuts a connection one to two intervals after that.
 	MaxSilence time.Duration
-	// LazyDelay is how long a lazy message waits for company.
+	// LazyDelay is how long a lazy message waits for others to share its frame.
 	LazyDelay time.Duration
 
-	// MaxQueuedMessages and MaxQueuedBytes bound what waits to be sent to one
-	// member.
+	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
 	MaxQueuedMessages, MaxQueuedBytes int
-	// MaxCalls bounds the calls to one member at once, and those from one member
-	// that are handled at once or whose replies wait; it may not exceed 65536.
-	// MaxCallBytes bounds the payloads of the latter, and those of the replies.
+	// MaxCalls limits the concurrent calls to one member, and those from one member until their
+	// replies are sent. It must not exceed 65536. MaxCallBytes limits the payloads of a member's
+	// incoming calls, and separately those of the queued replies.
 	MaxCalls, MaxCallBytes int
 	// MaxIdleWorkers bounds the goroutines that wait for calls.
 	MaxIdleWorkers int
-	// MaxAsks and MaxSnapshots bound what is handled at once, MaxConnections the
-	// connections that are accepted: past it the oldest that has said nothing is closed
-	// for the one that comes (pkg/entrance).
+	// MaxAsks and MaxSnapshots limit the concurrent Asks and incoming snapshots. MaxConnections
+	// limits the accepted connections; past it, a new one evicts the oldest silent one
+	// (pkg/entrance).
 	MaxAsks, MaxSnapshots, MaxConnections int
-	// MaxChunkBytes is what one message has of a snapshot at most.
+	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int
 }
 
@@ -169,7 +167,7 @@ type Transport struct {
 	snaps   chan struct{}
 	// entrance bounds the connections that are accepted.
 	entrance *entrance.Entrance
-	// notTaken has, for each member, why its last snapshot was not taken.
+	// notTaken holds, for each member, the error of its last failed snapshot.
 	notTaken sync.Map
 	// refusals bounds the log lines about refused connections.
 	refusals refusals
@@ -177,21 +175,20 @@ type Transport struct {
 	// ctx ends when the Transport is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
-	// background is for the goroutines of peers.
+	// background tracks the goroutines of peers.
 	background sync.WaitGroup
 	closed     sync.Once
 
-	// peers are those that are dialed. The map is replaced under mu and never
-	// changed.
+	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards changes of peers, the field below, and background against a Close.
-	// Nothing is taken after it.
+	// mu guards changes of peers and accepted, and orders additions to background with Close. No
+	// other lock is taken while it is held.
 	mu sync.Mutex
 	// accepted has the newest connection from each member.
 	accepted map[uint64]*inbound
 }
 
-// New returns a Transport that neither serves nor dials. Close it also if Serve was
+// New returns a Transport that neither serves nor dials yet. It must be closed even if Serve is
 // never called.
 func New(cfg Config) *Transport {
 	cfg = cfg.withDefaults()
@@ -218,8 +215,7 @@ func New(cfg Config) *Transport {
 	return t
 }
 
-// Serve takes connections until Close, and then returns nil, or until a listener
-// fails.
+// Serve accepts connections until a listener fails or Close is called. After Close it returns nil.
 func (t *Transport) Serve() error {
 	errs := make(chan error, len(t.cfg.Listeners))
 	for _, l := range t.cfg.Listeners {
@@ -234,8 +230,7 @@ func (t *Transport) Serve() error {
 	return nil
 }
 
-// Close ends everything and returns when it has ended. The methods of the Handler
-// that are under way have returned by then.
+// Close closes all connections, and waits for running calls of the Handler.
 func (t *Transport) Close() {
 	t.closed.Do(func() {
 		t.mu.Lock()
@@ -250,9 +245,8 @@ func (t *Transport) Close() {
 	})
 }
 
-// SetPeer adds a member, or changes its URLs, at any of which it may be. It is
-// connected to in the background, and again whenever the connection breaks. A
-// connection that is there stays when the URLs change.
+// SetPeer adds a member or changes its URLs. The Transport connects to it in the background, and
+// reconnects whenever the connection breaks. An open connection survives a change of the URLs.
 func (t *Transport) SetPeer(id uint64, urls []string) {
 	urls = slices.Clone(urls)
 	t.mu.Lock()
@@ -272,7 +266,7 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 	t.background.Go(p.run)
 }
 
-// RemovePeer ends the connections to and from a member. What waits for it is dropped.
+// RemovePeer closes the connections to and from a member, and drops its queued messages.
 func (t *Transport) RemovePeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -305,8 +299,8 @@ func (t *Transport) inbound(id uint64) *inbound {
 	return t.accepted[id]
 }
 
-// Send sends a raft message, which must not be changed any more, or drops it. It does
-// not block. A lazy message may wait a little for others.
+// Send queues a raft message, or drops it. It does not block. The payload must not be modified
+// afterwards. A lazy message may wait briefly for others.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	p := t.peer(to)
 	if p == nil {
@@ -327,9 +321,9 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify sends a notice, which must not be changed any more, after what was sent
-// before it. A newer one takes its place if it has not been sent. Without a connection
-// it is kept for the next. REQUIRES: it is not longer than MaxNoticeBytes.
+// Notify queues a notice after all earlier messages. A newer notice replaces it if it is unsent.
+// Without a connection it is kept for the next one. The payload must not be modified afterwards.
+// REQUIRES: it is not longer than MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
 	if len(payload) > MaxNoticeBytes {
 		panic(fmt.Sprintf("peer: a notice of %d bytes", len(payload)))
@@ -339,10 +333,10 @@ func (t *Transport) Notify(to uint64, payload []byte) {
 	}
 }
 
-// Call asks a member, and returns its reply, which is the caller's. It does not wait
-// for a connection. The payload must not be changed any more, even when Call has
-// returned. The error is an ErrNotSent, ErrUnknown, ErrBusy or a *RemoteError; if ctx
-// ended it is also ctx's.
+// Call calls a member and returns its reply, which the caller owns. It does not wait for a
+// connection. The payload must not be modified, even after Call returns. The error matches
+// ErrNotSent, ErrUnknown or ErrBusy, or is a *RemoteError. If ctx ended, it also matches ctx's
+// error.
 func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []byte) ([]byte, error) {
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: a payload of %d bytes", ErrNotSent, len(payload))

@@ -5,17 +5,16 @@ import (
 	"sync/atomic"
 )
 
-// workers are goroutines that handle calls. One that has handled a call waits for the
-// next, with the stack that it has grown. There are as many as there are calls at
-// once, which those who hand in calls bound.
+// workers is a pool of goroutines that handle calls, which keeps their grown stacks. It grows with
+// the number of concurrent calls, which its callers limit.
 type workers struct {
-	// work has no room: it hands a call to a worker that waits for one.
+	// work is unbuffered, and passes a call to an idle worker.
 	work    chan *Incoming
 	maxIdle int32
 	idle    atomic.Int32
 	running sync.WaitGroup
 
-	// mu is held for reading while a call is handed in. Nothing is taken after it.
+	// mu is held for reading while a call is submitted. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	closed bool
 }
@@ -24,7 +23,7 @@ func newWorkers(maxIdle int) *workers {
 	return &workers{work: make(chan *Incoming), maxIdle: int32(maxIdle)}
 }
 
-// do has c handled. It does not block. After close nobody handles it: its connection has ended.
+// do runs c on a worker, and does not block. After close it drops c, whose connection has ended.
 func (w *workers) do(c *Incoming) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
@@ -41,7 +40,7 @@ func (w *workers) do(c *Incoming) {
 func (w *workers) run(c *Incoming) {
 	for ok := true; ok; {
 		c.handle()
-		// Invariant: idle is the number of those that wait, or are about to.
+		// Invariant: idle counts the workers that wait, or are about to.
 		if w.idle.Add(1) > w.maxIdle {
 			w.idle.Add(-1)
 			return
@@ -51,7 +50,7 @@ func (w *workers) run(c *Incoming) {
 	}
 }
 
-// close returns when all calls are handled that were handed in.
+// close waits until all submitted calls are handled.
 func (w *workers) close() {
 	w.mu.Lock()
 	w.closed = true
