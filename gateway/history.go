@@ -117,6 +117,14 @@ func (s *historyServer) tell(ctx context.Context, req *member.VersionsRequest, b
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible
+	if r.Visible != nil { // It can only narrow what the caller sees.
+		req.Visible = func(key []byte) (bool, error) {
+			if ok, err := r.Visible(key); !ok || err != nil {
+				return false, err
+			}
+			return by.Visible(key)
+		}
+	}
 	if !by.MayRead(req.Key, req.End) {
 		return rpctypes.ErrGRPCPermissionDenied
 	}

@@ -115,6 +115,8 @@ type Config struct {
 	// ProgressWanted receives the arguments of other members' WantProgress. It must not block or keep
 	// the key. May be nil.
 	ProgressWanted func(key []byte, revision int64)
+	// Report returns the answer to another member's AskReport. May be nil.
+	Report func(context.Context) []byte
 	// Fatal is told, once, of a failure after which the member can't go on; nil
 	// is to log it. The member answers every request with group.ErrStopped
 	// from then on, and should be closed.

@@ -43,6 +43,8 @@ const (
 	methodWorked
 	// methodLeaving is asked of any member, by one that stops.
 	methodLeaving
+	// methodReport is asked of any member.
+	methodReport
 )
 
 // isForSequencer reports whether only the sequencer answers a method: serve has these.

@@ -190,6 +190,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		reply = m.serveTime()
 	case method == methodTokenKeys:
 		reply = m.serveTokenKeys()
+	case method == methodReport:
+		reply = m.serveReport(ctx)
 	case method == methodLeaving:
 		err = m.serveLeaving(ctx, from)
 	case !m.isSequencer.Load():

@@ -1,0 +1,30 @@
+package member
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// ErrNoReports means that a member runs a version that does not answer AskReport.
+var ErrNoReports = errors.New("member: this version sends no reports")
+
+// AskReport returns what Config.Report returns on another member.
+func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
+	if m.peers == nil {
+		return nil, peer.ErrNotSent
+	}
+	reply, err := m.peers.Call(ctx, id, methodReport, nil)
+	if remote := new(peer.RemoteError); errors.As(err, &remote) {
+		return nil, ErrNoReports // serveReport never fails.
+	}
+	return reply, err
+}
+
+func (m *Member) serveReport(ctx context.Context) []byte {
+	if m.cfg.Report == nil {
+		return nil
+	}
+	return m.cfg.Report(ctx)
+}

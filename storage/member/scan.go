@@ -1,0 +1,37 @@
+package member
+
+import (
+	"context"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// cachedScanKeys is how many keys a Scan reads before it stops filling the block cache.
+const cachedScanKeys = 1000
+
+// Scan calls fn for each key of a range, in order, and returns the revision that it has read. fn may
+// read the value from the cursor, and must not move it. A long scan leaves the watch cache and most
+// of the block cache to other readers.
+func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
+	res, err := m.atHead(ctx, m.groups, serializable, func(head int64) (evaluate.Result, error) {
+		res := evaluate.Result{Revision: head}
+		// ErrCompacted, after which atHead tries again, comes before the first key or not at all.
+		cursor, err := held{m.space, m}.Scan(ctx, mvcc.SpanOf(key, end), head)
+		if err != nil {
+			return res, err
+		}
+		defer func() { _ = cursor.Close() }() // Err has reported any failure.
+		for n := 0; cursor.Next(); n++ {
+			if n == cachedScanKeys {
+				defer m.cache.Hold()()
+			}
+			evaluate.Yield(n)
+			if err := fn(cursor); err != nil {
+				return res, err
+			}
+		}
+		return res, cursor.Err()
+	})
+	return res.Revision, err
+}
