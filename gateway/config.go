@@ -90,6 +90,9 @@ type Config struct {
 	// Authors returns the users who may have made a version of the history. It may be nil.
 	Authors func(before, after *historypb.Version) []*historypb.Author
 
+	// Search serves the Search service; nil refuses its calls.
+	Search SearchFunc
+
 	// Admission says when requests may come in; nil lets all in at once.
 	Admission *admission.Limiter
 

@@ -25,6 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/gateway/transport"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
@@ -139,6 +140,7 @@ func New(cfg Config, store Store) *Server {
 		migrationpb.RegisterMigrationServer(g, migration)
 		backuppb.RegisterBackupServer(g, &backupServer{Server: s})
 		historypb.RegisterHistoryServer(g, s.history)
+		searchpb.RegisterSearchServer(g, searchServer{server: s})
 		// As in etcd the one name that is known is the empty one: the server.
 		healthpb.RegisterHealthServer(g, s.health)
 	}

@@ -1,6 +1,6 @@
 // Command protogen makes the Go code of the services that etcd has in its server
 // and not in its API module, gateway/lockpb and gateway/electionpb, and of our own,
-// gateway/migrationpb, gateway/backuppb and gateway/historypb. It is a
+// gateway/migrationpb, gateway/backuppb, gateway/historypb and gateway/searchpb. It is a
 // module of its own, whose go.mod says which versions of protoc's plugins are
 // run, so that the product needs none of them:
 //

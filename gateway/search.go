@@ -1,0 +1,52 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
+)
+
+// SearchFunc answers a search from the keys that visible allows.
+type SearchFunc func(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error)
+
+// searchServer serves the Search service.
+type searchServer struct {
+	searchpb.UnsafeSearchServer
+	server *Server
+}
+
+// Find searches the keys that the caller may read.
+func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
+	by, err := s.server.streamAs(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: r.Serializable})
+	if errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+		if _, unknown := by.User(by.who.User); unknown == nil {
+			err = nil // A user need not be allowed to read everything.
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.server.Find(ctx, Caller{by}, r)
+}
+
+// Find searches the keys that an authenticated caller may read. It returns errors of gRPC.
+func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
+	if s.cfg.Search == nil {
+		return nil, unimplemented("this server cannot search")
+	}
+	if s.alarms.now.Load().corrupt {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
+	found, err := s.cfg.Search(ctx, r, by.Visible)
+	if err != nil {
+		return nil, toGRPC(err)
+	}
+	if by.by.Version() == 0 && s.auth.current().Version() > 0 {
+		return nil, rpctypes.ErrGRPCPermissionDenied // There were no users when the request began.
+	}
+	return found, nil
+}
