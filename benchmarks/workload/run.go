@@ -72,7 +72,7 @@ type Config struct {
 	// Addresses are those of the members that connections go to, in turn.
 	Addresses []string
 	// Warmup begins when every client has had its first answer, and comes
-	// before Measure.
+	// before Measure. The measurement is extended until at least one operation has ended.
 	Warmup, Measure time.Duration
 	// Begin and End are called around the measurement, while the load goes on.
 	Begin, End func() error
@@ -84,6 +84,13 @@ const (
 	measuring
 	over
 )
+
+// progress coordinates the clients of a run.
+type progress struct {
+	phase atomic.Int32
+	// Each client sends on begun after its first answer, and on measured after the first that counts.
+	begun, measured chan struct{}
+}
 
 // answerTimeout bounds how long a run may take longer than it should.
 const answerTimeout = 30 * time.Second
@@ -108,15 +115,14 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 		conns = append(conns, conn)
 	}
 
-	var phase atomic.Int32
-	begun := make(chan struct{}, cfg.Shape.Clients)
+	p := &progress{begun: make(chan struct{}, cfg.Shape.Clients), measured: make(chan struct{}, cfg.Shape.Clients)}
 	var mu sync.Mutex // guards latencies
 	var latencies []time.Duration
 	values := randomBytes()
 	done := make(chan error, 1)
 	go func() {
 		done <- together(cfg.Shape.Clients, func(n int) error {
-			mine, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, &phase, begun)
+			mine, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, p)
 			if err != nil {
 				err = fmt.Errorf("client %d: %w", n, err)
 				cancel(err) // There is no use in waiting for the others.
@@ -129,8 +135,8 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 		})
 	}()
 
-	elapsed, err := conduct(ctx, cfg, &phase, begun)
-	phase.Store(over)
+	elapsed, err := conduct(ctx, cfg, p)
+	p.phase.Store(over)
 	if clientErr := <-done; clientErr != nil {
 		err = clientErr
 	}
@@ -139,10 +145,10 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 }
 
 // conduct moves the phases on: by the clock, once all clients have begun.
-func conduct(ctx context.Context, cfg Config, phase *atomic.Int32, begun <-chan struct{}) (time.Duration, error) {
+func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
 	for range cfg.Shape.Clients {
 		select {
-		case <-begun:
+		case <-p.begun:
 		case <-ctx.Done():
 			return 0, ctx.Err()
 		}
@@ -154,18 +160,21 @@ func conduct(ctx context.Context, cfg Config, phase *atomic.Int32, begun <-chan 
 		return 0, err
 	}
 	begin := time.Now()
-	phase.Store(measuring)
+	p.phase.Store(measuring)
 	err := openloop.Sleep(ctx, cfg.Measure)
-	phase.Store(over)
+	select {
+	case <-p.measured:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	p.phase.Store(over)
 	elapsed := time.Since(begin)
 	return elapsed, errors.Join(err, cfg.End())
 }
 
 // runClient returns the latencies of the operations that ended while it was
 // measured.
-func runClient(
-	ctx context.Context, l Load, conn *grpc.ClientConn, n int, values []byte, phase *atomic.Int32, begun chan<- struct{},
-) ([]time.Duration, error) {
+func runClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values []byte, p *progress) ([]time.Duration, error) {
 	_, act, err := newClient(ctx, l, conn, n, values)
 	if err != nil {
 		return nil, err
@@ -173,16 +182,19 @@ func runClient(
 	if err := act(ctx); err != nil {
 		return nil, err
 	}
-	begun <- struct{}{}
+	p.begun <- struct{}{}
 	var latencies []time.Duration
 	for {
 		begin := time.Now()
 		if err := act(ctx); err != nil {
 			return nil, err
 		}
-		switch phase.Load() {
+		switch p.phase.Load() {
 		case measuring:
 			latencies = append(latencies, time.Since(begin))
+			if len(latencies) == 1 {
+				p.measured <- struct{}{}
+			}
 		case over:
 			return latencies, nil
 		}

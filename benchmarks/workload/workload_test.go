@@ -116,6 +116,16 @@ func TestRun(t *testing.T) {
 	require.ErrorIs(t, err, errCompare)
 }
 
+// TestShortMeasurement checks that a measurement shorter than one operation still has a result.
+func TestShortMeasurement(t *testing.T) {
+	r, err := Run(t.Context(), Config{
+		Load: Loads[0], Shape: Shape{Conns: 1, Clients: 1}, Addresses: []string{(&fake{}).serve(t)},
+		Begin: func() error { return nil }, End: func() error { return nil },
+	})
+	require.NoError(t, err)
+	require.Positive(t, r.Ops)
+}
+
 func TestKeysAndValues(t *testing.T) {
 	c, _, err := newClient(t.Context(), Loads[0], nil, 7, randomBytes())
 	require.NoError(t, err)

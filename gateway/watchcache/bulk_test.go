@@ -22,6 +22,17 @@ func (r *rig) deleteAll(rest string, keys ...string) {
 	r.hub.PublishBulk([]*mvccpb.Event{events[len(events)-1]}, spans, r.store.Revision())
 }
 
+// await returns at least n deliveries of s. It waits for events that are being loaded.
+func (r *rig) await(s *Stream, n int) []string {
+	r.t.Helper()
+	got := r.drain(s)
+	for len(got) < n {
+		<-s.Wake()
+		got = append(got, r.drain(s)...)
+	}
+	return got
+}
+
 // TestBulk: watchers of keys that were deleted in bulk are given the events in their place,
 // also if the revision is compacted at once; others, on the same stream, do not wait for that.
 func TestBulk(t *testing.T) {
@@ -74,11 +85,7 @@ func TestBulkOfNobody(t *testing.T) {
 
 	// Who comes later has them loaded.
 	r.add(s, "a", "c", 2)
-	require.Equal(t, []string{"a@2: 2:a=1 2:b=1"}, r.drain(s))
-	<-s.Wake()
-	require.Equal(t, []string{"a@4: 3:-a 3:-b 4:a=2 4:b=2"}, r.drain(s))
-	<-s.Wake()
-	require.Equal(t, []string{"a@5: 5:-a 5:-b"}, r.drain(s))
+	require.Equal(t, []string{"a@2: 2:a=1 2:b=1", "a@4: 3:-a 3:-b 4:a=2 4:b=2", "a@5: 5:-a 5:-b"}, r.await(s, 3))
 	r.hub.resources.close()
 }
 
@@ -103,18 +110,19 @@ func TestBulkBesideClose(t *testing.T) {
 // TestLargeRevisions: a revision with more events than should be in memory is read from the store a
 // few at a time, by each watcher its own, whether it was deleted in bulk or lies in the past.
 func TestLargeRevisions(t *testing.T) {
-	r := newRig(t, Config{ChunkEvents: 2, MaxRevisionBytes: 3 * eventOverhead})
+	r := newRig(t, Config{ChunkEvents: 2, MaxRevisionBytes: 3 * eventOverhead, MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1 e=1")
 	s := r.hub.NewStream()
 	r.add(s, "a", "\x00", 0)
 	r.add(s, "b", "d", 0)
 	r.add(s, "x", "", 0)
+	r.hub.reads <- struct{}{} // nothing can be loaded yet
 	r.deleteAll("x", "a", "b", "c", "d", "e")
 	r.put("a=2")
 	r.pass()
 	require.Equal(t, []string{"x@3: 3:x=put"}, r.drain(s))
-	<-s.Wake()
-	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.drain(s))
+	<-r.hub.reads
+	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
 	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "they are not kept")
 
 	// From the store: the first revision, which is as large, and what follows.

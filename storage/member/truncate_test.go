@@ -168,7 +168,8 @@ func TestLogIsHeld(t *testing.T) {
 	// It is let go once nobody needs it.
 	l.write(100, 1000)
 	l.truncated(leader, at+200)
-	require.Zero(t, l.metric(leader, "pebbledash_member_held_log_bytes"))
+	// The leader truncates behind a member that is still catching up, and releases the rest at a later check.
+	l.eventually(func() bool { return l.metric(leader, "pebbledash_member_held_log_bytes") == 0 }, "the log is still held")
 }
 
 // TestHeldLogIsBounded: a replica that would have too much of the log kept is given up, and
