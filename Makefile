@@ -40,9 +40,8 @@ ROUNDS ?= 100
 PROGRAMS ?= today,upgraded
 # How long each fault goes on in make faults.
 DURATION ?= 30s
-# With SHORT_LOGS=1 members keep so little of their logs that who was away for a moment is
-# restored by a snapshot, in make faults and make simulate. In make kill and make kube
-# they always do.
+# With SHORT_LOGS=1, in make faults and make simulate, members keep so little of their logs that
+# one that was away for a moment needs a snapshot. In make kill and make kube they always do.
 SHORT_LOGS ?= 0
 # With CLOCKS=1 the members' clocks are apart.
 CLOCKS ?= 0
@@ -70,7 +69,8 @@ NAME ?= kubemark
 
 .PHONY: help
 help:
-	@echo 'make build        bin/pebbledash'
+	@echo 'make build        bin/pebbledash, optimised with a profile as in the packages (6 minutes the first time)'
+	@echo 'make build-dev    bin/pebbledash without the profile, for run, cluster and test (5 minutes the first time)'
 	@echo 'make dist         packages and images for linux, in ./dist (ARCHS=$(ARCHS))'
 	@echo 'make test-dist    install the packages in ./dist on a copy of this machine, and use them (as root)'
 	@echo 'make run          start a member on http://127.0.0.1:2379, data in ./data (ARGS=... for more flags)'
@@ -83,7 +83,7 @@ help:
 	@echo 'make conformance  hold the server to etcd: the storage suites of kube-apiserver and our own'
 	@echo 'make console      click through the pages of the console in Chromium, on a store that kube-apiserver has filled'
 	@echo 'make sequence     $(OPS) random requests to etcd, to one member and to three: equal answers (OPS=... SEED=...)'
-	@echo 'make manifests    read every file in manifests/ with the parser of who reads it'
+	@echo 'make manifests    read every file in manifests/ with the parser of the program that it is for'
 	@echo 'make operations   run the commands of the pages in docs/operations, with real members (a minute)'
 	@echo 'make kube         a Kubernetes control plane on top of it (builds Kubernetes the first time)'
 	@echo 'make kube-move    an etcd of MOVE_MB (8000) below kube-apiserver, moved over with two interruptions, and back'
@@ -109,15 +109,30 @@ help:
 	@echo 'make fuzz         each fuzz test for $(FUZZTIME) (FUZZTIME=...)'
 	@echo 'make clean        remove bin and dist; data stays'
 
-# With cgo Pebble keeps memtables and blocks outside of Go's heap; without it they
-# double what the collector lets the heap grow to.
-# PROFILE says what is used most, by which the compiler takes a tenth off the CPU of a request.
-# The copy is as an installed program is. Linux may map a file in pieces as large as those in which it
-# was written, and linkers write large ones: 25 to 40 MiB more would be resident.
+# compile builds bin/pebbledash with the given flags of go build.
+#
+# With cgo Pebble keeps memtables and blocks outside Go's heap. Without it they double the size to
+# which the collector lets the heap grow.
+#
+# The program is then copied, as an installation would do. Linux may map a file in pieces as large as
+# the writes that made it, and the linker's writes are large: 25 to 40 MiB more would be resident.
+define compile
+	@echo 'Building bin/pebbledash. The first build downloads and compiles about 1,500 packages, which takes'
+	@echo '$(2) minutes on two cores. Later builds compile only what has changed.'
+	CGO_ENABLED=1 go build -buildvcs=false $(1) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
+	@cp bin/pebbledash bin/pebbledash.$$$$ && mv -f bin/pebbledash.$$$$ bin/pebbledash
+endef
+
+# The program as it is released and measured. With PROFILE the compiler saves a tenth of a request's CPU.
 .PHONY: build
 build:
-	CGO_ENABLED=1 go build -trimpath -buildvcs=false -pgo=$(PROFILE) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
-	cp bin/pebbledash bin/pebbledash.$$$$ && mv -f bin/pebbledash.$$$$ bin/pebbledash
+	$(call compile,-trimpath -pgo=$(PROFILE),6)
+
+# Go caches a package once for each set of flags. Without flags, run, cluster, test and a plain
+# "go test" all share one set of compiled packages.
+.PHONY: build-dev
+build-dev:
+	$(call compile,,5)
 
 # See docs/install.md.
 .PHONY: dist
@@ -130,29 +145,29 @@ test-dist:
 	PEBBLEDASH_INSTALL=1 go test -C manifests/packages -count=1 -v -run TestInstalled
 
 .PHONY: run
-run: build
+run: build-dev
 	exec ./bin/pebbledash --data-dir=data --log-format=console \
 		--listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379 \
 		--cors=http://127.0.0.1:2379 --host-whitelist=localhost,127.0.0.1 \
 		--listen-operators-urls=http://127.0.0.1:2383 --console $(ARGS)
 
 .PHONY: cluster
-cluster: build
+cluster: build-dev
 	exec manifests/cluster.sh $(ARGS)
 
-# Both run every package of every module that has tests, and find them by themselves. Tests
-# that need a server run bin/pebbledash as it is, so they come after build.
+# test and test-long run the tests of all modules. Tests that need a server run bin/pebbledash as it
+# is, so both build it first.
 #
-# With -short random histories are few, and what needs an etcd or many members is skipped. Many
-# packages wait for servers and elections, so there are more of them at once than processors.
-# With LONG=1 it is test-long.
+# -short runs few random histories, and skips tests that need an etcd or many members. Many packages
+# wait for servers and elections, so more run at once than there are processors. go vet would read
+# all dependencies once more; make lint runs it. With LONG=1 this is test-long.
 .PHONY: test
 ifdef LONG
 test: test-long
 else
-test: build
-	go test -short -p 4 -parallel 4 -timeout 5m ./...
-	$(call in-other-modules,go test -short -timeout 5m ./...)
+test: build-dev
+	go test -vet=off -short -p 4 -parallel 4 -timeout 5m ./...
+	$(call in-other-modules,go test -vet=off -short -timeout 5m ./...)
 endif
 
 # In parts, so that make --keep-going runs them all, whatever fails. The packages that take longest are
@@ -211,7 +226,7 @@ fmt: $(GOLANGCI)
 $(GOLANGCI):
 	GOBIN=$(@D) CGO_ENABLED=0 nice go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI_VERSION)
 
-# Who runs these looks for faults: so they begin from new seeds, other than CI. See pkg/seeds.
+# These targets search for bugs, so unlike CI they use new seeds. See pkg/seeds.
 sequence kill outages faults: export PEBBLEDASH_SEED ?= new
 
 .PHONY: conformance
