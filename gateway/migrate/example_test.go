@@ -1,0 +1,61 @@
+package migrate_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/migrate"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// This example copies a cluster until the destination is in step, and then finishes the migration.
+func Example() {
+	source, stopSource := server.MustStartTemporary() // or the URL of an etcd
+	defer stopSource()
+	destination, stopDestination := server.MustStartTemporary()
+	defer stopDestination()
+	client, err := clientv3.NewFromURL(source)
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	ctx := context.Background()
+	if _, err := client.Put(ctx, "greeting", "hello"); err != nil {
+		panic(err)
+	}
+	dir, err := os.MkdirTemp("", "migrate-")
+	if err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(dir)
+
+	copying, stopCopying := context.WithCancel(ctx)
+	defer stopCopying()
+	cfg := migrate.Config{
+		From:    migrate.Endpoint{URLs: []string{source}},
+		To:      migrate.Endpoint{URLs: []string{destination}},
+		WorkDir: dir,
+		Clock:   clock.Real{},
+		Report: func(p migrate.Progress) {
+			if p.Phase == migrate.InStep {
+				stopCopying()
+			}
+		},
+		Retrying: func(err error) { fmt.Fprintln(os.Stderr, "retrying:", err) },
+	}
+	if err := migrate.Run(copying, cfg); copying.Err() == nil {
+		panic(err)
+	}
+
+	// Stop the clients that write to the source before this step.
+	done, err := migrate.Finish(ctx, cfg, false)
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println("both clusters are at revision", done.Revision)
+	// Output: both clusters are at revision 2
+}
