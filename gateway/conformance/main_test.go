@@ -1,7 +1,6 @@
 package conformance
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"io"
@@ -30,26 +29,16 @@ func TestMain(m *testing.M) {
 	// A server that is killed is no news here.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	klog.SetLogger(logr.Discard())
-	os.Exit(runAll(m))
-}
-
-func runAll(m *testing.M) int {
-	var err error
-	if target, err = server.Resolve(context.Background()); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+	code := server.RunTests(m, &target)
+	if target == nil {
+		os.Exit(code)
 	}
-	code := m.Run()
 	cases.report(os.Stdout)
 	if stale := staleSkips(); len(stale) > 0 && everythingRan() {
 		fmt.Fprintf(os.Stdout, "skips_test.go has rows that name no case: %s\n", strings.Join(stale, ", "))
 		code = 1
 	}
-	if err := target.Close(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		code = 1
-	}
-	return code
+	os.Exit(code)
 }
 
 // everythingRan says that no flag left cases out of this run.

@@ -3,7 +3,6 @@ package clients
 import (
 	"context"
 	"flag"
-	"fmt"
 	"io"
 	"os"
 	"testing"
@@ -28,21 +27,7 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	// A server that is killed is no news here.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
-	os.Exit(runAll(m))
-}
-
-func runAll(m *testing.M) int {
-	var err error
-	if target, err = server.Resolve(context.Background()); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	code := m.Run()
-	if err := target.Close(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		code = 1
-	}
-	return code
+	os.Exit(server.RunTests(m, &target))
 }
 
 // one starts a member, and a client of it.

@@ -28,21 +28,7 @@ const patience = 30 * time.Second
 // target is the program under test. It is set once, before any test runs.
 var target *server.Binary
 
-func TestMain(m *testing.M) { os.Exit(runAll(m)) }
-
-func runAll(m *testing.M) int {
-	var err error
-	if target, err = server.Resolve(context.Background()); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	code := m.Run()
-	if err := target.Close(); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		code = 1
-	}
-	return code
-}
+func TestMain(m *testing.M) { os.Exit(server.RunTests(m, &target)) }
 
 // group is where the API's resources are.
 const group = "/apis/pebbledash.github.io/v1alpha1/"

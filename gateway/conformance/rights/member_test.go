@@ -3,7 +3,6 @@ package rights
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -25,21 +24,10 @@ const (
 	group    = "/apis/pebbledash.github.io/v1alpha1/"
 )
 
-// binary is the program under test. It is set before any test runs.
-var binary string
+// target is the program under test. It is set before any test runs.
+var target *server.Binary
 
-func TestMain(m *testing.M) {
-	target, err := server.Resolve(context.Background())
-	if err == nil {
-		binary = target.Path
-		m.Run()
-		err = target.Close()
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-}
+func TestMain(m *testing.M) { os.Exit(server.RunTests(m, &target)) }
 
 // member runs with all listeners.
 type member struct {
@@ -65,7 +53,7 @@ func start(t *testing.T, ca *certs.Authority, cfg server.Config) *member {
 	require.NoError(t, err)
 	m := &member{plain: urls[0], metrics: urls[1], secure: https(urls[2]), ca: ca}
 	if cfg.Binary == "" {
-		cfg.Binary = binary
+		cfg.Binary = target.Path
 	}
 	operators := m.plain
 	var root *tls.Config

@@ -27,7 +27,7 @@ import (
 func after(t *testing.T, command string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")
-	require.NoError(t, os.WriteFile(path, []byte("#!/bin/sh\n"+command+"\nexec '"+binary+"' \"$@\"\n"), 0o700))
+	require.NoError(t, os.WriteFile(path, []byte("#!/bin/sh\n"+command+"\nexec '"+target.Path+"' \"$@\"\n"), 0o700))
 	return path
 }
 
@@ -93,16 +93,16 @@ func TestStoredTextIsEscaped(t *testing.T) {
 		assert.Empty(t, regexp.MustCompile(`[^\P{Cc}\n\t]`).FindAllString(out, -1), "%q", out)
 	}
 	for _, args := range []string{"diff", "changes", "changes -w json", "versions pods/b -w yaml"} {
-		check(run(t, binary, strings.Fields("history "+args+" -n a --from=1 --endpoints="+m.Endpoint())...))
+		check(run(t, target.Path, strings.Fields("history "+args+" -n a --from=1 --endpoints="+m.Endpoint())...))
 	}
 	_, table := get(t, nil, m.plain+group+"objectversions?includeObject=None", "Accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
 	check(table)
 	_, err = m.Stop()
 	require.NoError(t, err)
-	dump := run(t, binary, "dump", m.DataDir(), "-w", "yaml")
+	dump := run(t, target.Path, "dump", m.DataDir(), "-w", "yaml")
 	check(dump)
 	assert.NotContains(t, dump, "\nkind)", "stored text has left its comment")
-	assert.Contains(t, run(t, binary, "dump", m.DataDir()), text, "a pipe gets the exact bytes")
+	assert.Contains(t, run(t, target.Path, "dump", m.DataDir()), text, "a pipe gets the exact bytes")
 }
 
 // systemd does not restart a member that ends with 64.
@@ -110,7 +110,7 @@ func TestSecureURLWithoutCertificate(t *testing.T) {
 	t.Parallel()
 	urls, err := server.FreeURLs(3)
 	require.NoError(t, err)
-	cmd := exec.CommandContext(t.Context(), binary, "--data-dir="+t.TempDir(), "--listen-operators-urls="+https(urls[0]),
+	cmd := exec.CommandContext(t.Context(), target.Path, "--data-dir="+t.TempDir(), "--listen-operators-urls="+https(urls[0]),
 		"--listen-client-urls="+urls[1], "--advertise-client-urls="+urls[1], "--listen-peer-urls="+urls[2])
 	out, _ := cmd.CombinedOutput()
 	require.Equal(t, 64, cmd.ProcessState.ExitCode(), "%s", out)

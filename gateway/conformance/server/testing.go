@@ -1,6 +1,8 @@
 package server
 
 import (
+	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -10,6 +12,23 @@ import (
 // ID matches an id of a member, a cluster or a lease, as etcdctl prints it. Some begin with zeros, which
 // it leaves out.
 var ID = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
+
+// RunTests is the body of a TestMain. It resolves the program under test into *target, runs the tests,
+// and returns the exit code.
+func RunTests(m *testing.M, target **Binary) int {
+	binary, err := Resolve(context.Background())
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	*target = binary
+	code := m.Run()
+	if err := binary.Close(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return code
+}
 
 // Run starts a member for a test, on a fresh data directory unless cfg names
 // one, and kills it when the test ends. If the test has failed by then, the end
