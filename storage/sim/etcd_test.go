@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdop"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -118,16 +119,16 @@ func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 	kv, lease := pb.NewKVClient(h.conn), pb.NewLeaseClient(h.conn)
 	switch op := op.(type) {
 	case *evaluate.Range:
-		r, err := kv.Range(ctx, toEtcd(op).GetRequestRange())
+		r, err := kv.Range(ctx, etcdop.Request(op).GetRequestRange())
 		return rangeResult(r), fromEtcd(err)
 	case *evaluate.Put:
-		r, err := kv.Put(ctx, toEtcd(op).GetRequestPut())
+		r, err := kv.Put(ctx, etcdop.Request(op).GetRequestPut())
 		return putResult(r), fromEtcd(err)
 	case *evaluate.DeleteRange:
-		r, err := kv.DeleteRange(ctx, toEtcd(op).GetRequestDeleteRange())
+		r, err := kv.DeleteRange(ctx, etcdop.Request(op).GetRequestDeleteRange())
 		return deleteResult(r), fromEtcd(err)
 	case *evaluate.Txn:
-		r, err := kv.Txn(ctx, toEtcd(op).GetRequestTxn())
+		r, err := kv.Txn(ctx, etcdop.Request(op).GetRequestTxn())
 		return txnResult(r), fromEtcd(err)
 	case *evaluate.Compact:
 		r, err := kv.Compact(ctx, &pb.CompactionRequest{Revision: op.Revision, Physical: true})
@@ -236,67 +237,6 @@ func fromEtcd(err error) error {
 		}
 	}
 	return err
-}
-
-func toEtcd(op evaluate.Op) *pb.RequestOp {
-	switch op := op.(type) {
-	case *evaluate.Range:
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{
-			Key: op.Key, RangeEnd: op.End, Limit: op.Limit, Revision: op.Revision,
-			SortTarget: pb.RangeRequest_SortTarget(op.SortTarget), SortOrder: pb.RangeRequest_SortOrder(op.SortOrder),
-			KeysOnly: op.KeysOnly, CountOnly: op.CountOnly,
-			MinModRevision: op.MinMod, MaxModRevision: op.MaxMod,
-			MinCreateRevision: op.MinCreate, MaxCreateRevision: op.MaxCreate,
-		}}}
-	case *evaluate.Put:
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{
-			Key: op.Key, Value: op.Value, Lease: op.Lease, PrevKv: op.PrevKV,
-			IgnoreValue: op.IgnoreValue, IgnoreLease: op.IgnoreLease,
-		}}}
-	case *evaluate.DeleteRange:
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{
-			Key: op.Key, RangeEnd: op.End, PrevKv: op.PrevKV,
-		}}}
-	case *evaluate.Txn:
-		t := &pb.TxnRequest{}
-		for _, c := range op.Compare {
-			t.Compare = append(t.Compare, compareToEtcd(c))
-		}
-		for _, o := range op.Success {
-			t.Success = append(t.Success, toEtcd(o))
-		}
-		for _, o := range op.Failure {
-			t.Failure = append(t.Failure, toEtcd(o))
-		}
-		return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: t}}
-	default:
-		panic(fmt.Sprintf("%T", op))
-	}
-}
-
-func compareToEtcd(c evaluate.Compare) *pb.Compare {
-	p := &pb.Compare{
-		Key: c.Key, RangeEnd: c.End,
-		Target: []pb.Compare_CompareTarget{
-			pb.Compare_VERSION, pb.Compare_CREATE, pb.Compare_MOD, pb.Compare_VALUE, pb.Compare_LEASE,
-		}[c.Target],
-		Result: []pb.Compare_CompareResult{
-			pb.Compare_EQUAL, pb.Compare_GREATER, pb.Compare_LESS, pb.Compare_NOT_EQUAL,
-		}[c.Result],
-	}
-	switch c.Target {
-	case evaluate.CompareVersion:
-		p.TargetUnion = &pb.Compare_Version{Version: c.Number}
-	case evaluate.CompareCreate:
-		p.TargetUnion = &pb.Compare_CreateRevision{CreateRevision: c.Number}
-	case evaluate.CompareMod:
-		p.TargetUnion = &pb.Compare_ModRevision{ModRevision: c.Number}
-	case evaluate.CompareLease:
-		p.TargetUnion = &pb.Compare_Lease{Lease: c.Number}
-	case evaluate.CompareValue:
-		p.TargetUnion = &pb.Compare_Value{Value: c.Value}
-	}
-	return p
 }
 
 func rangeResult(r *pb.RangeResponse) evaluate.Result {
