@@ -31,7 +31,7 @@ type client struct {
 
 func newClient(c *cluster, l *ledger) *client {
 	roots := x509.NewCertPool()
-	roots.AddCert(c.creds.ca)
+	roots.AddCert(c.creds.Certificate())
 	return &client{token: c.token, ledger: l, http: &http.Client{Transport: &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true,
 	}}}

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 )
 
 const (
@@ -32,23 +34,23 @@ type cluster struct {
 	store     *store
 	apiserver *child
 	others    []*child // controllers, scheduler, nodes
-	creds     *credentials
+	creds     *certs.Kubernetes
 	token     string // the administrator's
 }
 
 // startCluster starts everything, and returns when all nodes are ready. Whatever it
 // returns is to be stopped.
 func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
-	creds, err := newCredentials(dir)
+	creds, err := certs.NewKubernetes(dir)
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{dir: dir, creds: creds, token: creds.addUser("admin", "system:masters")}
-	controllers, err := creds.kubeconfig("controllers", creds.addUser("system:kube-controller-manager"))
+	c := &cluster{dir: dir, creds: creds, token: creds.AddUser("admin", "system:masters")}
+	controllers, err := creds.Kubeconfig("controllers", apiURL, creds.AddUser("system:kube-controller-manager"))
 	if err != nil {
 		return nil, err
 	}
-	scheduler, err := creds.kubeconfig("scheduler", creds.addUser("system:kube-scheduler"))
+	scheduler, err := creds.Kubeconfig("scheduler", apiURL, creds.AddUser("system:kube-scheduler"))
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +58,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	if err != nil {
 		return nil, err
 	}
-	if err := creds.writeTokens(); err != nil {
+	if err := creds.WriteTokens(); err != nil {
 		return nil, err
 	}
 
@@ -77,8 +79,8 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	for _, p := range []*child{
 		{name: "kube-controller-manager", args: []string{
 			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
-			"--service-account-private-key-file=" + creds.path("service-account.key"),
-			"--root-ca-file=" + creds.path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400",
+			"--service-account-private-key-file=" + creds.Path("service-account.key"),
+			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400",
 			// On a machine that does other work nobody is to lose what it leads, or a node.
 			"--leader-elect=false", "--node-monitor-grace-period=2m",
 		}},
@@ -102,7 +104,7 @@ func (c *cluster) writeNodes(n int) (string, error) {
 	var list strings.Builder
 	for i := range n {
 		name := fmt.Sprintf("198.18.%d.%d", i/250, 1+i%250)
-		config, err := c.creds.kubeconfig("node-"+name, c.creds.addUser("system:node:"+name, "system:nodes"))
+		config, err := c.creds.Kubeconfig("node-"+name, apiURL, c.creds.AddUser("system:node:"+name, "system:nodes"))
 		if err != nil {
 			return "", err
 		}
@@ -113,22 +115,7 @@ func (c *cluster) writeNodes(n int) (string, error) {
 }
 
 func (c *cluster) apiserverArgs() []string {
-	return []string{
-		"--etcd-servers=" + strings.Join(c.store.urls[:len(c.store.members)], ","),
-		"--bind-address=127.0.0.1", "--secure-port=6443",
-		"--advertise-address=192.0.2.1", // a loopback address is refused
-		"--tls-cert-file=" + c.creds.path("server.crt"),
-		"--tls-private-key-file=" + c.creds.path("server.key"),
-		"--client-ca-file=" + c.creds.path("ca.crt"),
-		"--token-auth-file=" + c.creds.path("tokens.csv"),
-		"--authorization-mode=Node,RBAC",
-		"--enable-admission-plugins=NodeRestriction",
-		"--service-account-issuer=https://kubernetes.default.svc",
-		"--service-account-key-file=" + c.creds.path("service-account.key"),
-		"--service-account-signing-key-file=" + c.creds.path("service-account.key"),
-		"--service-cluster-ip-range=10.96.0.0/16",
-		"--allow-privileged",
-	}
+	return append(c.creds.APIServerFlags(), "--etcd-servers="+strings.Join(c.store.urls[:len(c.store.members)], ","))
 }
 
 // alive is an error if any process has ended by itself.

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
+	"github.com/pebbledash/pebbledash/gateway/conformance/netns"
 )
 
 // plan is what was asked for.
@@ -113,6 +114,9 @@ func (p *plan) check(f *flag.FlagSet) error {
 	return nil
 }
 
+// envInside is set for the process that runs inside the network namespace.
+const envInside = "PEBBLEDASH_KUBEMARK_INSIDE"
+
 func main() {
 	p, err := parse(os.Args[1:])
 	if errors.Is(err, flag.ErrHelp) {
@@ -121,10 +125,12 @@ func main() {
 	code := 0
 	switch {
 	case err != nil:
-	case os.Getenv(envInside) == "":
-		code, err = runInside()
-	default:
+	case os.Getenv(envInside) != "":
 		err = run(p)
+	case os.Geteuid() != 0:
+		err = errors.New("root is needed, for a network namespace; try sudo -E")
+	default:
+		code, err = netns.Rerun(envInside + "=1")
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "kubemark:", err)
@@ -150,7 +156,7 @@ func run(p *plan) (err error) {
 		}
 		err = errors.Join(err, os.RemoveAll(p.dir))
 	}()
-	if err := raiseLoopback(); err != nil {
+	if err := netns.RaiseLoopback(); err != nil {
 		return fmt.Errorf("raise the loopback interface: %w", err)
 	}
 	a, err := describe(ctx, p, os.Args[1:])

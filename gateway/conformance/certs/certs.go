@@ -108,6 +108,9 @@ func (a *Authority) template(name string) *x509.Certificate {
 	}
 }
 
+// Certificate returns the authority's own certificate.
+func (a *Authority) Certificate() *x509.Certificate { return a.cert }
+
 // Path returns the path of a file of the folder.
 func (a *Authority) Path(name string) string { return filepath.Join(a.Folder, name) }
 

@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -127,25 +128,12 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 }
 
 func (c *cluster) apiserverArgs() []string {
-	return append(c.storeFlags(),
-		"--bind-address=127.0.0.1", "--secure-port=6443",
-		"--advertise-address=192.0.2.1", // a loopback address is refused
-		"--tls-cert-file="+c.creds.path("server.crt"),
-		"--tls-private-key-file="+c.creds.path("server.key"),
-		"--client-ca-file="+c.creds.path("ca.crt"),
-		"--token-auth-file="+c.creds.path("tokens.csv"),
-		"--authorization-mode=Node,RBAC",
-		"--enable-admission-plugins=NodeRestriction",
-		"--service-account-issuer=https://kubernetes.default.svc",
-		"--service-account-key-file="+c.creds.path("service-account.key"),
-		"--service-account-signing-key-file="+c.creds.path("service-account.key"),
-		"--service-cluster-ip-range=10.96.0.0/16",
+	return append(slices.Concat(c.storeFlags(), c.creds.files.APIServerFlags()),
 		// How it proves to other API servers that it asks for its users.
 		"--requestheader-client-ca-file="+c.creds.path("ca.crt"), "--requestheader-allowed-names="+frontProxy,
 		"--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group",
 		"--requestheader-extra-headers-prefix=X-Remote-Extra-",
 		"--proxy-client-cert-file="+c.creds.path("proxy.crt"), "--proxy-client-key-file="+c.creds.path("proxy.key"),
-		"--allow-privileged",
 		"--event-ttl="+cmp.Or(c.layout.eventTTL, eventTTL).String(),
 		// What happens every few minutes by default shall happen in this run.
 		"--etcd-compaction-interval="+compactionInterval.String(),

@@ -1,6 +1,6 @@
 //go:build linux
 
-package main
+package netns
 
 import (
 	"errors"
@@ -14,38 +14,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// envInside tells this program that it is inside of its namespace.
-const envInside = "PEBBLEDASH_KUBEMARK_INSIDE"
-
-// runInside runs this program with the same arguments in a new network namespace, and
-// returns its exit code.
-func runInside() (int, error) {
-	if os.Geteuid() != 0 {
-		return 0, errors.New("root is needed, for a network namespace; try sudo -E")
-	}
+// Rerun runs this program with the same arguments in a new network namespace, and returns its exit code.
+// marker is a NAME=value that is added to the environment, so that the child knows that it is inside.
+// The child must call RaiseLoopback. SIGINT and SIGTERM are passed on to it.
+func Rerun(marker string) (int, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return 0, err
 	}
-	// The one inside hears of Ctrl-C as well, cleans up, and ends; we wait for that.
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
+	defer close(signals)
+	defer signal.Stop(signals)
 	// The kernel sends Pdeathsig when the thread that started the child ends.
 	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
 	cmd := exec.Command(self, os.Args[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.Env = append(os.Environ(), envInside+"=1")
+	cmd.Env = append(os.Environ(), marker)
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNET,
 		Pdeathsig:  syscall.SIGKILL,
-		Setpgid:    true, // so that it hears of a signal once, from us
+		Setpgid:    true, // so that the child gets Ctrl-C only once, from this process
+	}
+	if os.Geteuid() != 0 {
+		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}}
+		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}}
 	}
 	if err := cmd.Start(); err != nil {
-		return 0, fmt.Errorf("a new network namespace: %w", err)
+		return 0, fmt.Errorf("cannot enter a new network namespace, which needs root or unprivileged user namespaces: %w", err)
 	}
 	go func() {
 		for s := range signals {
-			_ = cmd.Process.Signal(s)
+			_ = cmd.Process.Signal(s) // It may have ended.
 		}
 	}()
 	err = cmd.Wait()
@@ -55,8 +57,8 @@ func runInside() (int, error) {
 	return 0, err
 }
 
-// raiseLoopback brings the new namespace's only interface up.
-func raiseLoopback() error {
+// RaiseLoopback brings the new namespace's only interface up.
+func RaiseLoopback() error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
