@@ -66,7 +66,7 @@ func (c *checker) advance(rev int64) {
 // keys.
 func (c *checker) unattached(o *op) []item {
 	all := c.model.scan(everything, everything, o.rev)
-	return slices.DeleteFunc(all, func(i item) bool { return i.lease == o.revoke })
+	return slices.DeleteFunc(all, func(i item) bool { return i.Lease == o.revoke })
 }
 
 // look compares what somebody was shown with the model.
@@ -120,7 +120,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 		return o
 	}
 	for _, e := range seen.events {
-		if !e.removed {
+		if !e.Removed {
 			return c.explainPut(rev, e)
 		}
 	}
@@ -148,7 +148,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 
 // explainPut finds the op whose id is in a value.
 func (c *checker) explainPut(rev int64, e event) *op {
-	o := c.open[idIn(e.value)]
+	o := c.open[idIn(e.Value)]
 	switch {
 	case o == nil:
 		c.violation("revision %d has %v, of a write that nobody sent or that had its revision already", rev, e)

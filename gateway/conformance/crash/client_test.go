@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 const (
@@ -156,7 +158,7 @@ func (o *op) removed(r *pb.DeleteRangeResponse) error {
 func (o *op) replaced(r *pb.PutResponse) {
 	before := []item{}
 	if r.PrevKv != nil {
-		before = append(before, itemOf(r.PrevKv))
+		before = append(before, keystate.ItemOf(r.PrevKv))
 	}
 	o.was = append(o.was, before)
 }

@@ -71,7 +71,7 @@ func put(id, key string, create, mod, version int64, before ...item) *mvccpb.Eve
 	}}
 	for _, b := range before {
 		e.PrevKv = &mvccpb.KeyValue{
-			Key: []byte(b.key), Value: []byte(b.value), CreateRevision: b.create, ModRevision: b.mod, Version: b.version, Lease: b.lease,
+			Key: []byte(b.Key), Value: []byte(b.Value), CreateRevision: b.Create, ModRevision: b.Mod, Version: b.Version, Lease: b.Lease,
 		}
 	}
 	return e
@@ -84,7 +84,7 @@ func del(key string, mod int64, before item) *mvccpb.Event {
 }
 
 func is(id, key string, create, mod, version int64) item {
-	return item{key: key, value: id, create: create, mod: mod, version: version}
+	return item{Key: key, Value: id, Create: create, Mod: mod, Version: version}
 }
 
 // judge returns what is found.
@@ -217,7 +217,7 @@ func TestJudge(t *testing.T) {
 		}, 5, "revision 3 is missing"},
 		"a history that changes": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
-			if err := s.checker.history.add(2, []event{{item: is("b", "/k", 2, 2, 1)}}); err != nil {
+			if err := s.checker.history.add(2, []event{{Item: is("b", "/k", 2, 2, 1)}}); err != nil {
 				s.violation("%v", err)
 			}
 		}, 2, "and was"},
@@ -237,7 +237,7 @@ func TestJudge(t *testing.T) {
 		}, 2, "progress to 1 after 2"},
 		"an event of another watcher only": {func(s *scene) {
 			s.answered(s.sent(putting("a", "/k")), 2, []item{})
-			_ = s.checker.history.add(2, []event{{item: a1}})
+			_ = s.checker.history.add(2, []event{{Item: a1}})
 		}, 2, "watch: revision 2 is 0, want 1"},
 		"a wrong previous state in an event": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
@@ -250,7 +250,7 @@ func TestJudge(t *testing.T) {
 			s.expiring()
 			o := s.sent(&op{id: "b", revoke: 7})
 			s.answered(o, 3)
-			s.shown(3, del("/k", 3, a1.of(7)))
+			s.shown(3, del("/k", 3, leased(a1, 7)))
 		}, 3, ""},
 		"a revocation without effect": {func(s *scene) {
 			s.expiring()
@@ -285,11 +285,11 @@ func (s *scene) expiring() {
 func (s *scene) expire(after time.Duration) {
 	s.expiring()
 	s.clk.Advance(after)
-	s.shown(3, del("/k", 3, is("a", "/k", 2, 2, 1).of(7)))
+	s.shown(3, del("/k", 3, leased(is("a", "/k", 2, 2, 1), 7)))
 }
 
-func (i item) of(lease int64) item {
-	i.lease = lease
+func leased(i item, lease int64) item {
+	i.Lease = lease
 	return i
 }
 
@@ -301,7 +301,7 @@ func answer(rev int64, items ...item) *pb.RangeResponse {
 	r := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: rev}, Count: int64(len(items))}
 	for _, i := range items {
 		r.Kvs = append(r.Kvs, &mvccpb.KeyValue{
-			Key: []byte(i.key), Value: []byte(i.value), CreateRevision: i.create, ModRevision: i.mod, Version: i.version,
+			Key: []byte(i.Key), Value: []byte(i.Value), CreateRevision: i.Create, ModRevision: i.Mod, Version: i.Version,
 		})
 	}
 	return r

@@ -148,7 +148,7 @@ func (l *ledger) done(o *op) {
 	switch {
 	case o.outcome == refused:
 		l.looks = append(l.looks, look{"the else branch of " + o.String(), o.guard.key, "", o.rev, o.found})
-		if len(o.found) > 0 && o.found[0].mod == o.guard.mod || len(o.found) == 0 && o.guard.mod == 0 {
+		if len(o.found) > 0 && o.found[0].Mod == o.guard.mod || len(o.found) == 0 && o.guard.mod == 0 {
 			l.violation("%v, but its guard holds for %v", o, o.found)
 		}
 	case o.revoke != 0:

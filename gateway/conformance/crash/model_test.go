@@ -3,6 +3,8 @@ package crash_test
 import (
 	"slices"
 	"sort"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 // model is the store as it has to be: every state that every key ever had. A
@@ -24,7 +26,7 @@ func newModel() *model { return &model{revision: 1, states: map[string][]state{}
 // at is a key's state at a revision, if it existed.
 func (m *model) at(key string, rev int64) (item, bool) {
 	states := m.states[key]
-	i := sort.Search(len(states), func(i int) bool { return states[i].mod > rev })
+	i := sort.Search(len(states), func(i int) bool { return states[i].Mod > rev })
 	if i == 0 || states[i-1].gone {
 		return item{}, false
 	}
@@ -33,12 +35,12 @@ func (m *model) at(key string, rev int64) (item, bool) {
 
 // scan is what a range request for key and end answers at a revision.
 func (m *model) scan(key, end string, rev int64) []item {
-	return m.filter(rev, func(i item) bool { return covers(key, end, i.key) })
+	return m.filter(rev, func(i item) bool { return keystate.Covers(key, end, i.Key) })
 }
 
 // attached are the keys of a lease.
 func (m *model) attached(lease, rev int64) []item {
-	return m.filter(rev, func(i item) bool { return i.lease == lease })
+	return m.filter(rev, func(i item) bool { return i.Lease == lease })
 }
 
 func (m *model) filter(rev int64, want func(item) bool) []item {
@@ -63,11 +65,11 @@ func (m *model) effects(o *op, rev int64) (events []event, was [][]item) {
 			events = append(events, removals(before, rev)...)
 			continue
 		}
-		i := item{key: s.key, value: s.value, create: rev, mod: rev, version: 1, lease: s.lease}
+		i := item{Key: s.key, Value: s.value, Create: rev, Mod: rev, Version: 1, Lease: s.lease}
 		if len(before) > 0 {
-			i.create, i.version = before[0].create, before[0].version+1
+			i.Create, i.Version = before[0].Create, before[0].Version+1
 		}
-		events = append(events, event{item: i})
+		events = append(events, event{Item: i})
 	}
 	if o.revoke != 0 {
 		events = removals(m.attached(o.revoke, m.revision), rev)
@@ -81,13 +83,13 @@ func (m *model) holds(o *op) bool {
 		return true
 	}
 	i, _ := m.at(o.guard.key, m.revision) // mod is 0 if there is none.
-	return i.mod == o.guard.mod
+	return i.Mod == o.guard.mod
 }
 
 func removals(items []item, rev int64) []event {
 	var events []event
 	for _, i := range items {
-		events = append(events, event{item: item{key: i.key, mod: rev}, removed: true})
+		events = append(events, event{Item: item{Key: i.Key, Mod: rev}, Removed: true})
 	}
 	return events
 }
@@ -97,12 +99,12 @@ func removals(items []item, rev int64) []event {
 // REQUIRES: m.revision < rev.
 func (m *model) apply(rev int64, events []event) {
 	for _, e := range events {
-		if i, known := slices.BinarySearch(m.keys, e.key); !known {
-			m.keys = slices.Insert(m.keys, i, e.key)
+		if i, known := slices.BinarySearch(m.keys, e.Key); !known {
+			m.keys = slices.Insert(m.keys, i, e.Key)
 		}
-		s := state{item: e.item, gone: e.removed}
-		s.mod = rev // Whatever the event says: at orders by it.
-		m.states[e.key] = append(m.states[e.key], s)
+		s := state{item: e.Item, gone: e.Removed}
+		s.Mod = rev // Whatever the event says: at orders by it.
+		m.states[e.Key] = append(m.states[e.Key], s)
 	}
 	m.revision = rev
 }

@@ -5,63 +5,23 @@ import (
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// item is a key and its state at some revision.
-type item struct {
-	key, value                  string
-	create, mod, version, lease int64
-}
+type (
+	item  = keystate.Item
+	event = keystate.Event
+)
 
-// event is a change of a key. Of one that was removed, only key and mod say
-// anything.
-type event struct {
-	item
-	removed bool
-}
-
-func itemOf(kv *mvccpb.KeyValue) item {
-	return item{
-		key: string(kv.Key), value: string(kv.Value),
-		create: kv.CreateRevision, mod: kv.ModRevision, version: kv.Version, lease: kv.Lease,
-	}
-}
+const everything = keystate.Everything
 
 func itemsOf(kvs []*mvccpb.KeyValue) []item {
 	items := make([]item, 0, len(kvs))
 	for _, kv := range kvs {
-		items = append(items, itemOf(kv))
+		items = append(items, keystate.ItemOf(kv))
 	}
 	return items
-}
-
-func eventOf(e *mvccpb.Event) event {
-	return event{item: itemOf(e.Kv), removed: e.Type == mvccpb.Event_DELETE}
-}
-
-func (i item) String() string {
-	s := fmt.Sprintf("%s=%s@%d/%d/%d", i.key, brief(i.value), i.create, i.mod, i.version)
-	if i.lease != 0 {
-		s += fmt.Sprintf("/lease%d", i.lease)
-	}
-	return s
-}
-
-func (e event) String() string {
-	if e.removed {
-		return fmt.Sprintf("del %s@%d", e.key, e.mod)
-	}
-	return "put " + e.item.String()
-}
-
-const maxBriefBytes = 24
-
-// brief shortens a value for a message. The request's id stands in front.
-func brief(value string) string {
-	if len(value) <= maxBriefBytes {
-		return value
-	}
-	return fmt.Sprintf("%s...(%d bytes)", value[:maxBriefBytes], len(value))
 }
 
 // step is a part of a write: a put, or the removal of a key or of a range.
@@ -173,25 +133,4 @@ type look struct {
 	key, end string
 	rev      int64
 	shown    []item
-}
-
-// everything is the range of all keys, as key and end.
-const everything = "\x00"
-
-// covers says that a request's key and end (empty for one key) mean k too.
-func covers(key, end, k string) bool {
-	switch end {
-	case "":
-		return k == key
-	case everything:
-		return k >= key
-	default:
-		return k >= key && k < end
-	}
-}
-
-// after is the end of the range of all keys that begin with prefix. The
-// prefixes here end in a slash.
-func after(prefix string) string {
-	return prefix[:len(prefix)-1] + string(prefix[len(prefix)-1]+1)
 }

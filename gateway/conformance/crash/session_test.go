@@ -129,12 +129,12 @@ func (s *session) begin(t *testing.T) {
 	s.watches = []*watcher{
 		{name: "watch of all keys", key: everything, end: everything, own: true, history: all},
 		{name: "client/v3's watch of all keys", key: everything, end: everything, prev: true, history: all},
-		{name: "client/v3's watch of all keys in fragments", key: root, end: after(root), fragment: true, history: all},
-		{name: "watch of shared keys", key: sharedRoot, end: after(sharedRoot), own: true, prev: true},
+		{name: "client/v3's watch of all keys in fragments", key: root, end: clientv3.GetPrefixRangeEnd(root), fragment: true, history: all},
+		{name: "watch of shared keys", key: sharedRoot, end: clientv3.GetPrefixRangeEnd(sharedRoot), own: true, prev: true},
 		{name: "watch of one shared key", key: numbered(sharedRoot, 0), own: true},
 		{name: "client/v3's watch of one shared key", key: numbered(sharedRoot, 1), prev: true},
-		{name: "client/v3's watch of one writer's keys", key: ownRoot(0), end: after(ownRoot(0))},
-		{name: "client/v3's watch of leased keys", key: leaseRoot, end: after(leaseRoot), prev: true},
+		{name: "client/v3's watch of one writer's keys", key: ownRoot(0), end: clientv3.GetPrefixRangeEnd(ownRoot(0))},
+		{name: "client/v3's watch of leased keys", key: leaseRoot, end: clientv3.GetPrefixRangeEnd(leaseRoot), prev: true},
 	}
 	for _, w := range s.watches {
 		w.ledger, w.reached, w.advanced = s.ledger, firstRevision-1, make(chan bool, 1)
@@ -344,7 +344,7 @@ func (s *session) waitForLeases(t *testing.T) {
 	for !s.over() {
 		var left []item
 		for _, i := range s.checker.model.scan(everything, everything, s.checker.model.revision) {
-			if l := s.ledger.leases[i.lease]; l != nil && l.short() {
+			if l := s.ledger.leases[i.Lease]; l != nil && l.short() {
 				left = append(left, i)
 			}
 		}

@@ -207,7 +207,7 @@ func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int
 	}
 	var want, got []string
 	for _, i := range s.checker.model.attached(l.id, upTo) {
-		want = append(want, i.key)
+		want = append(want, i.Key)
 	}
 	for _, key := range r.Keys {
 		got = append(got, string(key))

@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 // watcher is a client that watches a range from the first revision on, through
@@ -80,13 +82,13 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
 	if rev <= w.reached {
 		w.ledger.violation("%s is told of revision %d (%v ...) after everything up to %d (last event: %d)",
-			w.name, rev, eventOf(events[0]), w.reached, w.events)
+			w.name, rev, keystate.EventOf(events[0]), w.reached, w.events)
 		return
 	}
 	w.reached, w.events = rev, rev
 	n := notice{rev: rev}
 	for _, e := range events {
-		n.events = append(n.events, eventOf(e))
+		n.events = append(n.events, keystate.EventOf(e))
 		n.prev = append(n.prev, e.PrevKv)
 	}
 	w.pending = append(w.pending, n)
@@ -122,7 +124,7 @@ func (w *watcher) check(c *checker, above, upTo int64) {
 	defer w.mu.Unlock()
 	for rev := above + 1; rev <= upTo; rev++ {
 		seen, _ := c.history.at(rev)
-		want := slices.DeleteFunc(slices.Clone(seen.events), func(e event) bool { return !covers(w.key, w.end, e.key) })
+		want := slices.DeleteFunc(slices.Clone(seen.events), func(e event) bool { return !keystate.Covers(w.key, w.end, e.Key) })
 		var got notice
 		if len(w.pending) > 0 && w.pending[0].rev == rev {
 			got, w.pending = w.pending[0], w.pending[1:]
@@ -139,13 +141,13 @@ func (w *watcher) check(c *checker, above, upTo int64) {
 
 // checkPrev compares an event's previous state with the model.
 func (w *watcher) checkPrev(c *checker, e event, prev *mvccpb.KeyValue) {
-	want, existed := c.model.at(e.key, e.mod-1)
+	want, existed := c.model.at(e.Key, e.Mod-1)
 	existed = existed && w.prev
 	switch {
 	case existed != (prev != nil):
 		c.violation("%s: %v has the previous state %v, want one: %t", w.name, e, prev, existed)
-	case existed && itemOf(prev) != want:
-		c.violation("%s: %v has the previous state %v, want %v", w.name, e, itemOf(prev), want)
+	case existed && keystate.ItemOf(prev) != want:
+		c.violation("%s: %v has the previous state %v, want %v", w.name, e, keystate.ItemOf(prev), want)
 	}
 }
 
@@ -252,7 +254,7 @@ func replay(ctx context.Context, conn *grpc.ClientConn, from, upTo int64, each f
 			last = rev
 			var these []event
 			for len(events) > 0 && events[0].Kv.ModRevision == rev {
-				these = append(these, eventOf(events[0]))
+				these = append(these, keystate.EventOf(events[0]))
 				events = events[1:]
 			}
 			each(rev, these)

@@ -182,7 +182,7 @@ func (w *writer) update(ctx context.Context) error {
 	}
 	switch {
 	case o.outcome == refused && len(o.found) == 1:
-		w.mods[key] = o.found[0].mod
+		w.mods[key] = o.found[0].Mod
 	case o.outcome == refused || s.remove:
 		w.mods[key] = 0
 	default:
@@ -220,7 +220,7 @@ func (w *writer) get(ctx context.Context) error {
 }
 
 func (w *writer) list(ctx context.Context) error {
-	_, err := w.read(ctx, "a list", &pb.RangeRequest{Key: []byte(root), RangeEnd: []byte(after(root))})
+	_, err := w.read(ctx, "a list", &pb.RangeRequest{Key: []byte(root), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(root))})
 	return err
 }
 
@@ -257,7 +257,7 @@ func (w *writer) watchNew(ctx context.Context) error {
 func (w *writer) getOld(ctx context.Context) error {
 	rev := w.between(w.ledger.compactedAtMost(), w.ledger.highest())
 	_, err := w.read(ctx, "a get at a revision", &pb.RangeRequest{
-		Key: []byte(sharedRoot), RangeEnd: []byte(after(sharedRoot)), Revision: rev,
+		Key: []byte(sharedRoot), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(sharedRoot)), Revision: rev,
 	})
 	if w.isCompacted(err, rev) {
 		return nil

@@ -163,10 +163,10 @@ func (j *judge) explain(rev int64, events []event) *op {
 		return o
 	}
 	for _, e := range events {
-		if e.removed {
+		if e.Removed {
 			continue
 		}
-		o := j.byID[idIn(e.value)]
+		o := j.byID[idIn(e.Value)]
 		switch {
 		case o == nil:
 			j.violation("revision %d has %v, which nobody asked for", rev, e)
@@ -277,7 +277,7 @@ func (j *judge) attach(rev int64, events []event) {
 		return ended
 	})
 	for _, e := range events {
-		if at, gone := j.revokedAt[e.lease]; gone && e.lease != 0 {
+		if at, gone := j.revokedAt[e.Lease]; gone && e.Lease != 0 {
 			j.violation("revision %d has %v, whose lease was revoked at %d", rev, e, at)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // The keys. Those under /registry/ are where Kubernetes has them, and live in
@@ -85,7 +87,7 @@ func (w *worker) learn(o *op) {
 			}
 			for _, item := range o.parts[i].items {
 				if s.rev == 0 {
-					w.mods[item.Value().key] = item.Value().mod
+					w.mods[item.Value().Key] = item.Value().Mod
 				}
 			}
 		}
@@ -185,7 +187,7 @@ func (w *worker) several() request {
 		}
 	}
 	if w.oneIn(2) {
-		q.then = append(q.then, step{verb: get, key: registry, end: after(registry)})
+		q.then = append(q.then, step{verb: get, key: registry, end: clientv3.GetPrefixRangeEnd(registry)})
 	}
 	return q
 }
@@ -197,7 +199,7 @@ func (w *worker) look() request {
 		if w.oneIn(2) {
 			q.then = append(q.then, step{verb: get, key: numbered(prefix, w.random.IntN(sharedKeys))})
 		} else {
-			q.then = append(q.then, step{verb: get, key: prefix, end: after(prefix)})
+			q.then = append(q.then, step{verb: get, key: prefix, end: clientv3.GetPrefixRangeEnd(prefix)})
 		}
 	}
 	return q
@@ -213,12 +215,12 @@ func (w *worker) get() request {
 
 func (w *worker) list() request {
 	prefix := w.prefix()
-	return request{then: []step{{verb: get, key: prefix, end: after(prefix), limit: w.random.Int64N(6)}}, serializable: w.oneIn(4)}
+	return request{then: []step{{verb: get, key: prefix, end: clientv3.GetPrefixRangeEnd(prefix), limit: w.random.Int64N(6)}}, serializable: w.oneIn(4)}
 }
 
 // listAll reads a range that spans groups.
 func (w *worker) listAll() request {
-	s := step{verb: get, key: registry, end: after(registry)}
+	s := step{verb: get, key: registry, end: clientv3.GetPrefixRangeEnd(registry)}
 	if w.oneIn(3) {
 		s = step{verb: get, key: numbered(prefixes[1], 4), end: numbered(prefixes[3], 4)}
 	}

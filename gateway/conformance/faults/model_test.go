@@ -5,6 +5,8 @@ import (
 	"sort"
 	"strings"
 	"unique"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 // snapshot is the store at a revision.
@@ -42,7 +44,7 @@ func holds(s snapshot, q *request) bool {
 	for _, g := range q.guards {
 		var mod int64
 		if found := s.scan(g.key, ""); len(found) > 0 {
-			mod = found[0].Value().mod
+			mod = found[0].Value().Mod
 		}
 		if mod != g.mod {
 			return false
@@ -54,13 +56,13 @@ func holds(s snapshot, q *request) bool {
 func removals(items []stored, rev int64) []event {
 	var events []event
 	for _, i := range items {
-		events = append(events, removal(i.Value().key, rev))
+		events = append(events, removal(i.Value().Key, rev))
 	}
 	return events
 }
 
 func removal(key string, rev int64) event {
-	return event{item: item{key: key, mod: rev}, removed: true}
+	return event{Item: item{Key: key, Mod: rev}, Removed: true}
 }
 
 // overlay is a snapshot and what the steps before have changed.
@@ -73,12 +75,12 @@ func (o *overlay) step(s step, rev int64) part {
 	switch s.verb {
 	case put:
 		before := o.scan(s.key, "")
-		i := item{key: s.key, value: s.value, create: rev, mod: rev, version: 1, lease: s.lease}
+		i := item{Key: s.key, Value: s.value, Create: rev, Mod: rev, Version: 1, Lease: s.lease}
 		if len(before) > 0 {
 			b := before[0].Value()
-			i.create, i.version = b.create, b.version+1
+			i.Create, i.Version = b.Create, b.Version+1
 		}
-		o.events = append(o.events, event{item: i})
+		o.events = append(o.events, event{Item: i})
 		if !s.prev {
 			return part{}
 		}
@@ -108,7 +110,7 @@ func found(items []stored, limit int64) part {
 func (o *overlay) scan(key, end string) []stored {
 	items := o.snapshot.scan(key, end)
 	for _, e := range o.events {
-		if covers(key, end, e.key) {
+		if keystate.Covers(key, end, e.Key) {
 			items = with(items, e)
 		}
 	}
@@ -117,20 +119,20 @@ func (o *overlay) scan(key, end string) []stored {
 
 // with is a sorted list after an event. The list itself is left alone.
 func with(items []stored, e event) []stored {
-	i, known := slices.BinarySearchFunc(items, e.key, func(s stored, key string) int {
-		return strings.Compare(s.Value().key, key)
+	i, known := slices.BinarySearchFunc(items, e.Key, func(s stored, key string) int {
+		return strings.Compare(s.Value().Key, key)
 	})
 	switch {
-	case e.removed && !known:
+	case e.Removed && !known:
 		return items
-	case e.removed:
+	case e.Removed:
 		return append(items[:i:i], items[i+1:]...)
 	case known:
 		items = slices.Clone(items)
-		items[i] = unique.Make(e.item)
+		items[i] = unique.Make(e.Item)
 		return items
 	default:
-		return append(append(items[:i:i], unique.Make(e.item)), items[i:]...)
+		return append(append(items[:i:i], unique.Make(e.Item)), items[i:]...)
 	}
 }
 
@@ -172,7 +174,7 @@ type past struct {
 func (p past) scan(key, end string) []stored {
 	items := []stored{}
 	i, _ := slices.BinarySearch(p.keys, key)
-	for ; i < len(p.keys) && covers(key, end, p.keys[i]); i++ {
+	for ; i < len(p.keys) && keystate.Covers(key, end, p.keys[i]); i++ {
 		if s, ok := p.at(p.keys[i], p.rev); ok {
 			items = append(items, s)
 		}
@@ -181,7 +183,7 @@ func (p past) scan(key, end string) []stored {
 }
 
 func (p past) attached(lease int64) []stored {
-	return slices.DeleteFunc(p.scan(everything, everything), func(s stored) bool { return s.Value().lease != lease })
+	return slices.DeleteFunc(p.scan(everything, everything), func(s stored) bool { return s.Value().Lease != lease })
 }
 
 // apply makes a revision's events part of the model.
@@ -189,14 +191,14 @@ func (p past) attached(lease int64) []stored {
 // REQUIRES: m.revision < rev.
 func (m *model) apply(rev int64, events []event) {
 	for _, e := range events {
-		if i, known := slices.BinarySearch(m.keys, e.key); !known {
-			m.keys = slices.Insert(m.keys, i, e.key)
+		if i, known := slices.BinarySearch(m.keys, e.Key); !known {
+			m.keys = slices.Insert(m.keys, i, e.Key)
 		}
-		s := state{mod: rev, gone: e.removed}
-		if !e.removed {
-			s.item = unique.Make(e.item)
+		s := state{mod: rev, gone: e.Removed}
+		if !e.Removed {
+			s.item = unique.Make(e.Item)
 		}
-		m.states[e.key] = append(m.states[e.key], s)
+		m.states[e.Key] = append(m.states[e.Key], s)
 	}
 	m.revision = rev
 }

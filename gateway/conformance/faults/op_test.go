@@ -9,24 +9,22 @@ import (
 	"unique"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// item is a key and its state at some revision.
-type item struct {
-	key, value                  string
-	create, mod, version, lease int64
-}
+type (
+	item  = keystate.Item
+	event = keystate.Event
+)
+
+const everything = keystate.Everything
 
 // stored is an item that all who have seen it share: a history holds each many
 // times. Two are equal if the items are.
 type stored = unique.Handle[item]
 
-func storedOf(kv *mvccpb.KeyValue) stored {
-	return unique.Make(item{
-		key: string(kv.Key), value: string(kv.Value),
-		create: kv.CreateRevision, mod: kv.ModRevision, version: kv.Version, lease: kv.Lease,
-	})
-}
+func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }
 
 func storedAll(kvs []*mvccpb.KeyValue) []stored {
 	all := make([]stored, 0, len(kvs))
@@ -36,54 +34,10 @@ func storedAll(kvs []*mvccpb.KeyValue) []stored {
 	return all
 }
 
-func (i item) String() string {
-	s := fmt.Sprintf("%s=%s@%d/%d/%d", i.key, brief(i.value), i.create, i.mod, i.version)
-	if i.lease != 0 {
-		s += fmt.Sprintf("/lease%x", i.lease)
-	}
-	return s
-}
-
-// event is a change of a key. Of one that was removed, only key and mod say
-// anything.
-type event struct {
-	item
-	removed bool
-}
-
 // told is an event that all who were told of it share.
 type told = unique.Handle[event]
 
-func toldOf(e *mvccpb.Event) told {
-	return unique.Make(event{item: storedOf(e.Kv).Value(), removed: e.Type == mvccpb.Event_DELETE})
-}
-
-func (e event) String() string {
-	if e.removed {
-		return fmt.Sprintf("removed %s@%d", e.key, e.mod)
-	}
-	return "put " + e.item.String()
-}
-
-// everything, as a key and as the end of a range, stands for all keys.
-const everything = "\x00"
-
-// covers says that a key lies in the range that a request gives by key and end.
-func covers(key, end, k string) bool {
-	switch end {
-	case "":
-		return k == key
-	case everything:
-		return k >= key
-	default:
-		return key <= k && k < end
-	}
-}
-
-// after is the end of the range of all keys with a prefix.
-func after(prefix string) string {
-	return prefix[:len(prefix)-1] + string(prefix[len(prefix)-1]+1)
-}
+func toldOf(e *mvccpb.Event) told { return unique.Make(keystate.EventOf(e)) }
 
 // verb is what a step does.
 type verb int
@@ -112,9 +66,9 @@ func (s step) String() string {
 	}
 	switch s.verb {
 	case put:
-		what += "=" + brief(s.value)
+		what += "=" + keystate.Brief(s.value)
 		if s.lease != 0 {
-			what += fmt.Sprintf("/lease%x", s.lease)
+			what += fmt.Sprintf("/lease%d", s.lease)
 		}
 		return "put " + what
 	case remove:
@@ -285,19 +239,6 @@ func idIn(value string) int64 {
 		return 0
 	}
 	return id
-}
-
-const maxShown = 12
-
-// brief is the beginning of a value: the op's id, mostly.
-func brief(value string) string {
-	if id, _, ok := strings.Cut(value, "|"); ok {
-		return id
-	}
-	if len(value) > maxShown {
-		return value[:maxShown] + "..."
-	}
-	return value
 }
 
 func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K {

@@ -72,7 +72,7 @@ func (s *scene) execute(o *op) {
 func (s *scene) reveal(rev int64, all []event, at time.Duration) {
 	d := delivery{at: at, kind: events, rev: rev, prev: make([]stored, len(all))}
 	for i, e := range all {
-		d.prev[i], _ = s.model.at(e.key, s.model.revision)
+		d.prev[i], _ = s.model.at(e.Key, s.model.revision)
 	}
 	d.events = handles(all)
 	s.truth.add(rev, d.events)
@@ -172,7 +172,7 @@ func TestPlanted(t *testing.T) {
 		}},
 		"of unknown outcome, twice": {play: func(s *scene) {
 			late(s.do(putting("/a")))
-			s.reveal(3, []event{{item: item{"/a", valueOf(1, ""), 2, 3, 2, 0}}}, s.now)
+			s.reveal(3, []event{{Item: item{"/a", valueOf(1, ""), 2, 3, 2, 0}}}, s.now)
 		}, judge: "and so has revision 2", porcupine: found},
 		"of unknown outcome, before it was sent": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -278,23 +278,23 @@ func TestPlanted(t *testing.T) {
 			o := s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
 			s.truth, s.watch = newTruth(), newScene().watch
 			s.model = newModel()
-			s.reveal(2, []event{{item: item{"/a", valueOf(o.id, ""), 2, 2, 1, 0}}}, s.now)
-			s.reveal(3, []event{{item: item{"/b", valueOf(o.id, ""), 3, 3, 1, 0}}}, s.now)
+			s.reveal(2, []event{{Item: item{"/a", valueOf(o.id, ""), 2, 2, 1, 0}}}, s.now)
+			s.reveal(3, []event{{Item: item{"/b", valueOf(o.id, ""), 3, 3, 1, 0}}}, s.now)
 		}, judge: "is 1, want 2", porcupine: found},
 		"a gap without a fault": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.reveal(4, []event{{item: item{"/b", valueOf(2, ""), 4, 4, 1, 0}}}, s.now+tick)
+			s.reveal(4, []event{{Item: item{"/b", valueOf(2, ""), 4, 4, 1, 0}}}, s.now+tick)
 			s.ops = append(s.ops, late(&op{request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, call: s.now}))
 		}, judge: "no revision between 2 and 4"},
 		"a gap with a fault": {play: func(s *scene) {
 			s.mayLeaveGaps = true
 			s.do(putting("/a"))
-			s.reveal(4, []event{{item: item{"/b", valueOf(2, ""), 4, 4, 1, 0}}}, s.now+tick)
+			s.reveal(4, []event{{Item: item{"/b", valueOf(2, ""), 4, 4, 1, 0}}}, s.now+tick)
 			s.ops = append(s.ops, late(&op{request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, call: s.now}))
 		}},
 		"a write that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.reveal(3, []event{{item: item{"/b", "ghost", 3, 3, 1, 0}}}, s.now)
+			s.reveal(3, []event{{Item: item{"/b", "ghost", 3, 3, 1, 0}}}, s.now)
 		}, judge: "nobody asked for", porcupine: found},
 		"a removal that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -306,12 +306,12 @@ func TestPlanted(t *testing.T) {
 		}, judge: "refused: connection refused", porcupine: found},
 		"a write of another value": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.truth.at[2] = handles([]event{{item: item{"/a", valueOf(1, "x"), 2, 2, 1, 0}}})
+			s.truth.at[2] = handles([]event{{Item: item{"/a", valueOf(1, "x"), 2, 2, 1, 0}}})
 			s.watch.deliveries[s.of(2)].events = s.truth.at[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong version": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.truth.at[2] = handles([]event{{item: item{"/a", valueOf(1, ""), 2, 2, 2, 0}}})
+			s.truth.at[2] = handles([]event{{Item: item{"/a", valueOf(1, ""), 2, 2, 2, 0}}})
 			s.watch.deliveries[s.of(2)].events = s.truth.at[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong previous state in an answer": {play: func(s *scene) {
@@ -440,7 +440,7 @@ func TestPlanted(t *testing.T) {
 			s.do(putting("/a"))
 			d := &s.watch.deliveries[s.of(2)]
 			e := d.events[0].Value()
-			e.value = "other"
+			e.Value = "other"
 			d.events = handles([]event{e})
 		}, watch: "[0] is put /a=other@2/2/1, want put /a=1@2/2/1"},
 		"a wrong previous state of an event": {play: func(s *scene) {
@@ -569,7 +569,7 @@ func TestPlantedInCrowd(t *testing.T) {
 				return o.outcome == answered && len(o.then) == 1 && o.then[0].verb == get && len(o.parts[0].items) > 0
 			})
 			i := o.parts[0].items[0].Value()
-			i.value += "?"
+			i.Value += "?"
 			o.parts[0].items[0] = unique.Make(i)
 			return true, true, false
 		},

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 const (
@@ -40,16 +42,16 @@ type line struct {
 }
 
 func (l *line) scan(key, end string) []stored {
-	i := sort.Search(len(l.items), func(i int) bool { return l.items[i].Value().key >= key })
+	i := sort.Search(len(l.items), func(i int) bool { return l.items[i].Value().Key >= key })
 	items := []stored{}
-	for ; i < len(l.items) && covers(key, end, l.items[i].Value().key); i++ {
+	for ; i < len(l.items) && keystate.Covers(key, end, l.items[i].Value().Key); i++ {
 		items = append(items, l.items[i])
 	}
 	return items
 }
 
 func (l *line) attached(lease int64) []stored {
-	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().lease != lease })
+	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
 }
 
 // order finds the places, sorted. Those of unknown outcome that are not in the

@@ -212,7 +212,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 			life: 700*time.Millisecond + time.Duration(m.node)*130*time.Millisecond,
 		}
 		for i, prefix := range prefixes {
-			l := s.log(who+" watch of "+prefix, prefix, after(prefix))
+			l := s.log(who+" watch of "+prefix, prefix, clientv3.GetPrefixRangeEnd(prefix))
 			l.prev, l.fragment, l.progress = i%2 == 0, i == 1, i == 2
 			broken.logs = append(broken.logs, l)
 		}
@@ -228,7 +228,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 	all := s.log("client/v3's watch of everything", everything, everything)
 	all.prev, all.library, all.progress = true, true, true
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.all, all, true) })
-	lasting := s.log("client/v3's watch of "+registry, registry, after(registry))
+	lasting := s.log("client/v3's watch of "+registry, registry, clientv3.GetPrefixRangeEnd(registry))
 	lasting.library, lasting.fragment = true, true
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.all, lasting, false) })
 }

@@ -3,6 +3,8 @@ package faults
 import (
 	"slices"
 	"unique"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 // truth is what the whole history turned out to be: the events of every
@@ -36,7 +38,7 @@ func (t *truth) in(key, end string, from, to int64) []told {
 	i, _ := slices.BinarySearch(t.revs, from)
 	for ; i < len(t.revs) && t.revs[i] <= to; i++ {
 		for _, e := range t.at[t.revs[i]] {
-			if covers(key, end, e.Value().key) {
+			if keystate.Covers(key, end, e.Value().Key) {
 				events = append(events, e)
 			}
 		}

@@ -210,7 +210,7 @@ func (r *roamer) once(ctx context.Context, n int) {
 	l := newWatchLog(name, everything, everything, start)
 	if r.random.IntN(2) == 0 {
 		l.key = prefixes[r.random.IntN(len(prefixes))]
-		l.end = after(l.key)
+		l.end = clientv3.GetPrefixRangeEnd(l.key)
 	}
 	l.prev, l.fragment, l.progress = r.random.IntN(2) == 0, r.random.IntN(4) == 0, r.random.IntN(2) == 0
 	r.add(l)

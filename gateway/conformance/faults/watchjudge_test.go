@@ -103,9 +103,9 @@ func (j *watchJudge) happened(d delivery) bool {
 	}
 	got, prevs := j.parts, j.prevs
 	j.parts, j.prevs = nil, nil
-	from, to := got[0].Value().mod, got[len(got)-1].Value().mod
+	from, to := got[0].Value().Mod, got[len(got)-1].Value().Mod
 	switch {
-	case !slices.IsSortedFunc(got, func(a, b told) int { return int(a.Value().mod - b.Value().mod) }):
+	case !slices.IsSortedFunc(got, func(a, b told) int { return int(a.Value().Mod - b.Value().Mod) }):
 		j.violation("%s is told out of order at %v: revisions %d to %d", j.name, d.at, from, to)
 		return false
 	case from < j.next:
@@ -133,7 +133,7 @@ func (j *watchJudge) happened(d delivery) bool {
 func (j *watchJudge) before(e event, got stored) bool {
 	var want stored
 	if j.prev {
-		want, _ = j.model.at(e.key, e.mod-1)
+		want, _ = j.model.at(e.Key, e.Mod-1)
 	}
 	if got == want {
 		return true

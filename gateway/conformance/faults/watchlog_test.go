@@ -79,7 +79,7 @@ func (w *watchLog) take(d delivery) {
 	case d.kind == created && w.next == 0, d.kind == progress:
 		w.next = max(w.next, d.rev+1)
 	case d.kind == events && !d.fragment && len(d.events) > 0:
-		w.next = max(w.next, d.events[len(d.events)-1].Value().mod+1)
+		w.next = max(w.next, d.events[len(d.events)-1].Value().Mod+1)
 	}
 	select {
 	case w.advanced <- struct{}{}:
@@ -149,9 +149,9 @@ func (w *watchLog) truth(upTo int64) *truth {
 	t := newTruth()
 	for _, d := range w.deliveries {
 		for all := d.events; len(all) > 0; {
-			rev := all[0].Value().mod
+			rev := all[0].Value().Mod
 			n := 1
-			for n < len(all) && all[n].Value().mod == rev {
+			for n < len(all) && all[n].Value().Mod == rev {
 				n++
 			}
 			if rev > t.last() && rev <= upTo {

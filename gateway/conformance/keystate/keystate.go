@@ -1,0 +1,77 @@
+package keystate
+
+import (
+	"fmt"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// Item is a key and its state at some revision.
+type Item struct {
+	Key, Value                  string
+	Create, Mod, Version, Lease int64
+}
+
+// ItemOf converts a key of etcd's protocol.
+func ItemOf(kv *mvccpb.KeyValue) Item {
+	return Item{
+		Key: string(kv.Key), Value: string(kv.Value),
+		Create: kv.CreateRevision, Mod: kv.ModRevision, Version: kv.Version, Lease: kv.Lease,
+	}
+}
+
+func (i Item) String() string {
+	s := fmt.Sprintf("%s=%s@%d/%d/%d", i.Key, Brief(i.Value), i.Create, i.Mod, i.Version)
+	if i.Lease != 0 {
+		s += fmt.Sprintf("/lease%d", i.Lease)
+	}
+	return s
+}
+
+// Event is a change of a key. A removal has only Key and Mod.
+type Event struct {
+	Item
+	Removed bool
+}
+
+// EventOf converts an event of etcd's protocol.
+func EventOf(e *mvccpb.Event) Event {
+	return Event{Item: ItemOf(e.Kv), Removed: e.Type == mvccpb.Event_DELETE}
+}
+
+func (e Event) String() string {
+	if e.Removed {
+		return fmt.Sprintf("del %s@%d", e.Key, e.Mod)
+	}
+	return "put " + e.Item.String()
+}
+
+const maxBriefBytes = 24
+
+// Brief shortens a value for a message. The tests write values of the form "id|filler", where id
+// names the request.
+func Brief(value string) string {
+	id, _, _ := strings.Cut(value, "|")
+	if len(id) > maxBriefBytes {
+		id = id[:maxBriefBytes]
+	} else if len(value) <= len(id)+1 {
+		return id
+	}
+	return fmt.Sprintf("%s...(%d bytes)", id, len(value))
+}
+
+// Everything, as both the key and the end of a range, selects all keys.
+const Everything = "\x00"
+
+// Covers reports whether the range from key to end contains k. An empty end selects only key.
+func Covers(key, end, k string) bool {
+	switch end {
+	case "":
+		return k == key
+	case Everything:
+		return k >= key
+	default:
+		return key <= k && k < end
+	}
+}
