@@ -53,10 +53,7 @@ func (s *backupServer) Create(stream backupStream) error {
 
 func (s *backupServer) backup(b *backupSender) (err error) {
 	// What is raised now is raised in the backup, or was lowered after its revision.
-	var alarms []string
-	for _, a := range s.alarms.now.Load().members() {
-		alarms = append(alarms, a.String())
-	}
+	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
 	}
@@ -64,7 +61,8 @@ func (s *backupServer) backup(b *backupSender) (err error) {
 	err = b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Head{Head: &backuppb.Head{
 		ClusterId: b.ClusterID, MemberId: b.MemberID, Member: b.Name, Version: s.cfg.ProductVersion,
 		Revision: b.Revision, Compacted: b.Compacted, Routes: b.Routes, Alarms: alarms,
-		Files: uint64(len(b.Files)), Bytes: uint64(b.bytes()),
+		Files: uint64(len(b.Files)), Bytes: uint64(b.bytes()), Time: b.Time.UnixMilli(),
+		Mark: &backuppb.Mark{Revision: b.Mark.Revision, Sum: b.Mark.Sum, Lineage: b.Mark.Lineage},
 	}}})
 	if err != nil {
 		return err

@@ -86,6 +86,7 @@ var rows = [...]row{
 	{member.ErrTooManyLearners, rpctypes.ErrGRPCTooManyLearners},
 	{member.ErrNotEnoughStarted, rpctypes.ErrGRPCMemberNotEnoughStarted},
 	{member.ErrUnhealthy, rpctypes.ErrGRPCUnhealthy},
+	{member.ErrDiverged, status.Error(codes.Aborted, member.ErrDiverged.Error())},
 	{member.ErrTooManyBackups, status.Error(codes.ResourceExhausted, member.ErrTooManyBackups.Error())},
 	{member.ErrNoTimes, status.Error(codes.FailedPrecondition, member.ErrNoTimes.Error())},
 	{member.ErrForgotten, status.Error(codes.Aborted, member.ErrForgotten.Error())},

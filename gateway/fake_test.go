@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -252,6 +253,12 @@ func (f *fakeStore) Snapshot(_ context.Context, _, _ string, begin func(size int
 func (f *fakeStore) Checkpoint(context.Context) (*member.Checkpoint, error) {
 	return nil, member.ErrTooManyBackups
 }
+
+func (f *fakeStore) WriteChanges(context.Context, backup.Mark, bool, io.Writer) error {
+	return member.ErrDiverged
+}
+
+func (f *fakeStore) CheckMark(context.Context, backup.Mark) error { return member.ErrDiverged }
 
 func (f *fakeStore) Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error {
 	if f.history != nil {

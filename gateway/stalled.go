@@ -31,6 +31,7 @@ var holdsStore = map[string]bool{
 	pb.KV_RangeStream_FullMethodName:          true,
 	pb.Maintenance_Snapshot_FullMethodName:    true,
 	backuppb.Backup_Create_FullMethodName:     true,
+	backuppb.Backup_Changes_FullMethodName:    true,
 	historypb.History_Versions_FullMethodName: true,
 }
 

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -84,6 +85,9 @@ type Store interface {
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
 	// Checkpoint fixes the state in files, for a backup, with what Snapshot would have.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
+	// WriteChanges writes the changes after a mark. CheckMark only checks that the history contains it.
+	WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error
+	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions are those of keys, also such as compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
 	// Compare compares what the members have.

@@ -23,10 +23,10 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// CreateRequest is the answer to one Files.
+// CreateRequest answers one Files.
 type CreateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// wanted are the places in Files.files, from 0 on, rising, of those that are to be sent.
+	// wanted are the indexes in Files.files of the files to send, in ascending order.
 	Wanted        []uint32 `protobuf:"varint,1,rep,packed,name=wanted,proto3" json:"wanted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -168,7 +168,7 @@ func (*CreateResponse_Files) isCreateResponse_What() {}
 
 func (*CreateResponse_Chunk) isCreateResponse_What() {}
 
-// Head says what the backup is of.
+// Head describes the backup.
 type Head struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -176,16 +176,20 @@ type Head struct {
 	Member    string                 `protobuf:"bytes,3,opt,name=member,proto3" json:"member,omitempty"`
 	// version is the server's.
 	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	// revision is that of the backup; what is newer in the files does not count.
+	// revision is that of the backup. Newer versions in the files do not count.
 	Revision  int64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	Compacted int64 `protobuf:"varint,6,opt,name=compacted,proto3" json:"compacted,omitempty"`
-	// routes say how the rows lie.
+	// routes assign keys to groups.
 	Routes string `protobuf:"bytes,7,opt,name=routes,proto3" json:"routes,omitempty"`
-	// alarms are those that are raised.
+	// alarms are the active alarms.
 	Alarms []string `protobuf:"bytes,8,rep,name=alarms,proto3" json:"alarms,omitempty"`
-	// files and bytes are how much there is to come or to have.
-	Files         uint64 `protobuf:"varint,9,opt,name=files,proto3" json:"files,omitempty"`
-	Bytes         uint64 `protobuf:"varint,10,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// files and bytes are the number and the total size of the files.
+	Files uint64 `protobuf:"varint,9,opt,name=files,proto3" json:"files,omitempty"`
+	Bytes uint64 `protobuf:"varint,10,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// mark identifies the revision. Members without Changes leave it out.
+	Mark *Mark `protobuf:"bytes,11,opt,name=mark,proto3" json:"mark,omitempty"`
+	// time is the member's time at the revision, in milliseconds since 1970.
+	Time          int64 `protobuf:"varint,12,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,6 +294,20 @@ func (x *Head) GetBytes() uint64 {
 	return 0
 }
 
+func (x *Head) GetMark() *Mark {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+func (x *Head) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
 type Files struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Files         []*File                `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
@@ -338,7 +356,7 @@ type File struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Size  uint64                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	// sha256 is of the whole content.
+	// sha256 covers the whole content.
 	Sha256        []byte `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -395,6 +413,183 @@ func (x *File) GetSha256() []byte {
 	return nil
 }
 
+// Mark identifies a revision of one history. Clients pass it back unchanged.
+type Mark struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Sum           uint32                 `protobuf:"varint,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	Lineage       string                 `protobuf:"bytes,3,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mark) Reset() {
+	*x = Mark{}
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mark) ProtoMessage() {}
+
+func (x *Mark) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mark.ProtoReflect.Descriptor instead.
+func (*Mark) Descriptor() ([]byte, []int) {
+	return file_gateway_backuppb_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Mark) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Mark) GetSum() uint32 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
+func (x *Mark) GetLineage() string {
+	if x != nil {
+		return x.Lineage
+	}
+	return ""
+}
+
+type ChangesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	After *Mark                  `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`
+	// allow_gap accepts a change set that skips compacted revisions.
+	AllowGap bool `protobuf:"varint,2,opt,name=allow_gap,json=allowGap,proto3" json:"allow_gap,omitempty"`
+	// check_only checks the mark, and sends no changes.
+	CheckOnly     bool `protobuf:"varint,3,opt,name=check_only,json=checkOnly,proto3" json:"check_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangesRequest) Reset() {
+	*x = ChangesRequest{}
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangesRequest) ProtoMessage() {}
+
+func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
+func (*ChangesRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_backuppb_backup_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ChangesRequest) GetAfter() *Mark {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *ChangesRequest) GetAllowGap() bool {
+	if x != nil {
+		return x.AllowGap
+	}
+	return false
+}
+
+func (x *ChangesRequest) GetCheckOnly() bool {
+	if x != nil {
+		return x.CheckOnly
+	}
+	return false
+}
+
+type ChangesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// chunk is the next part of the change set.
+	Chunk []byte `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	// source is in the first message, alone. It has the fields up to version, and alarms.
+	Source        *Head `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangesResponse) Reset() {
+	*x = ChangesResponse{}
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangesResponse) ProtoMessage() {}
+
+func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
+func (*ChangesResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_backuppb_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ChangesResponse) GetChunk() []byte {
+	if x != nil {
+		return x.Chunk
+	}
+	return nil
+}
+
+func (x *ChangesResponse) GetSource() *Head {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
 var File_gateway_backuppb_backup_proto protoreflect.FileDescriptor
 
 const file_gateway_backuppb_backup_proto_rawDesc = "" +
@@ -406,7 +601,7 @@ const file_gateway_backuppb_backup_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x1a.pebbledash.backup.v1.HeadH\x00R\x04head\x123\n" +
 	"\x05files\x18\x02 \x01(\v2\x1b.pebbledash.backup.v1.FilesH\x00R\x05files\x12\x16\n" +
 	"\x05chunk\x18\x03 \x01(\fH\x00R\x05chunkB\x06\n" +
-	"\x04what\"\x8a\x02\n" +
+	"\x04what\"\xce\x02\n" +
 	"\x04Head\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1b\n" +
@@ -419,15 +614,30 @@ const file_gateway_backuppb_backup_proto_rawDesc = "" +
 	"\x06alarms\x18\b \x03(\tR\x06alarms\x12\x14\n" +
 	"\x05files\x18\t \x01(\x04R\x05files\x12\x14\n" +
 	"\x05bytes\x18\n" +
-	" \x01(\x04R\x05bytes\"9\n" +
+	" \x01(\x04R\x05bytes\x12.\n" +
+	"\x04mark\x18\v \x01(\v2\x1a.pebbledash.backup.v1.MarkR\x04mark\x12\x12\n" +
+	"\x04time\x18\f \x01(\x03R\x04time\"9\n" +
 	"\x05Files\x120\n" +
 	"\x05files\x18\x01 \x03(\v2\x1a.pebbledash.backup.v1.FileR\x05files\"F\n" +
 	"\x04File\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
-	"\x06sha256\x18\x03 \x01(\fR\x06sha2562c\n" +
+	"\x06sha256\x18\x03 \x01(\fR\x06sha256\"N\n" +
+	"\x04Mark\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x10\n" +
+	"\x03sum\x18\x02 \x01(\rR\x03sum\x12\x18\n" +
+	"\alineage\x18\x03 \x01(\tR\alineage\"~\n" +
+	"\x0eChangesRequest\x120\n" +
+	"\x05after\x18\x01 \x01(\v2\x1a.pebbledash.backup.v1.MarkR\x05after\x12\x1b\n" +
+	"\tallow_gap\x18\x02 \x01(\bR\ballowGap\x12\x1d\n" +
+	"\n" +
+	"check_only\x18\x03 \x01(\bR\tcheckOnly\"[\n" +
+	"\x0fChangesResponse\x12\x14\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk\x122\n" +
+	"\x06source\x18\x02 \x01(\v2\x1a.pebbledash.backup.v1.HeadR\x06source2\xbf\x01\n" +
 	"\x06Backup\x12Y\n" +
-	"\x06Create\x12#.pebbledash.backup.v1.CreateRequest\x1a$.pebbledash.backup.v1.CreateResponse\"\x00(\x010\x01B3Z1github.com/pebbledash/pebbledash/gateway/backuppbb\x06proto3"
+	"\x06Create\x12#.pebbledash.backup.v1.CreateRequest\x1a$.pebbledash.backup.v1.CreateResponse\"\x00(\x010\x01\x12Z\n" +
+	"\aChanges\x12$.pebbledash.backup.v1.ChangesRequest\x1a%.pebbledash.backup.v1.ChangesResponse\"\x000\x01B3Z1github.com/pebbledash/pebbledash/gateway/backuppbb\x06proto3"
 
 var (
 	file_gateway_backuppb_backup_proto_rawDescOnce sync.Once
@@ -441,25 +651,33 @@ func file_gateway_backuppb_backup_proto_rawDescGZIP() []byte {
 	return file_gateway_backuppb_backup_proto_rawDescData
 }
 
-var file_gateway_backuppb_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_gateway_backuppb_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_gateway_backuppb_backup_proto_goTypes = []any{
-	(*CreateRequest)(nil),  // 0: pebbledash.backup.v1.CreateRequest
-	(*CreateResponse)(nil), // 1: pebbledash.backup.v1.CreateResponse
-	(*Head)(nil),           // 2: pebbledash.backup.v1.Head
-	(*Files)(nil),          // 3: pebbledash.backup.v1.Files
-	(*File)(nil),           // 4: pebbledash.backup.v1.File
+	(*CreateRequest)(nil),   // 0: pebbledash.backup.v1.CreateRequest
+	(*CreateResponse)(nil),  // 1: pebbledash.backup.v1.CreateResponse
+	(*Head)(nil),            // 2: pebbledash.backup.v1.Head
+	(*Files)(nil),           // 3: pebbledash.backup.v1.Files
+	(*File)(nil),            // 4: pebbledash.backup.v1.File
+	(*Mark)(nil),            // 5: pebbledash.backup.v1.Mark
+	(*ChangesRequest)(nil),  // 6: pebbledash.backup.v1.ChangesRequest
+	(*ChangesResponse)(nil), // 7: pebbledash.backup.v1.ChangesResponse
 }
 var file_gateway_backuppb_backup_proto_depIdxs = []int32{
 	2, // 0: pebbledash.backup.v1.CreateResponse.head:type_name -> pebbledash.backup.v1.Head
 	3, // 1: pebbledash.backup.v1.CreateResponse.files:type_name -> pebbledash.backup.v1.Files
-	4, // 2: pebbledash.backup.v1.Files.files:type_name -> pebbledash.backup.v1.File
-	0, // 3: pebbledash.backup.v1.Backup.Create:input_type -> pebbledash.backup.v1.CreateRequest
-	1, // 4: pebbledash.backup.v1.Backup.Create:output_type -> pebbledash.backup.v1.CreateResponse
-	4, // [4:5] is the sub-list for method output_type
-	3, // [3:4] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	5, // 2: pebbledash.backup.v1.Head.mark:type_name -> pebbledash.backup.v1.Mark
+	4, // 3: pebbledash.backup.v1.Files.files:type_name -> pebbledash.backup.v1.File
+	5, // 4: pebbledash.backup.v1.ChangesRequest.after:type_name -> pebbledash.backup.v1.Mark
+	2, // 5: pebbledash.backup.v1.ChangesResponse.source:type_name -> pebbledash.backup.v1.Head
+	0, // 6: pebbledash.backup.v1.Backup.Create:input_type -> pebbledash.backup.v1.CreateRequest
+	6, // 7: pebbledash.backup.v1.Backup.Changes:input_type -> pebbledash.backup.v1.ChangesRequest
+	1, // 8: pebbledash.backup.v1.Backup.Create:output_type -> pebbledash.backup.v1.CreateResponse
+	7, // 9: pebbledash.backup.v1.Backup.Changes:output_type -> pebbledash.backup.v1.ChangesResponse
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_gateway_backuppb_backup_proto_init() }
@@ -478,7 +696,7 @@ func file_gateway_backuppb_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_backuppb_backup_proto_rawDesc), len(file_gateway_backuppb_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,23 +21,28 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Backup_Create_FullMethodName = "/pebbledash.backup.v1.Backup/Create"
+	Backup_Create_FullMethodName  = "/pebbledash.backup.v1.Backup/Create"
+	Backup_Changes_FullMethodName = "/pebbledash.backup.v1.Backup/Changes"
 )
 
 // BackupClient is the client API for Backup service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Backup gives a copy of a member's state away, as the files of its database.
+// Backup sends copies of a member's state, and its changes. With users enabled it serves only root.
 type BackupClient interface {
-	// Create fixes the state, and sends what of its files the caller does not have:
+	// Create makes a checkpoint of the database, and sends the files that the caller lacks:
 	//
 	//	server: head
 	//	server: files     client: wanted     server: the wanted files' chunks, in order
-	//	... until all files were told; then the server ends the call.
+	//	... until all files are announced; then the server ends the call.
 	//
-	// A file ends when as many bytes have come as it is long.
+	// A file ends after as many bytes as its size says.
 	Create(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CreateRequest, CreateResponse], error)
+	// Changes sends the change set (storage/backup/changes.go) from a mark to the newest revision.
+	// It fails with ABORTED if the cluster's history does not contain the mark, and with
+	// OUT_OF_RANGE if a compaction has freed some of the changes and allow_gap is false.
+	Changes(ctx context.Context, in *ChangesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangesResponse], error)
 }
 
 type backupClient struct {
@@ -61,20 +66,43 @@ func (c *backupClient) Create(ctx context.Context, opts ...grpc.CallOption) (grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Backup_CreateClient = grpc.BidiStreamingClient[CreateRequest, CreateResponse]
 
+func (c *backupClient) Changes(ctx context.Context, in *ChangesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangesResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Backup_ServiceDesc.Streams[1], Backup_Changes_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ChangesRequest, ChangesResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Backup_ChangesClient = grpc.ServerStreamingClient[ChangesResponse]
+
 // BackupServer is the server API for Backup service.
 // All implementations must embed UnimplementedBackupServer
 // for forward compatibility.
 //
-// Backup gives a copy of a member's state away, as the files of its database.
+// Backup sends copies of a member's state, and its changes. With users enabled it serves only root.
 type BackupServer interface {
-	// Create fixes the state, and sends what of its files the caller does not have:
+	// Create makes a checkpoint of the database, and sends the files that the caller lacks:
 	//
 	//	server: head
 	//	server: files     client: wanted     server: the wanted files' chunks, in order
-	//	... until all files were told; then the server ends the call.
+	//	... until all files are announced; then the server ends the call.
 	//
-	// A file ends when as many bytes have come as it is long.
+	// A file ends after as many bytes as its size says.
 	Create(grpc.BidiStreamingServer[CreateRequest, CreateResponse]) error
+	// Changes sends the change set (storage/backup/changes.go) from a mark to the newest revision.
+	// It fails with ABORTED if the cluster's history does not contain the mark, and with
+	// OUT_OF_RANGE if a compaction has freed some of the changes and allow_gap is false.
+	Changes(*ChangesRequest, grpc.ServerStreamingServer[ChangesResponse]) error
 	mustEmbedUnimplementedBackupServer()
 }
 
@@ -87,6 +115,9 @@ type UnimplementedBackupServer struct{}
 
 func (UnimplementedBackupServer) Create(grpc.BidiStreamingServer[CreateRequest, CreateResponse]) error {
 	return status.Error(codes.Unimplemented, "method Create not implemented")
+}
+func (UnimplementedBackupServer) Changes(*ChangesRequest, grpc.ServerStreamingServer[ChangesResponse]) error {
+	return status.Error(codes.Unimplemented, "method Changes not implemented")
 }
 func (UnimplementedBackupServer) mustEmbedUnimplementedBackupServer() {}
 func (UnimplementedBackupServer) testEmbeddedByValue()                {}
@@ -116,6 +147,17 @@ func _Backup_Create_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Backup_CreateServer = grpc.BidiStreamingServer[CreateRequest, CreateResponse]
 
+func _Backup_Changes_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ChangesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupServer).Changes(m, &grpc.GenericServerStream[ChangesRequest, ChangesResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Backup_ChangesServer = grpc.ServerStreamingServer[ChangesResponse]
+
 // Backup_ServiceDesc is the grpc.ServiceDesc for Backup service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -129,6 +171,11 @@ var Backup_ServiceDesc = grpc.ServiceDesc{
 			Handler:       _Backup_Create_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "Changes",
+			Handler:       _Backup_Changes_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "gateway/backuppb/backup.proto",

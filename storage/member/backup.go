@@ -12,7 +12,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -42,6 +44,9 @@ type Checkpoint struct {
 	// Revision is that of the backup: the files have every change up to it, and of later
 	// ones some. Compacted is the compacted revision.
 	Revision, Compacted int64
+	// Mark identifies Revision, which was the newest at Time.
+	Mark backup.Mark
+	Time time.Time
 	// Files are sorted by name.
 	Files []CheckpointFile
 }
@@ -86,6 +91,12 @@ func (m *Member) Checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer context.AfterFunc(m.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
 		if c.Revision, err = m.backupRevision(ctx); err != nil {
+			return nil, err
+		}
+		c.Time = m.cfg.Clock.Now()
+		if c.Mark, err = m.mark(ctx, c.Revision); errors.Is(err, mvcc.ErrCompacted) {
+			continue
+		} else if err != nil {
 			return nil, err
 		}
 		replaced := mvcc.ReplacedIn(m.stores())

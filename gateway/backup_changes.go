@@ -1,0 +1,66 @@
+package gateway
+
+import (
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+type changesStream = grpc.ServerStreamingServer[backuppb.ChangesResponse]
+
+// Changes sends the changes after a mark.
+func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream) error {
+	ctx := stream.Context()
+	if err := s.permitted(ctx, admin); err != nil {
+		return err
+	}
+	after := backup.Mark{Revision: r.After.GetRevision(), Sum: r.After.GetSum(), Lineage: r.After.GetLineage()}
+	if r.CheckOnly {
+		return toGRPC(s.store.CheckMark(ctx, after))
+	}
+	if err := stream.Send(&backuppb.ChangesResponse{Source: s.source()}); err != nil {
+		return err
+	}
+	out := changesSender{stream, s.copyLimit(backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
+	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
+}
+
+// source describes this member.
+func (s *backupServer) source() *backuppb.Head {
+	status := s.store.Status()
+	head := &backuppb.Head{ClusterId: status.ClusterID, MemberId: status.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}
+	for _, m := range s.store.Members() {
+		if m.ID == status.MemberID {
+			head.Member = m.Name
+		}
+	}
+	return head
+}
+
+func (s *backupServer) activeAlarms() (alarms []string) {
+	for _, a := range s.alarms.now.Load().members() {
+		alarms = append(alarms, a.String())
+	}
+	return alarms
+}
+
+// changesSender sends what is written to it in chunks.
+type changesSender struct {
+	stream changesStream
+	inTime func() error
+}
+
+func (c changesSender) Write(p []byte) (int, error) {
+	for chunk := range slices.Chunk(p, backupChunk) {
+		if err := c.inTime(); err != nil {
+			return 0, err
+		}
+		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: chunk}); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
+}

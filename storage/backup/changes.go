@@ -1,0 +1,168 @@
+package backup
+
+import (
+	"bufio"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// A change set leads from one revision to a later one. A member writes it, and the repository stores
+// it compressed, as an increment or a segment. It is a sequence of records:
+//
+//	kind (1 byte) | length (uvarint) | payload
+//
+//	kind  payload (numbers are varints; a string is its length and its bytes)
+//	'h'   ChangesHead, as JSON
+//	'l'   a lease: ID, TTL, remaining TTL
+//	'n'   a table of records: name, version
+//	'r'   a row of that table: key, value
+//	't'   a moment: revision, milliseconds since 1970
+//	'k'   a version up to After that still exists: main revision less the previous one, sub revision
+//	'v'   a version: main revision less the previous one, sub revision, create revision, version,
+//	      lease, key; the rest is the value. A tombstone has version 0.
+//	'e'   the end: CRC-32C of all earlier records
+//
+// The kinds appear in this order. The format is part of the file format and of the protocol, and
+// should not be changed.
+const (
+	kindHead    = 'h'
+	kindLease   = 'l'
+	kindTable   = 'n'
+	kindRow     = 'r'
+	kindMoment  = 't'
+	kindKept    = 'k'
+	kindVersion = 'v'
+	kindEnd     = 'e'
+)
+
+// ChangesHead describes a change set.
+type ChangesHead struct {
+	// The set has the changes after After, up to and including To.
+	After Mark `json:"after"`
+	To    Mark `json:"to"`
+	// Time is the member's time when To was the newest revision.
+	Time time.Time `json:"time"`
+	// Compacted is the compacted revision at that time.
+	Compacted int64 `json:"compacted"`
+	// Gap is true if a compaction has freed some of the changes, deletions among them. The set then
+	// lists the older versions that remain, and leads only to To.
+	Gap bool `json:"gap,omitempty"`
+	// StateSum is the Sum of the set's State.
+	StateSum uint32 `json:"state_sum"`
+}
+
+// State is the part of a store that has no revisions. Every change set has all of it.
+type State struct {
+	Leases []mvcc.Lease
+	Tables []mvcc.Table
+}
+
+// Sum returns a checksum of the state.
+func (s *State) Sum() uint32 {
+	w := ChangesWriter{out: bufio.NewWriter(io.Discard)}
+	w.state(s)
+	return w.sum
+}
+
+// ChangesWriter writes a change set. After a failed write all methods return that error.
+type ChangesWriter struct {
+	out     *bufio.Writer
+	sum     uint32
+	main    int64
+	payload []byte
+	frame   []byte
+	err     error
+}
+
+// changesBuffer is the size of the writes of a ChangesWriter.
+const changesBuffer = 128 << 10
+
+// NewChangesWriter begins a change set. It fills in head.StateSum.
+func NewChangesWriter(out io.Writer, head ChangesHead, state *State, moments []mvcc.Moment) (*ChangesWriter, error) {
+	head.StateSum = state.Sum()
+	text, err := json.Marshal(head)
+	if err != nil {
+		return nil, err
+	}
+	w := &ChangesWriter{out: bufio.NewWriterSize(out, changesBuffer)}
+	w.record(kindHead, text)
+	w.state(state)
+	for _, m := range moments {
+		w.numbers(m.Revision, m.Time.UnixMilli())
+		w.record(kindMoment, nil)
+	}
+	return w, w.err
+}
+
+func (w *ChangesWriter) state(s *State) {
+	for _, l := range s.Leases {
+		w.numbers(l.ID, l.TTL, l.Remaining)
+		w.record(kindLease, nil)
+	}
+	for _, t := range s.Tables {
+		w.text([]byte(t.Name))
+		w.numbers(t.Version)
+		w.record(kindTable, nil)
+		for _, row := range t.Rows {
+			w.text([]byte(row.Key))
+			w.record(kindRow, row.Value)
+		}
+	}
+}
+
+// Kept lists a version up to After that still exists. Calls come in revision order.
+func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
+	w.revision(rev)
+	w.record(kindKept, nil)
+	return w.err
+}
+
+// Version adds a change. Calls come in revision order, after those of Kept.
+func (w *ChangesWriter) Version(v *mvcc.Version) error {
+	w.revision(v.Rev)
+	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease)
+	w.text(v.Key)
+	w.record(kindVersion, v.Value)
+	return w.err
+}
+
+// Finish ends the change set, and flushes it.
+func (w *ChangesWriter) Finish() error {
+	w.numbers(int64(w.sum))
+	w.record(kindEnd, nil)
+	return w.out.Flush()
+}
+
+func (w *ChangesWriter) revision(rev mvcc.Revision) {
+	w.numbers(rev.Main-w.main, rev.Sub)
+	w.main = rev.Main
+}
+
+func (w *ChangesWriter) numbers(all ...int64) {
+	for _, n := range all {
+		w.payload = binary.AppendVarint(w.payload, n)
+	}
+}
+
+func (w *ChangesWriter) text(b []byte) {
+	w.numbers(int64(len(b)))
+	w.payload = append(w.payload, b...)
+}
+
+// record writes the collected payload, followed by rest.
+func (w *ChangesWriter) record(kind byte, rest []byte) {
+	w.frame = binary.AppendUvarint(append(w.frame[:0], kind), uint64(len(w.payload)+len(rest)))
+	for _, part := range [...][]byte{w.frame, w.payload, rest} {
+		w.sum = crc32.Update(w.sum, castagnoli, part)
+		if _, err := w.out.Write(part); err != nil {
+			w.err = fmt.Errorf("write changes: %w", err)
+		}
+	}
+	w.payload = w.payload[:0]
+}

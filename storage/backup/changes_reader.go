@@ -1,0 +1,168 @@
+package backup
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"math"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// ChangesReader reads a change set (changes.go). It holds the state, the moments and one record in
+// memory. The checksum comes last: nothing can be trusted until Versions has returned nil.
+type ChangesReader struct {
+	Head    ChangesHead
+	State   State
+	Moments []mvcc.Moment
+
+	in *bufio.Reader
+	// kind and rest are the current record, and the unread part of its payload.
+	kind    byte
+	rest    []byte
+	payload bytes.Buffer
+	// sum covers all records before the current one, next also the current one.
+	sum, next uint32
+	main      int64
+	err       error
+}
+
+var errMalformed = errors.New("the changes are malformed")
+
+// NewChangesReader reads the head, the state and the moments of a change set.
+func NewChangesReader(in io.Reader) (*ChangesReader, error) {
+	r := &ChangesReader{in: bufio.NewReader(in)}
+	if r.advance(); r.err != nil {
+		return nil, r.err
+	}
+	h := &r.Head
+	if r.kind != kindHead || json.Unmarshal(r.rest, h) != nil ||
+		h.After.Revision < mvcc.FirstRevision || h.To.Revision < h.After.Revision || h.Compacted > h.To.Revision {
+		return nil, errMalformed
+	}
+	for r.advance(); r.err == nil; r.advance() {
+		switch tables := r.State.Tables; {
+		case r.kind == kindLease:
+			r.State.Leases = append(r.State.Leases, mvcc.Lease{ID: r.number(), TTL: r.number(), Remaining: r.number()})
+		case r.kind == kindTable:
+			r.State.Tables = append(tables, mvcc.Table{Name: string(r.text()), Version: r.number()})
+		case r.kind == kindRow && len(tables) > 0:
+			t, key := &tables[len(tables)-1], string(r.text())
+			t.Rows = append(t.Rows, mvcc.RecordWrite{Key: key, Value: append([]byte{}, r.rest...)})
+		case r.kind == kindMoment:
+			r.Moments = append(r.Moments, mvcc.Moment{Revision: r.number(), Time: time.UnixMilli(r.number())})
+		default:
+			return r, nil
+		}
+	}
+	return nil, r.err
+}
+
+// Kept returns the next version up to After that still exists, and false after the last.
+func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
+	if r.kind != kindKept || r.err != nil {
+		return rev, false, r.err
+	}
+	rev = r.revision()
+	r.advance()
+	return rev, r.err == nil, r.err
+}
+
+// Versions calls fn for every change, in revision order, and then checks the end of the set. The
+// version is valid only during the call.
+func (r *ChangesReader) Versions(fn func(*mvcc.Version) error) error {
+	var v mvcc.Version
+	for ; r.err == nil && r.kind == kindKept; r.advance() {
+		r.revision()
+	}
+	for ; r.err == nil && r.kind == kindVersion; r.advance() {
+		v.Rev = r.revision()
+		v.Head = mvcc.Head{Mod: v.Rev.Main, Create: r.number(), Version: r.number(), Lease: r.number()}
+		v.Key = r.text()
+		v.Value, v.Tombstone = r.rest, v.Head.Version == 0
+		if v.Tombstone {
+			v.Head = mvcc.Head{}
+		}
+		if r.err != nil || v.Rev.Main <= r.Head.After.Revision || v.Rev.Main > r.Head.To.Revision {
+			return errMalformed
+		}
+		if err := fn(&v); err != nil {
+			return err
+		}
+	}
+	if r.err != nil {
+		return r.err
+	}
+	if r.kind != kindEnd || r.number() != int64(r.sum) || r.err != nil {
+		return errors.New("the changes have a wrong checksum")
+	}
+	// The layers below check their own sums at the end.
+	if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
+		return errors.Join(errMalformed, err)
+	}
+	return nil
+}
+
+// advance reads the next record. Memory grows with the bytes that arrive, whatever length it claims.
+func (r *ChangesReader) advance() {
+	if r.err != nil {
+		return
+	}
+	var length uint64
+	kind, err := r.in.ReadByte()
+	if err == nil {
+		length, err = binary.ReadUvarint(r.in)
+	}
+	if err == nil && length > math.MaxInt32 {
+		err = errMalformed
+	}
+	r.payload.Reset()
+	for left := int(length); err == nil && left > 0; {
+		var part []byte
+		part, err = r.in.Peek(min(left, r.in.Size()))
+		r.payload.Write(part)
+		n, _ := r.in.Discard(len(part)) // They are buffered.
+		left -= n
+	}
+	if errors.Is(err, io.EOF) {
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		r.err = fmt.Errorf("read changes: %w", err)
+		return
+	}
+	r.kind, r.rest, r.sum = kind, r.payload.Bytes(), r.next
+	r.next = crc32.Update(crc32.Update(r.sum, castagnoli, binary.AppendUvarint([]byte{kind}, length)), castagnoli, r.rest)
+}
+
+func (r *ChangesReader) revision() mvcc.Revision {
+	r.main += r.number()
+	return mvcc.Revision{Main: r.main, Sub: r.number()}
+}
+
+func (r *ChangesReader) number() int64 {
+	n, size := binary.Varint(r.rest)
+	if size <= 0 {
+		r.err = errMalformed
+		return 0
+	}
+	r.rest = r.rest[size:]
+	return n
+}
+
+func (r *ChangesReader) text() []byte {
+	n := r.number()
+	if n < 0 || n > int64(len(r.rest)) {
+		r.err = errMalformed
+		return nil
+	}
+	text := r.rest[:n]
+	r.rest = r.rest[n:]
+	return text
+}

@@ -1,0 +1,30 @@
+package backup
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// Mark identifies a revision of one history. A cluster that was restored, rolled back or replaced
+// uses the same revision numbers for other changes, so a number alone does not. Its JSON is part of
+// the file format.
+type Mark struct {
+	Revision int64 `json:"revision"`
+	// Sum is the ChangeSum of the revision's first change, or 0 if it has none.
+	Sum uint32 `json:"sum"`
+	// Lineage is made and checked by members. It is opaque to all others.
+	Lineage string `json:"lineage"`
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// ChangeSum returns the checksum of a change. It is part of the file format.
+func ChangeSum(v *mvcc.Version) uint32 {
+	var head []byte
+	for _, n := range []int64{v.Rev.Main, v.Head.Create, v.Head.Version, v.Head.Lease, int64(len(v.Key))} {
+		head = binary.AppendVarint(head, n)
+	}
+	return crc32.Update(crc32.Update(crc32.Checksum(head, castagnoli), castagnoli, v.Key), castagnoli, v.Value)
+}

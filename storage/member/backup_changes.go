@@ -1,0 +1,221 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// ErrDiverged means that a mark is not part of this cluster's history, or too old to be confirmed.
+var ErrDiverged = errors.New("pebbledash: the cluster's history does not continue that of the backup")
+
+// lineage is the content of backup.Mark.Lineage. The cluster's ID and origin stay the same if a cluster
+// is restored twice from one backup, or rolled back. The last moment up to the revision does not, and
+// it outlives compactions. The JSON is part of the file format.
+type lineage struct {
+	Cluster uint64          `json:"cluster"`
+	Routes  string          `json:"routes"`
+	Origin  json.RawMessage `json:"origin"`
+	// Moment is a revision, and the millisecond in which the sequencer made it.
+	Moment [2]int64 `json:"moment"`
+}
+
+// mark returns the mark of a closed revision. If the revision is compacted, it returns
+// mvcc.ErrCompacted and a mark without a sum.
+// REQUIRES: the databases are held.
+func (m *Member) mark(ctx context.Context, rev int64) (backup.Mark, error) {
+	mark := backup.Mark{Revision: rev}
+	l := lineage{Cluster: m.id.ClusterID, Routes: m.id.Routes, Origin: m.origin.encode()}
+	for _, s := range m.stores() {
+		at, ok, err := s.MomentOf(rev)
+		if err != nil {
+			return mark, err
+		}
+		if ok && at.Revision > l.Moment[0] {
+			l.Moment = [2]int64{at.Revision, at.Time.UnixMilli()}
+		}
+	}
+	text, err := json.Marshal(l)
+	if err != nil {
+		return mark, err
+	}
+	mark.Lineage = string(text)
+	d, compacted, err := m.openDelta(ctx, rev, rev)
+	if err != nil {
+		return mark, err
+	}
+	defer d.Close()
+	if rev < compacted {
+		return mark, mvcc.ErrCompacted
+	}
+	if !d.Next() {
+		return mark, d.Err()
+	}
+	var v mvcc.Version
+	err = d.Read(&v)
+	mark.Sum = backup.ChangeSum(&v)
+	return mark, err
+}
+
+// checkMark returns ErrDiverged unless the history up to head contains the mark.
+func (m *Member) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
+	if theirs.Revision > head || theirs.Revision < mvcc.FirstRevision {
+		return ErrDiverged
+	}
+	ours, err := m.mark(ctx, theirs.Revision)
+	if errors.Is(err, mvcc.ErrCompacted) {
+		ours.Sum, err = theirs.Sum, nil
+	}
+	if err != nil {
+		return err
+	}
+	var a, b lineage
+	if json.Unmarshal([]byte(ours.Lineage), &a) != nil || json.Unmarshal([]byte(theirs.Lineage), &b) != nil ||
+		ours.Sum != theirs.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
+		m.origin.admit(string(b.Origin)) != nil {
+		return ErrDiverged
+	}
+	return nil
+}
+
+// openDelta fixes a view of the revisions [from, to]. Versions below compacted may be missing in it.
+func (m *Member) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
+	for ok := false; !ok; {
+		if err := m.finishDeletes(ctx, to); err != nil {
+			return nil, 0, err
+		}
+		if d, ok, err = mvcc.OpenDelta(ctx, m.stores(), from, to); err != nil {
+			return nil, 0, err
+		}
+	}
+	return d, m.compactedFor(), nil
+}
+
+// CheckMark returns ErrDiverged unless the cluster's history contains the mark.
+func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
+	head, err := m.ReadIndex(ctx)
+	if err != nil {
+		return err
+	}
+	return m.reading(ctx, func(ctx context.Context) error { return m.checkMark(ctx, mark, head) })
+}
+
+// WriteChanges writes the change set from a mark to a revision that has every write acknowledged before
+// the call. If a compaction has freed some of the changes, it writes a set with a gap if allowGap is
+// true, and otherwise returns mvcc.ErrCompacted. It returns that error and ErrDiverged before it writes.
+func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
+	for {
+		to, err := m.ReadIndex(ctx)
+		if err != nil {
+			return err
+		}
+		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: m.cfg.Clock.Now().UTC()}
+		err = m.reading(ctx, func(ctx context.Context) error { return m.writeChanges(ctx, head, allowGap, out) })
+		if !errors.Is(err, errCompactedMeanwhile) {
+			return err
+		}
+	}
+}
+
+// errCompactedMeanwhile makes WriteChanges start again.
+var errCompactedMeanwhile = errors.New("member: a compaction has overtaken the changes")
+
+func (m *Member) writeChanges(ctx context.Context, head backup.ChangesHead, allowGap bool, out io.Writer) error {
+	after, to := head.After.Revision, head.To.Revision
+	state, err := m.backupState()
+	if err != nil {
+		return err
+	}
+	if err := m.checkMark(ctx, head.After, to); err != nil {
+		return err
+	}
+	from := after + 1
+	if head.Gap = from < m.compactedFor(); head.Gap {
+		if !allowGap {
+			return mvcc.ErrCompacted
+		}
+		from = 0
+		defer m.cache.Hold()()
+	}
+	if head.To, err = m.mark(ctx, to); errors.Is(err, mvcc.ErrCompacted) {
+		return errCompactedMeanwhile
+	} else if err != nil {
+		return err
+	}
+	d, compacted, err := m.openDelta(ctx, from, to)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
+		return errCompactedMeanwhile
+	}
+	moments, err := m.moments(max(after+1, compacted), to)
+	if err != nil {
+		return err
+	}
+	w, err := backup.NewChangesWriter(out, head, state, moments)
+	var v mvcc.Version
+	for err == nil && d.Next() {
+		if d.Revision().Main <= after {
+			err = w.Kept(d.Revision())
+		} else if err = d.Read(&v); err == nil {
+			err = w.Version(&v)
+		}
+	}
+	if err = errors.Join(err, d.Err()); err != nil {
+		return err
+	}
+	return w.Finish()
+}
+
+// moments returns the known times of the revisions [from, to], in order.
+func (m *Member) moments(from, to int64) (all []mvcc.Moment, err error) {
+	for _, s := range m.stores() {
+		some, err := s.Moments(from, math.MaxInt)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, slices.DeleteFunc(some, func(at mvcc.Moment) bool { return at.Revision < from || at.Revision > to })...)
+	}
+	slices.SortFunc(all, func(a, b mvcc.Moment) int { return cmp.Compare(a.Revision, b.Revision) })
+	return all, nil
+}
+
+// backupState returns the leases, and the records that a restore keeps.
+func (m *Member) backupState() (*backup.State, error) {
+	core, state := m.stores()[0], new(backup.State)
+	err := core.Leases(func(id, ttl, remaining int64) {
+		state.Leases = append(state.Leases, mvcc.Lease{ID: id, TTL: ttl, Remaining: remaining})
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range []string{alarm.Table, auth.Table} {
+		version, rows, err := core.Records(name)
+		if err != nil {
+			return nil, err
+		}
+		if version == 0 {
+			continue
+		}
+		t := mvcc.Table{Name: name, Version: version}
+		for _, key := range slices.Sorted(maps.Keys(rows)) {
+			if isRestored(name, key) {
+				t.Rows = append(t.Rows, mvcc.RecordWrite{Key: key, Value: rows[key]})
+			}
+		}
+		state.Tables = append(state.Tables, t)
+	}
+	return state, nil
+}

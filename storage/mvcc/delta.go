@@ -1,0 +1,47 @@
+package mvcc
+
+import (
+	"context"
+	"slices"
+)
+
+// Delta is a view of the versions in a range of revisions, for an incremental backup. Unlike a View
+// it does not wait for a flush. It must be closed, and is for one goroutine.
+type Delta struct{ w *walk }
+
+// OpenDelta fixes a view of the versions with a main revision in [from, to]. ok is false if a
+// bulk delete in the range lacks tombstones: call FinishDeletes and try again.
+//
+// NB: the caller must read the compacted revision afterwards. Versions below it may be missing.
+func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {
+	w, err := newWalk(ctx, stores, Span{}, from, to)
+	if err != nil {
+		return nil, false, err
+	}
+	if slices.ContainsFunc(w.stores, func(s storeWalk) bool { return s.keys != nil }) {
+		w.close()
+		return nil, false, nil
+	}
+	return &Delta{w}, true, nil
+}
+
+// Next moves to the next version in revision order. It returns false at the end and after an error.
+func (d *Delta) Next() bool { return d.w.next() }
+
+// Revision returns the revision of the current version, without reading its value.
+func (d *Delta) Revision() Revision { return d.w.rev }
+
+// Read fills v with the current version. Its key and value are valid until the next call of a method.
+func (d *Delta) Read(v *Version) error {
+	rec, err := d.w.record()
+	if err != nil {
+		return err
+	}
+	return v.set(d.w.rev, d.w.key, rec)
+}
+
+// Err returns the error that ended Next, if any.
+func (d *Delta) Err() error { return d.w.err }
+
+// Close releases the view.
+func (d *Delta) Close() { d.w.close() }

@@ -1,0 +1,210 @@
+package mvcc
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// Replay applies later changes to a state that Adopt has prepared, and whose logs have not begun.
+// After Finish the state must be adopted again, at its new revision. A Replay is for one goroutine.
+type Replay struct {
+	// rows batches the writes. Its field written holds the bytes that no group has counted yet.
+	rows      *Restore
+	revision  int64
+	compacted int64
+}
+
+// NewReplay begins a replay on groups that are at revision. of returns the owner of a key.
+func NewReplay(db *engine.DB, groups []GroupID, of func(key []byte) GroupID, revision int64) *Replay {
+	r := &Replay{rows: NewRestore(db, groups, of), revision: revision}
+	r.rows.last = Revision{Main: revision, Sub: maxSub}
+	return r
+}
+
+// Version adds a version, which must be later than all others.
+func (r *Replay) Version(v *Version) error {
+	if err := r.rows.Version(v); err != nil {
+		return err
+	}
+	r.revision = v.Rev.Main
+	if v.Head.Lease == 0 {
+		return nil
+	}
+	// Finish removes the rows of keys that have left their leases since.
+	return r.rows.set(r.rows.of(v.Key).attachKey(nil, v.Head.Lease, v.Key), nil)
+}
+
+// Moment records when a revision was made.
+func (r *Replay) Moment(m Moment) error {
+	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
+}
+
+// Retain deletes every version that next does not return. next returns revisions in ascending
+// order, and false after the last.
+func (r *Replay) Retain(ctx context.Context, next func() (Revision, bool, error)) error {
+	stores, err := r.stores()
+	if err != nil {
+		return err
+	}
+	w, err := newWalk(ctx, stores, Span{}, 0, r.revision)
+	if err != nil {
+		return err
+	}
+	defer w.close()
+	kept, more, err := next()
+	for err == nil && w.next() {
+		for more && err == nil && kept.Compare(w.rev) < 0 {
+			kept, more, err = next()
+		}
+		if err == nil && (!more || kept != w.rev) {
+			err = r.remove(w)
+		}
+	}
+	return errors.Join(err, w.err)
+}
+
+// remove deletes the current version of w.
+func (r *Replay) remove(w *walk) error {
+	rec, err := w.record()
+	if err != nil {
+		return err
+	}
+	g := w.at.store.group
+	r.rows.written[g] -= versionBytes(w.key, len(rec))
+	return errors.Join(r.delete(g.dataKey(nil, w.key, w.rev)), r.delete(g.revsKey(nil, w.rev)))
+}
+
+func (r *Replay) delete(key []byte) error {
+	if err := r.rows.batch.Delete(key, nil); err != nil || r.rows.batch.Len() < restoreBatchBytes {
+		return err
+	}
+	return r.rows.commit()
+}
+
+// replayScrubRows is how many rows Compact deletes in one batch.
+const replayScrubRows = 1000
+
+// Compact deletes the versions that a compaction at rev frees. So a long replay needs no more
+// space than the original store did.
+// REQUIRES: all changes up to rev have been added.
+func (r *Replay) Compact(ctx context.Context, rev int64) error {
+	if rev <= r.compacted {
+		return nil
+	}
+	r.compacted, r.revision = rev, max(r.revision, rev)
+	stores, err := r.stores()
+	if err != nil {
+		return err
+	}
+	for _, s := range stores {
+		s.Compact(rev)
+		if err := s.Scrub(replayScrubRows, func() bool { return ctx.Err() == nil }); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// stores commits everything, and opens the groups.
+func (r *Replay) stores() (stores []*Store, err error) {
+	db := r.rows.db
+	if err := r.rows.commit(); err != nil {
+		return nil, fmt.Errorf("mvcc: replay: %w", err)
+	}
+	for _, g := range r.rows.groups {
+		s, err := Open(db, g)
+		if err != nil {
+			return nil, err
+		}
+		applied := Applied{Revision: r.revision, Written: s.applied.Written + r.rows.written[g]}
+		if err := db.Set(g.metaKey(metaApplied), applied.encode(), engine.NoSync); err != nil {
+			return nil, fmt.Errorf("mvcc: replay: %w", err)
+		}
+		delete(r.rows.written, g)
+		if s, err = Open(db, g); err != nil {
+			return nil, err
+		}
+		stores = append(stores, s)
+	}
+	return stores, nil
+}
+
+// Lease is the durable part of a lease. TTL and Remaining are in seconds.
+type Lease struct{ ID, TTL, Remaining int64 }
+
+// Table is a table of records.
+type Table struct {
+	Name    string
+	Version int64
+	Rows    []RecordWrite
+}
+
+// Replace replaces all leases and records.
+func (r *Replay) Replace(leases []Lease, tables []Table) error {
+	for _, table := range []byte{tableLease, tableJoin, tableRecord} {
+		lower, upper := CoreGroup.bounds(table)
+		if err := r.rows.batch.DeleteRange(lower, upper, nil); err != nil {
+			return err
+		}
+	}
+	for _, l := range leases {
+		if err := r.rows.Lease(l.ID, l.TTL, l.Remaining); err != nil {
+			return err
+		}
+	}
+	for _, t := range tables {
+		if err := r.rows.Records(t.Name, t.Rows); err != nil {
+			return err
+		}
+		if err := r.rows.set(CoreGroup.recordKey(nil, t.Name, ""), encodeRevision(t.Version)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Finish detaches keys from the leases that they have left. It adds those of the later leases that
+// keys are attached to, and that are missing.
+func (r *Replay) Finish(ctx context.Context, later []Lease) error {
+	stores, err := r.stores()
+	if err != nil {
+		return err
+	}
+	candidates := map[int64]Lease{}
+	for _, l := range later {
+		candidates[l.ID] = l
+	}
+	for _, s := range stores {
+		lower, upper := s.group.bounds(tableAttach)
+		err := s.each(lower, upper, func(row, _ []byte) error {
+			id, key := splitAttachKey(row)
+			h, live, err := s.Head(key)
+			if err = errors.Join(err, ctx.Err()); err != nil {
+				return err
+			}
+			if !live || h.Lease != id {
+				return r.delete(row)
+			}
+			l, ok := candidates[id]
+			if !ok {
+				return nil
+			}
+			delete(candidates, id)
+			if there, err := hasLease(s.db, id); err != nil || there {
+				return err
+			}
+			return r.rows.Lease(l.ID, l.TTL, l.Remaining)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return r.rows.commit()
+}
+
+// Drop ends the replay, finished or not.
+func (r *Replay) Drop() { r.rows.Drop() }
