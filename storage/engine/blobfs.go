@@ -9,33 +9,33 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// blobSuffix is how the names of files end in which Pebble keeps values apart.
+// blobSuffix is the extension of Pebble's blob files, which hold separated values.
 const blobSuffix = ".blob"
 
-// failStop is a file system on which some failures are the end of the database, and not
-// told to Pebble. Instead somebody else is told, and the goroutine that has met the failure
-// rests for ever, so that nothing is taken for durable that is not. They are those of
+// failStop is a file system that hides fatal failures from Pebble. It reports them to Config.Fatal
+// and blocks the failing goroutine forever, so that nothing is wrongly taken as durable. These
+// failures are fatal:
 //
-//   - a file of values: Pebble 2.1.7 dereferences nil when it gives one up
-//     (sstable/blob.FileWriter.Close calls Abort after a Finish that has failed);
-//   - the sync of a directory, after which it panics;
-//   - any write while the database is being opened, after which it takes apart what its
-//     flushes and compactions still use.
+//   - any in a blob file, because Pebble 2.1.7 dereferences nil when it abandons one
+//     (sstable/blob.FileWriter.Close calls Abort after a failed Finish);
+//   - the sync of a directory, after which Pebble panics;
+//   - any write during Open, after which Pebble tears down state that its flushes and compactions
+//     still use.
 //
-// Whoever makes a file once the database has failed, of whatever, rests too: Pebble would
-// begin a flush that fails again and again, at once, until the process ends.
-// A pointer, since Pebble compares file systems.
+// Once the database has failed, for any reason, Create blocks too. Otherwise Pebble would retry a
+// failing flush in a tight loop. failStop is used as a pointer, because Pebble compares file
+// systems.
 type failStop struct {
 	vfs.FS
 	fatal func(error)
-	// refused gets the first failure while the database is being opened, which opening
-	// says; fatal is told of later ones.
+	// opening is set during Open. refused receives the first failure then, and fatal the later
+	// ones.
 	refused chan error
 	opening atomic.Bool
-	// mu is held by who tells of a failure and by who changes opening. Nothing is taken
-	// after it.
+	// mu orders reports of failures with changes of opening. No other lock is taken while it is
+	// held.
 	mu sync.Mutex
-	// failed says that somebody was told.
+	// failed is set once a failure has been reported.
 	failed atomic.Bool
 }
 
@@ -45,7 +45,7 @@ func newFailStop(fatal func(error)) *failStop {
 	return fs
 }
 
-// fail tells of a failure.
+// fail reports a failure.
 func (fs *failStop) fail(err error) {
 	fs.failed.Store(true)
 	if !fs.refuse(err) {
@@ -53,7 +53,7 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// refuse tells of a failure while the database is being opened; false is that it is open.
+// refuse reports a failure to Open. It returns false if the database is already open.
 func (fs *failStop) refuse(err error) bool {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -62,12 +62,12 @@ func (fs *failStop) refuse(err error) bool {
 	}
 	select {
 	case fs.refused <- err:
-	default: // the first says it
+	default: // Only the first failure is kept.
 	}
 	return true
 }
 
-// opened says that the database is open, or returns what has failed until now.
+// opened marks the database as open, and returns any failure so far.
 func (fs *failStop) opened() error {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -80,7 +80,8 @@ func (fs *failStop) opened() error {
 	}
 }
 
-// check returns err, or rests if it is the end: always, or while the database is opened.
+// check returns err, or blocks forever if err is fatal. Errors are fatal during Open, or if always
+// is set.
 func (fs *failStop) check(err error, always bool) error {
 	if err != nil && (always || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))
@@ -121,7 +122,7 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// always says that a failure is the end also when the database is open.
+	// always is set if failures are fatal even after Open.
 	always bool
 }
 

@@ -2,11 +2,10 @@ package engine
 
 import "fmt"
 
-// Checkpoint makes the directory dir, on db's file system, a database of its own that has
-// what is flushed: everything that was committed before the last flush began, and of what
-// came later a prefix, in whole batches. Its tables are hard links of db's, so that it takes
-// no time to speak of, and no room before db has replaced them. Who writes does not wait.
-// REQUIRES: dir is not there. db has no write-ahead log: what is in one would be copied.
+// Checkpoint creates a database in dir, on db's file system, with db's flushed data. That is
+// everything committed before the last flush began, and a prefix of the later batches. Its tables
+// are hard links, so it is fast, and takes no space until db replaces them. It does not block
+// writers. REQUIRES: dir does not exist, and db has no write-ahead log, which would be copied.
 func Checkpoint(db *DB, dir string) error {
 	db.replacing.RLock()
 	defer db.replacing.RUnlock()

@@ -10,29 +10,27 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// DB is an open Pebble.
+// DB is an open Pebble database.
 //
-// Pebble drops the old rows of a span a moment before it shows the new ones when tables
-// are put in their place (Replace): a view that is opened in between has neither, and one
-// that is opened around all of it may have old rows with later writes to the span. So
-// nothing that opens a view is reached but through the methods here, which see to it that
-// no view is of such a moment. What is open stays as it is.
+// During a Replace, Pebble drops the old rows of a span shortly before it shows the new ones. A
+// view opened in between has neither, and one whose opening overlaps the Replace may mix old rows
+// with later writes. So all views are opened through the methods of DB, which exclude those cases.
+// Views that are already open are not affected.
 type DB struct {
 	pebble *pebble.DB
-	// packed is Config's.
+	// packed is Config.Packed.
 	packed bool
 
-	// replacing is held by a Replace, and shared by those that fix a view in files
-	// (NewFileIters, Checkpoint), which Pebble must not replace anything under. Nothing is
-	// taken after it.
+	// replacing is held exclusively by Replace, and shared by NewFileIters and Checkpoint, during
+	// which Pebble must not replace rows. No other lock is taken while it is held.
 	replacing sync.RWMutex
-	// replaced is another one whenever a Replace begins and ends; it is never nil. It costs
-	// readers less than a lock: they look at it before they open a view, and again behind it.
+	// replaced changes whenever a Replace begins or ends, and is never nil. Readers check it before
+	// and after they open a view, which is cheaper than a lock.
 	replaced atomic.Pointer[replacement]
 }
 
-// replacement is a Replace of [lower, upper) that is under way; over is closed at its end.
-// One without over stands for the time between two.
+// replacement is a running Replace of [lower, upper). over is closed at its end. A replacement
+// without over stands for the time between two.
 type replacement struct {
 	lower, upper []byte
 	over         chan struct{}
@@ -44,13 +42,13 @@ func newDB(db *pebble.DB) *DB {
 	return d
 }
 
-// touches says whether rows in [lower, upper) are being replaced. nil is no bound.
+// touches reports whether rows in [lower, upper) are being replaced. A nil bound is unbounded.
 func (r *replacement) touches(lower, upper []byte) bool {
 	return r.over != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
 }
 
-// replace calls fn, which replaces what is in [lower, upper). Nobody opens a view of
-// these rows meanwhile.
+// replace calls fn, which replaces the rows in [lower, upper), and blocks new views of them
+// meanwhile.
 func (d *DB) replace(lower, upper []byte, fn func() error) error {
 	d.replacing.Lock()
 	defer d.replacing.Unlock()
@@ -102,9 +100,9 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	}
 }
 
-// The methods below are Pebble's own; none opens a view.
+// The methods below forward to Pebble. None of them opens a view.
 
-// NewBatch returns an empty batch. It can only be written to.
+// NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }
 
 // Set writes a row.
@@ -118,24 +116,23 @@ func (d *DB) DeleteRange(lower, upper []byte, opts *WriteOptions) error {
 	return d.pebble.DeleteRange(lower, upper, opts)
 }
 
-// Ingest adds tables to what there is, durably, and takes their files. Where a key is there
-// already, the new row counts.
-// REQUIRES: the tables do not overlap each other.
+// Ingest durably adds tables, and takes ownership of their files. Their rows override existing
+// ones. REQUIRES: the tables do not overlap.
 func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble.Ingest(ctx, paths) }
 
-// Excise deletes the rows in [lower, upper) at once, and the files that have no others.
+// Excise atomically deletes the rows in [lower, upper), and the files that hold no other rows.
 // REQUIRES: lower and upper have no version.
 func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
 	return d.pebble.Excise(ctx, pebble.KeyRange{Start: lower, End: upper})
 }
 
-// Flush makes durable what was committed, also without a write-ahead log.
+// Flush makes all commits durable, even without a write-ahead log.
 func (d *DB) Flush() error { return d.pebble.Flush() }
 
 // AsyncFlush begins a Flush; flushed is closed at its end.
 func (d *DB) AsyncFlush() (flushed <-chan struct{}, err error) { return d.pebble.AsyncFlush() }
 
-// Compact has the tree's tables in [lower, upper] written anew.
+// Compact runs an LSM compaction of [lower, upper].
 func (d *DB) Compact(ctx context.Context, lower, upper []byte, parallelize bool) error {
 	return d.pebble.Compact(ctx, lower, upper, parallelize)
 }
@@ -143,11 +140,10 @@ func (d *DB) Compact(ctx context.Context, lower, upper []byte, parallelize bool)
 // Metrics returns Pebble's counters.
 func (d *DB) Metrics() *Metrics { return d.pebble.Metrics() }
 
-// EstimateDiskUsage returns about what the files have of [lower, upper).
+// EstimateDiskUsage estimates the size of [lower, upper) on disk.
 func (d *DB) EstimateDiskUsage(lower, upper []byte) (uint64, error) {
 	return d.pebble.EstimateDiskUsage(lower, upper)
 }
 
-// Close closes the database.
-// REQUIRES: nobody uses it, and every iterator is closed.
+// Close closes the database. REQUIRES: no other call is in progress, and every iterator is closed.
 func (d *DB) Close() error { return d.pebble.Close() }

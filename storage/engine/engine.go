@@ -22,22 +22,21 @@ type (
 	Iterator = pebble.Iterator
 	// IterOptions bounds an Iterator.
 	IterOptions = pebble.IterOptions
-	// WriteOptions says whether a commit waits for its write-ahead log.
+	// WriteOptions selects whether a commit syncs the write-ahead log.
 	WriteOptions = pebble.WriteOptions
-	// CloneOptions are the differences of a cloned Iterator.
+	// CloneOptions configures a cloned Iterator.
 	CloneOptions = pebble.CloneOptions
 	// Metrics are Pebble's own counters.
 	Metrics = pebble.Metrics
 )
 
-// ErrNotFound is what DB.Get returns for a key that is not there.
+// ErrNotFound is the error of DB.Get for a missing key.
 var ErrNotFound = pebble.ErrNotFound
 
-// IsDamage says whether an error is about what a database has, and not about who can't read
-// it.
+// IsDamage reports whether an error means that the data is corrupt, rather than inaccessible.
 func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
 
-// Whether a commit returns before or after its write-ahead log is synced.
+// A commit with Sync waits until the write-ahead log is synced. One with NoSync does not.
 var (
 	Sync   = pebble.Sync
 	NoSync = pebble.NoSync
@@ -47,79 +46,74 @@ var (
 // of the data format: an older binary will refuse the files.
 const formatVersion = pebble.FormatValueSeparation
 
-// separation keeps values apart from their keys, so that compactions of the tree
-// do not write them again and again: with puts of 1 KiB to random keys the state's
-// database wrote 1.7 times as much without (L. Lu et al.: WiscKey, FAST 2016,
-// section 3). Smaller values are read more cheaply from beside their keys.
+// separation stores values apart from their keys, so that LSM compactions do not rewrite them (L.
+// Lu et al.: WiscKey, FAST 2016, section 3). Without it, puts of 1 KiB to random keys write 1.7
+// times as much. Small values are cheaper to read next to their keys.
 var separation = pebble.ValueSeparationPolicy{
 	Enabled:     true,
 	MinimumSize: 256,
-	// How many files of values a range of keys may be scattered over, before all of its values are
-	// written anew to gather them; more, if memtables are small. With a quarter of it sustained
-	// puts of 1 KiB cost the database twice the CPU, and lists are as fast: each file is in the
-	// order of the keys.
+	// The number of blob files that a key range may reference before its values are rewritten. Open
+	// raises it for small memtables. A quarter of it doubles the database's CPU for sustained puts
+	// of 1 KiB and makes lists no faster, because each file is in key order.
 	MaxBlobReferenceDepth: 80,
-	// Files of values that are 30 % garbage are written anew, unless most of what
-	// they have may soon be garbage, too: compactions of the history are minutes
-	// apart.
+	// Blob files with 30 % garbage are rewritten, but not while they are young. MVCC compactions
+	// are minutes apart, and may soon free most of the rest.
 	TargetGarbageRatio: 0.3,
 	RewriteMinimumAge:  5 * time.Minute,
 }
 
-// Compactions are due after a number of bytes, and not of flushes. Else small memtables would have
-// more written: a quarter of 32 MiB has puts of 1 KiB cost 1.3 times the bytes.
+// LSM compactions are triggered by bytes, not by the number of flushes. Otherwise small memtables
+// would amplify writes: with 8 MiB instead of 32, puts of 1 KiB write 1.3 times the bytes.
 const (
-	// unsortedBytes is what flushes bring before it is merged into the tree, and what memtables
-	// may have before writers wait for the disk.
+	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. It is also the
+	// size of the memtables at which writers stall.
 	unsortedBytes = 128 << 20
-	// leastRuns is how many flushes that is at least, and mostRuns at most: reads look at each.
+	// leastRuns and mostRuns limit the number of flushes that this takes, because reads visit each
+	// run.
 	leastRuns, mostRuns = 4, 16
 )
 
-// runs returns how many flushes there are to be before they are merged.
+// runs returns the number of flushes that trigger an LSM compaction.
 func (c *Config) runs() int {
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), leastRuns), mostRuns))
 }
 
-// Config of one database.
+// Config configures one database.
 type Config struct {
-	// Dir is the database's directory; it is made if it is not there.
+	// Dir is the database's directory. It is created if it does not exist.
 	Dir string
-	// FS is the file system; nil is the operating system's.
+	// FS defaults to the operating system's file system.
 	FS FS
-	// Log says that every commit must be durable by a write-ahead log. Without
-	// it a crash loses what was not flushed yet, in whole batches from the
-	// newest back: what is left is always a prefix of what was committed.
+	// Log enables the write-ahead log. Without it a crash loses the unflushed batches, but always
+	// leaves a prefix of the commits.
 	Log bool
 	// CacheBytes bounds the block cache, if Cache is nil.
 	CacheBytes int64
 	Cache      *Cache
 	// MemTableBytes is the size at which a memtable is flushed.
 	MemTableBytes uint64
-	// Packed is for rows that come by Ingest in sorted tables, are read seldom, and go by
-	// Excise: tables are as small as they can be, and are not written again.
+	// Packed suits data that arrives by Ingest, is rarely read, and leaves by Excise. Tables are
+	// compressed harder, and never rewritten.
 	Packed bool
-	// Logger takes Pebble's own messages.
+	// Logger receives Pebble's own messages.
 	Logger *slog.Logger
 	// Flushed is called after each flush that made data durable. It must not
 	// block.
 	Flushed func()
-	// Stalls counts for how long writers had to wait, by Clock; may be nil.
+	// Stalls, if set, measures write stalls by Clock.
 	Stalls *Stalls
 	Clock  clock.Clock
-	// Fatal is called when writes to the disk have failed and the database can
-	// not go on: what was being committed is not durable and must not be
-	// acknowledged. The goroutine that was committing ends after Fatal returns.
-	// Fatal must not block.
-	// REQUIRES: not nil.
+	// Fatal is called when writes to the disk have failed and the database cannot continue. The
+	// commit in progress is not durable, and must not be acknowledged. Its goroutine exits after
+	// Fatal returns. Fatal must not block, and is required.
 	Fatal func(err error)
 
 	// manifestBytes and longManifest replace the constants of these names in tests, if they are not 0.
 	manifestBytes, longManifest int64
 }
 
-// Open opens the database, or makes an empty one. After a failure of the disk the directory
-// stays locked until the process ends.
+// Open opens the database, or creates an empty one. After a disk failure the directory stays locked
+// until the process ends.
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")
@@ -142,8 +136,8 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, cfg.Fatal},
 		EventListener:               listener(cfg),
 	}
-	// Pebble itself does this only where no file system is given. It is what notices slow
-	// operations, and is told when the database is closed.
+	// Pebble does this itself only for the default file system. It adds the detection of slow
+	// operations, which stops when the database is closed.
 	opts.WithFSDefaults()
 	stop.FS = &longLogs{opts.FS}
 	manifests := &shortManifests{FS: &markers{&pieces{stop}}, from: cmp.Or(cfg.longManifest, longManifest)}
@@ -162,9 +156,8 @@ func Open(cfg Config) (*DB, error) {
 			leaveAsIs(opts)
 		}
 	}
-	// Pebble can put tables into the queue of memtables and say that they are
-	// ingested: with a write-ahead log they are durable then, without one they
-	// are not.
+	// Pebble can queue ingested tables like memtables and report success. Without a write-ahead log
+	// they would not be durable then.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log }
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
@@ -176,8 +169,8 @@ func Open(cfg Config) (*DB, error) {
 	return d, nil
 }
 
-// open is Pebble's Open, which may not come back from a disk that fails, and may end the
-// goroutine that has called it.
+// open runs Pebble's Open on its own goroutine, because a failing disk may block or end that
+// goroutine.
 func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	type result struct {
 		db  *pebble.DB
@@ -199,9 +192,9 @@ func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	}
 }
 
-// maxBackgroundErrors is how many flushes and compactions may fail one after
-// another before the database is given up. Pebble tries again at once, and for
-// ever; a disk that is full or gone does not come back that soon.
+// maxBackgroundErrors is the number of consecutive failed flushes and LSM compactions after which
+// the database fails. Pebble retries at once and forever, but a full or missing disk does not
+// recover that fast.
 const maxBackgroundErrors = 10
 
 func listener(cfg Config) *pebble.EventListener {
@@ -211,7 +204,7 @@ func listener(cfg Config) *pebble.EventListener {
 	}
 	l := &pebble.EventListener{
 		BackgroundError: func(err error) {
-			// One failure is told of several times; the log has the first.
+			// Pebble reports one failure several times. Log only the first.
 			switch failures.Add(1) {
 			case 1:
 				cfg.Logger.Error("background write to the database failed, trying again", "dir", cfg.Dir, "error", err.Error())
@@ -244,8 +237,8 @@ func listener(cfg Config) *pebble.EventListener {
 	return l
 }
 
-// logger passes Pebble's messages on. Pebble reports a failed commit by Fatalf
-// and expects it not to return.
+// logger adapts Pebble's logging to slog. Pebble reports a failed commit through Fatalf, which must
+// not return.
 type logger struct {
 	log   *slog.Logger
 	fatal func(error)
@@ -270,7 +263,7 @@ func (l logger) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
-// failure is a message of Pebble with the error that it is about.
+// failure is a fatal message of Pebble with its cause.
 type failure struct {
 	message string
 	cause   error

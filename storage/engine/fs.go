@@ -16,7 +16,7 @@ type File = vfs.File
 // MemFS is a file system in memory, for tests.
 type MemFS = vfs.MemFS
 
-// CrashCloneCfg says how much unsynced data a crash keeps.
+// CrashCloneCfg sets how much unsynced data survives a simulated crash.
 type CrashCloneCfg = vfs.CrashCloneCfg
 
 // Injector decides which operations of a file system fail, for tests.
@@ -28,12 +28,12 @@ func OSFS() FS { return vfs.Default }
 // NewMem returns an empty file system in memory.
 func NewMem() *MemFS { return vfs.NewMem() }
 
-// NewCrashableMem returns an empty file system in memory of which CrashClone
-// shows what a loss of power would leave.
+// NewCrashableMem returns an empty file system in memory, whose CrashClone simulates a loss of
+// power.
 func NewCrashableMem() *MemFS { return vfs.NewCrashableMem() }
 
-// SpaceLeft returns how many bytes are left on the file system of dir, and how many it
-// has. known is false if it can't say.
+// SpaceLeft returns the free and the total bytes of dir's file system. known is false if the file
+// system does not report them.
 func SpaceLeft(fs FS, dir string) (left, total uint64, known bool, err error) {
 	usage, err := fs.GetDiskUsage(dir)
 	if errors.Is(err, vfs.ErrUnsupported) {
@@ -42,5 +42,5 @@ func SpaceLeft(fs FS, dir string) (left, total uint64, known bool, err error) {
 	return usage.AvailBytes, usage.TotalBytes, err == nil, err
 }
 
-// WrapFaulty returns fs with operations that fail when inj says so.
+// WrapFaulty wraps fs so that inj decides which operations fail.
 func WrapFaulty(fs FS, inj Injector) FS { return errorfs.Wrap(fs, inj) }

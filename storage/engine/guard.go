@@ -5,23 +5,23 @@ import (
 	"fmt"
 )
 
-// Guard is between a program and databases that may be damaged: of some damage Pebble
-// panics, and of some the goroutine that has met it ends.
+// Guard protects a program from damaged databases, on which Pebble may panic or end the calling
+// goroutine.
 type Guard struct{ fatal chan error }
 
-// NewGuard returns a Guard, whose Fatal is to be that of the databases.
+// NewGuard returns a Guard. The databases must use its Fatal.
 func NewGuard() *Guard { return &Guard{make(chan error, 1)} }
 
 // Fatal is for Config.Fatal and ReadConfig.Fatal.
 func (g *Guard) Fatal(err error) {
 	select {
 	case g.fatal <- err:
-	default: // the first says it
+	default: // Only the first failure is kept.
 	}
 }
 
-// Do calls fn, on a goroutine of its own, and returns an error also where fn does not
-// come back. For one goroutine at a time.
+// Do calls fn on a new goroutine, and returns an error even if fn panics or exits the goroutine. It
+// is not safe for concurrent use.
 func (g *Guard) Do(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {

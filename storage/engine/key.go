@@ -13,24 +13,22 @@ import (
 //	prefix bytes | 0x00 | main revision, 8 bytes | sub revision, 4 bytes | length
 //	             '------+------------- only with a version --------------------'
 //
-// The sub revision is left out when it is 0; the last byte counts the bytes of
-// the suffix, itself included, and is the 0x00 itself when there is none. This
-// is the layout of CockroachDB's keys (wall time and logical time there), so
-// that Pebble's own comparer, columnar key schema and bloom filters for it
-// serve here (Pebble, cockroachkvs/cockroachkvs.go). It is part of the file
-// format, and should not be changed. A prefix is never empty: Pebble's tables
-// do not hold such a key.
+// The sub-revision is omitted if it is 0. The last byte is the length of the suffix, including
+// itself; without a suffix, the 0x00 serves as that length. This is CockroachDB's key layout (wall
+// time and logical time), so Pebble's comparer, columnar key schema and bloom filters for it apply
+// (Pebble, cockroachkvs/cockroachkvs.go). It is part of the file format, and should not be changed.
+// A prefix must not be empty, because Pebble's tables cannot hold such a key.
 
 // MaxSuffix is the greatest number of bytes that a version adds to a prefix,
 // the 0x00 included.
 const MaxSuffix = 14
 
-// AppendPrefix closes the prefix bytes in key: the result is a whole key
-// without a version, which sorts before every version of that prefix.
+// AppendPrefix terminates the prefix in key. The result is a key without a version, which sorts
+// before every version of that prefix.
 func AppendPrefix(key []byte) []byte { return append(key, 0) }
 
-// AppendVersion closes the prefix bytes in key and adds a version.
-// REQUIRES: main > 0, 0 <= sub < 1<<32.
+// AppendVersion terminates the prefix in key and adds a version. REQUIRES: main > 0, 0 <= sub <
+// 1<<32.
 func AppendVersion(key []byte, main, sub int64) []byte {
 	key = append(key, 0)
 	key = binary.BigEndian.AppendUint64(key, uint64(main))
@@ -41,7 +39,7 @@ func AppendVersion(key []byte, main, sub int64) []byte {
 	return append(key, 13)
 }
 
-// SplitVersion takes a key of AppendVersion apart. The prefix aliases key.
+// SplitVersion is the inverse of AppendVersion. The prefix aliases key.
 func SplitVersion(key []byte) (prefix []byte, main, sub int64, err error) {
 	n := len(key)
 	if n == 0 {

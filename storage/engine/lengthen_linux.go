@@ -5,7 +5,7 @@ import (
 	"syscall"
 )
 
-// lengthen reserves space for a file, and makes the file as long.
+// lengthen reserves space for a file and extends the file to cover it.
 func lengthen(fd uintptr, offset, length int64) error {
 	return os.NewSyscallError("fallocate", syscall.Fallocate(int(fd), 0, offset, length))
 }

@@ -6,14 +6,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// logSuffix is how the names of write-ahead logs end.
+// logSuffix is the extension of write-ahead logs.
 const logSuffix = ".log"
 
-// longLogs is a file system on which a write-ahead log is as long as the space that
-// Pebble reserves for it, from its beginning, rather than as what was written. Each sync
-// of a file that has grown writes its length, too, by way of the file system's journal: a
-// third of the time of a sync. Pebble takes zeros for the end of a log.
-// A pointer, since Pebble compares file systems.
+// longLogs is a file system that extends a write-ahead log to its preallocated size at once.
+// Syncing a file that has grown also journals its length, which is a third of the time of a sync.
+// Pebble reads zeros as the end of a log. longLogs is used as a pointer, because Pebble compares
+// file systems.
 type longLogs struct{ vfs.FS }
 
 // Create implements FS.

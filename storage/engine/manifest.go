@@ -13,9 +13,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
-// A manifest lists the files of a database. Its first record lists all of them, and each flush and LSM
-// compaction adds a record with its changes, an edit. These are the tags of an edit's fields, as Pebble 2.1.7
-// writes them (internal/manifest/version_edit.go). Numbers are varints. The length of a string is before it.
+// A manifest lists the files of a database. Its first record lists all of them, and each flush and LSM compaction adds
+// a record with its changes, an edit. These are the tags of an edit's fields, as Pebble 2.1.7 writes them
+// (internal/manifest/version_edit.go). Numbers are varints. A string is preceded by its length.
 const (
 	tagComparer       = 1   // string
 	tagLog            = 2   // number of the oldest write-ahead log that is needed
@@ -74,9 +74,8 @@ type (
 	}
 )
 
-// shortManifest reads a manifest, and returns an equal one without the files that were deleted. Pebble keeps the
-// metadata of every file that a manifest ever listed until the database is open: ten times the size of the
-// manifest.
+// shortManifest reads a manifest, and returns an equivalent one without the deleted files. While it opens a database,
+// Pebble holds the metadata of every file that the manifest ever listed, which takes ten times the manifest's size.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
@@ -196,7 +195,7 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("it deletes blob", b.id)
 		}
-		if have.number == b.number { // Else another file has replaced it.
+		if have.number == b.number { // Otherwise another file has replaced it.
 			delete(l.blobs, b.id)
 		}
 	}

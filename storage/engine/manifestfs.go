@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// manifestPrefix is how the names of manifests begin.
+	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
 	// manifestBytes is the size at which Pebble begins the next manifest, unless the database has more files
 	// than the manifest has changes. Each start reads the manifest, and each checkpoint copies it. With Pebble's
@@ -19,16 +19,15 @@ const (
 	longManifest = 4 * manifestBytes
 )
 
-// shortManifests is a file system that shortens a long manifest while Pebble reads it to open a database. The file
-// does not change: Pebble begins a new one as soon as the database is open. A manifest that shortManifest does
-// not understand is read unchanged.
-// A pointer, since Pebble compares file systems.
+// shortManifests is a file system that shortens a long manifest while Pebble reads it to open a database. The file does
+// not change: Pebble begins a new one as soon as the database is open. A manifest that shortManifest does not
+// understand is read unchanged. shortManifests is used as a pointer, because Pebble compares file systems.
 type shortManifests struct {
 	vfs.FS
 	// from is the size from which a manifest is long.
 	from int64
-	// opened says that the database is open. From then on only checkpoints read the manifest, which copy its
-	// records up to a length.
+	// opened is set once the database is open. After that only checkpoints read the manifest, and they need its real
+	// length.
 	opened atomic.Bool
 }
 

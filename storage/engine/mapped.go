@@ -6,8 +6,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// MappedFS returns a view of fs in which there is one directory more, dir, whose files
-// lie elsewhere: paths has, for the names in dir, where. It is to be read only.
+// MappedFS returns a read-only view of fs with an additional virtual directory dir. paths maps the
+// names in dir to real files.
 func MappedFS(fs FS, dir string, paths map[string]string) FS {
 	return &mappedFS{FS: fs, dir: dir, paths: paths}
 }
@@ -18,7 +18,7 @@ type mappedFS struct {
 	paths map[string]string
 }
 
-// real returns where a file is; false if it is one of dir's that there is not.
+// real returns a file's real path, or false for a missing file in dir.
 func (m *mappedFS) real(name string) (string, bool) {
 	if m.PathDir(name) != m.dir {
 		return name, true
@@ -54,7 +54,7 @@ func (m *mappedFS) List(dir string) ([]string, error) {
 	return names, nil
 }
 
-// OpenDir stands for a directory of which nothing is asked but to be there.
+// OpenDir opens the parent in place of the virtual directory, which only has to exist.
 func (m *mappedFS) OpenDir(name string) (vfs.File, error) {
 	if name != m.dir {
 		return m.FS.OpenDir(name)

@@ -10,11 +10,11 @@ import (
 // database has.
 const markerPrefix = "marker."
 
-// markers is a file system that syncs the directory before a marker is created, and before one is removed.
-// Pebble 2.1.7 creates the new marker, removes the old one, and syncs the directory only then (its issue 5825).
-// A file system may write names in another order. After a loss of power the manifest of a marker could be missing,
-// and the database did not open; without any marker Pebble would make an empty database.
-// A pointer, since Pebble compares file systems.
+// markers is a file system that syncs the directory before a marker is created, and before one is removed. Pebble 2.1.7
+// creates the new marker, removes the old one, and syncs the directory only then (its issue 5825). A file system may
+// reorder those operations. After a loss of power a marker could then name a missing manifest, so that the database
+// does not open. With no marker at all, Pebble would create an empty database. markers is used as a pointer, because
+// Pebble compares file systems.
 type markers struct{ vfs.FS }
 
 // settle syncs the directory if name is that of a marker.

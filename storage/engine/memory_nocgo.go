@@ -2,5 +2,5 @@
 
 package engine
 
-// OutsideHeap says that caches and memtables are not in Go's heap, and not counted there.
+// OutsideHeap reports whether caches and memtables are allocated outside Go's heap.
 const OutsideHeap = false

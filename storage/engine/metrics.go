@@ -8,11 +8,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Stalls counts for how long a database has made its writers wait. Give it to
-// Config to have it counted.
+// Stalls measures the write stalls of the database in whose Config it is set.
 type Stalls struct {
 	count, nanos, slow atomic.Int64
-	// began is when the stall under way began, as nanoseconds since 1970.
+	// began is the start of the current stall, in Unix nanoseconds.
 	began atomic.Int64
 }
 
@@ -32,18 +31,18 @@ func (s *Stalls) end(now time.Time) {
 	}
 }
 
-// SlowDisk counts an operation on a file that took long.
+// SlowDisk counts a slow file operation.
 func (s *Stalls) SlowDisk() {
 	if s != nil {
 		s.slow.Add(1)
 	}
 }
 
-// Collector turns Pebble's Metrics into metrics, for several databases. Who
-// collects asks each database for them once, and may use them for more.
+// Collector converts Pebble's Metrics of several databases to Prometheus metrics. The caller
+// fetches the Metrics, so that it can use them for other purposes too.
 type Collector struct {
 	all []collected
-	// levels are those of each level of the tree.
+	// levels holds the metrics that exist per LSM level.
 	levels []collectedLevel
 }
 
@@ -138,7 +137,7 @@ func NewCollector() *Collector {
 	return c
 }
 
-// Describe is that of a prometheus.Collector.
+// Describe sends the descriptors, as a prometheus.Collector does.
 func (c *Collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range c.all {
 		ch <- d.desc

@@ -13,24 +13,23 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// ReadConfig of a database that is only looked at.
+// ReadConfig configures a read-only database.
 type ReadConfig struct {
-	// Dir is the database's directory. It must be there.
+	// Dir is the database's directory. It must exist.
 	Dir string
-	// FS is the file system; nil is the operating system's. Nothing is changed on it.
+	// FS defaults to the operating system's file system. It is not written to.
 	FS FS
 	// CacheBytes bounds the block cache.
 	CacheBytes int64
-	// Fatal is called when the database can't go on; the goroutine that has met it
-	// ends after that.
-	// REQUIRES: not nil.
+	// Fatal is called on an unrecoverable error, after which the calling goroutine exits. It is
+	// required.
 	Fatal func(err error)
 
-	longManifest int64 // as Config's
+	longManifest int64 // as in Config
 }
 
-// OpenReadOnly opens a database that nobody else has open, and changes nothing: what
-// is only in its write-ahead log is read into memory.
+// OpenReadOnly opens a database that no other process has open, and changes nothing. It replays the
+// write-ahead log into memory.
 func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: ReadConfig.Fatal must be set")
@@ -54,9 +53,8 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	return newDB(db), nil
 }
 
-// CheckLevels reads everything that the database has, also what newer rows hide, and
-// returns an error if a block's checksum is wrong, or if the tables are not in the
-// order that they must be in.
+// CheckLevels reads the whole database, including shadowed rows. It returns an error if a block's
+// checksum is wrong or the tables are out of order.
 func CheckLevels(db *DB) error {
 	if err := db.pebble.CheckLevels(nil); err != nil {
 		return fmt.Errorf("engine: check: %w", err)
@@ -64,9 +62,8 @@ func CheckLevels(db *DB) error {
 	return nil
 }
 
-// ReadOnlyFS returns fs without what would change it: such calls fail with
-// [io/fs.ErrPermission]. A lock is taken only where its file is there, and where it
-// could be taken for writing: elsewhere nobody can have it.
+// ReadOnlyFS wraps fs so that modifications fail with [io/fs.ErrPermission]. Lock does nothing if
+// the lock file is missing or on a read-only mount, because no process can hold the lock then.
 func ReadOnlyFS(fs FS) FS { return readOnlyFS{fs} }
 
 type readOnlyFS struct{ vfs.FS }

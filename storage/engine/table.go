@@ -12,14 +12,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// setTableOptions sets what decides how tables look: those that Pebble writes
-// and those of a TableWriter.
+// setTableOptions sets the table format, for both Pebble's tables and those of a TableWriter.
 func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// With the default of 2 MiB the values of one memtable are scattered over many
-	// files, which are then gathered all the sooner: 1.2 times the bytes written.
+	// With the default of 2 MiB, the values of one memtable are scattered over many files and
+	// rewritten sooner, which writes 1.2 times the bytes.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -28,25 +27,24 @@ func setTableOptions(opts *pebble.Options) {
 		opts.Levels[i].IndexBlockSize = 64 << 10
 		opts.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		opts.Levels[i].FilterType = pebble.TableFilter
-		// Pebble's default is Snappy. Kubernetes' objects become a tenth smaller by this, and are
-		// unpacked in half the time.
+		// Compared with Pebble's default, Snappy, this makes Kubernetes' objects a tenth smaller
+		// and decompresses twice as fast.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastestCompression }
 	}
 }
 
-// packedBlockBytes is so much that the versions of an object, and objects of the same kind,
-// are together in a block, where they compress each other: those of a day to a 20th. Whoever reads one
-// row unpacks a block.
+// packedBlockBytes is large enough to put the versions of an object, and similar objects, into one
+// block. A day's versions then compress to a 20th. Reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
 // pack changes the options for Config.Packed.
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
-		// Zstandard would leave a 30th, and take four times as long.
+		// Zstandard would compress to a 30th, but take four times as long.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastCompression }
 	}
-	// Tables stay as they are: whatever is merged would have to be packed again.
+	// Avoid LSM compactions, which would compress everything again.
 	opts.L0CompactionThreshold = 1 << 10
 	opts.L0CompactionFileThreshold = 1 << 16
 	opts.L0StopWritesThreshold = 1 << 20
@@ -54,8 +52,8 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// leaveAsIs changes the options for a log: its entries are compressed already where that is
-// worth it, and are deleted soon.
+// leaveAsIs disables compression for a database that holds logs. Their entries are already
+// compressed where that pays, and are deleted soon.
 func leaveAsIs(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.NoCompression }
@@ -68,8 +66,7 @@ const bottomLevel = 6
 // TableWriter writes one table for Replace or Ingest.
 type TableWriter struct{ w *sstable.Writer }
 
-// NewTableWriter makes the table path, as db itself would. fs is db's file
-// system.
+// NewTableWriter creates a table at path, in db's format. fs is db's file system.
 func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	opts := &pebble.Options{}
 	setTableOptions(opts)
@@ -82,10 +79,10 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: create table: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Older versions of a key would lie in blocks of their own, apart from what they are like.
+	// Value blocks would separate older versions from the similar newest one.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
-		// Others sync, too, and would wait for all of it at once.
+		// Sync in steps, so that other syncs do not wait for the whole table.
 		f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	}
 	w := sstable.NewWriter(objstorageprovider.NewFileWritable(inPieces(f)), options)
@@ -101,7 +98,7 @@ func (t *TableWriter) Set(key, value []byte) error {
 	return nil
 }
 
-// Size returns about how many bytes the table would have if it ended now.
+// Size estimates the table's size if it ended now.
 func (t *TableWriter) Size() uint64 { return t.w.Raw().EstimatedSize() }
 
 // Close ends the table and makes its content durable.
@@ -112,16 +109,13 @@ func (t *TableWriter) Close() error {
 	return nil
 }
 
-// Replace puts tables in place of everything in [lower, upper), to which all
-// their rows belong, and takes their files. Who reads sees what was there or
-// what comes, never both; iterators that are open stay valid. When Replace
-// returns the new rows are durable, and so is all that was committed before the
-// call, in any span: the tables cannot outlive a batch that came before them.
-// REQUIRES: lower and upper have no version; nobody writes to the span.
+// Replace replaces all rows in [lower, upper) with tables that lie within those bounds, and takes
+// ownership of their files. A reader sees the old rows or the new ones, never a mix, and open
+// iterators stay valid. When Replace returns, the new rows are durable, and so are all earlier
+// commits in any span. REQUIRES: lower and upper have no version, and nothing writes to the span.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Not only for the promise above. A memtable that has rows of the span must
-	// be flushed before the tables can be put on top of it, and while Pebble
-	// waits for that no commit to any span ends. Here they do.
+	// Besides making earlier commits durable, this avoids a stall. Pebble must flush any memtable
+	// with rows of the span before the ingest, and blocks all commits while it waits for that.
 	if err := db.Flush(); err != nil {
 		return fmt.Errorf("engine: replace: %w", err)
 	}

@@ -8,15 +8,15 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// tableSuffix is how the names of tables end.
+// tableSuffix is the extension of tables.
 const tableSuffix = ".sst"
 
-// pieceBytes is how much of a table, or of a file of values, is written at once. Pebble writes each
-// block of 8 KiB in two pieces, which costs the kernel four times the CPU. More than this gains nothing.
+// pieceBytes is the write buffer for tables and blob files. Pebble writes each 8 KiB block in two
+// calls, which costs the kernel four times the CPU. A larger buffer gains nothing.
 const pieceBytes = 64 << 10
 
-// pieces is a file system on which tables and files of values are written in large pieces.
-// A pointer, since Pebble compares file systems.
+// pieces is a file system that buffers writes to tables and blob files. It is used as a pointer,
+// because Pebble compares file systems.
 type pieces struct{ vfs.FS }
 
 // Create implements FS.
@@ -28,7 +28,7 @@ func (fs *pieces) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	return inPieces(f), nil
 }
 
-// inPieces returns f, which is only written to, from its beginning to its end.
+// inPieces buffers the writes to f, which must be write-only and sequential.
 func inPieces(f vfs.File) vfs.File {
 	return &piecesFile{File: f, w: bufio.NewWriterSize(f, pieceBytes)}
 }
@@ -42,8 +42,8 @@ type piecesFile struct {
 // Write implements File. A failure may be that of an earlier Write.
 func (f *piecesFile) Write(p []byte) (int, error) { return f.w.Write(p) }
 
-// flush writes what is left. If that fails the file is closed: Pebble does not close a file that it
-// gives up and can't sync, and its room would stay taken.
+// flush writes the buffer, and closes the file if that fails. Pebble does not close an abandoned
+// file that it cannot sync, so its space would leak.
 func (f *piecesFile) flush() error {
 	err := f.w.Flush()
 	if err != nil {
@@ -52,7 +52,7 @@ func (f *piecesFile) flush() error {
 	return err
 }
 
-// close closes the file once: Pebble panics at the second time.
+// close closes the file at most once, because Pebble panics on a second close.
 func (f *piecesFile) close() error {
 	if f.closed {
 		return nil

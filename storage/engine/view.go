@@ -11,14 +11,13 @@ import (
 // Range is the keys in [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
-// flushWithin bounds what NewFileIters waits before it asks for a flush, which
-// Pebble does not without a wait.
+// flushWithin is how long NewFileIters waits before it forces a flush. Pebble forces none if that
+// is zero.
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper) that may be kept for
-// hours. What an ordinary iterator sees it holds on to, memtables too: several
-// times Config.MemTableBytes of memory. This one waits until what it sees is in
-// files, and holds only these, which take room on the disk until it is closed.
+// NewFileIter returns an iterator over [lower, upper) that may be kept for hours. An ordinary
+// iterator pins memtables, which may be several times Config.MemTableBytes. This one waits until
+// its view is flushed, and pins only files.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {
@@ -27,13 +26,13 @@ func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, e
 	return its[0], nil
 }
 
-// NewFileIters is NewFileIter for several ranges, of one view.
+// NewFileIters is like NewFileIter for several ranges, in one view.
 func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator, err error) {
 	keys := make([]pebble.KeyRange, len(ranges))
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Pebble panics if rows are replaced under a view that is not in files yet.
+	// Pebble panics if rows are replaced under a view that is not flushed yet.
 	db.replacing.RLock()
 	defer db.replacing.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

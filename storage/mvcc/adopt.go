@@ -10,33 +10,32 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Adoption says what becomes of a checkpoint of a member's state.
+// Adoption configures Adopt.
 type Adoption struct {
-	// At is the revision of the backup: what is newer in the checkpoint goes.
+	// At is the revision of the backup. Newer versions in the checkpoint are dropped.
 	At int64
-	// Revision and Compacted are those that the new state begins with.
+	// Revision and Compacted are the initial revision and compacted revision of the new state.
 	//
 	// Invariant: At <= Revision, Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep says whether a record is kept: a row of a table, or the table's version if the
-	// row is empty; nil keeps none.
+	// Keep reports whether to keep a row of a table of records. An empty row name stands for the
+	// table's version. If Keep is nil, none is kept.
 	Keep func(table, row string) bool
 }
 
-// Adopted is what Adopt has found.
+// Adopted is the result of Adopt.
 type Adopted struct {
-	// Dropped are the versions that were newer than the backup.
+	// Dropped counts the versions that were newer than the backup.
 	Dropped int64
-	// Revoked are the leases that were revoked after the backup's revision.
+	// Revoked counts the leases that were revoked after the backup's revision.
 	Revoked int64
 }
 
-// revokedTTL is what a lease has, in seconds, of which is known only that it was revoked
-// after the backup's revision.
+// revokedTTL is the TTL, in seconds, for a lease that was revoked after the backup's revision. Its
+// real TTL is unknown.
 const revokedTTL = 1
 
-// adopter is one Adopt. What it finds to do to a group it does in batches of a bounded
-// size.
+// adopter is the state of one Adopt. It writes in batches of limited size.
 type adopter struct {
 	Adoption
 	ctx   context.Context
@@ -45,19 +44,18 @@ type adopter struct {
 	found Adopted
 }
 
-// Adopt makes the rows of a checkpoint, which another member's state has been, those of
-// groups whose logs have not begun, at one revision. It does by the number of changes
-// after that revision, not by that of keys.
+// Adopt turns a checkpoint of another member's state into the initial state of new groups, at one
+// revision. Its cost grows with the number of changes after that revision, not with the number of
+// keys.
 //
-//  1. Versions after it go, with their rows in the index, and their times. A key that had one names the
-//     lease again that it named before.
-//  2. How far the logs were applied, raft's configuration, the last decision, the
-//     members, and other tables of records than those that are kept, go: they are of the
-//     cluster of before. How much was written, and how far Scrub has come, stays.
-//  3. Leases have no revision: those of the checkpoint stay. One that was revoked
-//     after the backup's revision has left its keys, by step 1 or because their group had
-//     not come to it, and would leave them for ever: it is made again with what is left
-//     of it at least, so that they expire. So etcd's snapshots have it, too
+//  1. It drops the versions after the revision, with their index rows and times. Their keys are
+//     attached to their earlier leases again.
+//  2. It drops the data of the old cluster: the applied indexes, raft's configuration, the last
+//     decision, the members, and the records that are not kept. The byte counts and the progress of
+//     Scrub stay.
+//  3. Leases have no revision, so those of the checkpoint stay. A lease that was revoked after the
+//     backup's revision may have left keys, through step 1 or because their group lagged. It is
+//     recreated with a minimal TTL, so that the keys expire. Snapshots in etcd's format do the same
 //     (storage/snapshot, noteLease).
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
@@ -84,7 +82,7 @@ func (ad *adopter) run(groups []GroupID) error {
 	if err := ad.core(); err != nil {
 		return err
 	}
-	// The rows must be there to be read.
+	// Commit first, because the next step reads these rows.
 	if err := ad.commit(); err != nil {
 		return err
 	}
@@ -113,7 +111,7 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group is steps 1 and 2 of a group.
+// group performs steps 1 and 2 for a group.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("rows up to revision %d may be gone, and the backup is of %d", s.Scrubbed(), ad.At)
@@ -130,11 +128,11 @@ func (ad *adopter) group(s *Store) error {
 	}
 	applied := Applied{Revision: ad.Revision, Written: s.applied.Written}
 	lower, upper := s.group.revsKey(nil, Revision{Main: ad.At + 1}), s.group.revsKey(nil, Revision{Main: maxRevision})
-	// each reads one view, whatever is committed meanwhile.
+	// each reads one view, so commits during it do no harm.
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // and not what was never counted (long.go)
+			applied.Written -= freed // Rows of an unfinished long entry were never counted (long.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -154,7 +152,7 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// What was counted ahead for tombstones that are not there.
+		// Subtract the bytes counted in advance for unwritten tombstones.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -171,8 +169,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the rows that were kept for d alone, of keys that are not attached to its lease at
-// the backup's revision.
+// detach deletes the 'a' rows that were kept only for d: those of keys that are not attached to its
+// lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -185,8 +183,7 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	})
 }
 
-// drop takes one version away, of which revs is the row in the index, and returns what it
-// took.
+// drop deletes the version whose index row is revs, and returns its size.
 func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	g := s.group
 	rev, err := splitRevsKey(revs)
@@ -213,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Behind the deletions: whichever of the key's versions goes last, the row of the one
-	// that stays is there.
+	// This follows the deletions, so the surviving version keeps its 'a' row in whatever order the
+	// others are dropped.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -222,7 +219,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core is step 2 of what only core has.
+// core performs step 2 for the data that only core has.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -244,8 +241,8 @@ func (ad *adopter) core() error {
 	})
 }
 
-// leases is step 3 for the keys of a group. That it takes part in a lease is noted again,
-// too, in case the lease of that name is another one by now.
+// leases performs step 3 for the keys of a group. It also records again that the group takes part
+// in each lease, because the ID may have been granted again since.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.attachedLeases(func(id int64) error {
@@ -258,7 +255,7 @@ func (ad *adopter) leases(g GroupID) error {
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
 				return err
 			}
-			// Other groups look for it.
+			// Commit, so that the other groups find it.
 			if err := ad.commit(); err != nil {
 				return err
 			}
@@ -281,9 +278,8 @@ func hasLease(db *engine.DB, id int64) (bool, error) {
 	return true, closer.Close()
 }
 
-// attachedLeases calls fn with every lease that keys are attached to, in the order of
-// their ids: also of those that there are not. Its work grows with their number, not with
-// that of the keys.
+// attachedLeases calls fn for every lease that has attached keys, in ID order, even if the lease no
+// longer exists. Its cost grows with the number of leases, not of keys.
 func (s *Store) attachedLeases(fn func(id int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

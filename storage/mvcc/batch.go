@@ -11,66 +11,65 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Batch gathers the effects of committed entries; Commit applies them at once.
-// For the applying goroutine.
+// Batch collects the effects of committed entries, which Commit applies at once. Only the applying
+// goroutine may use it.
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows gets the rows of keys. It is pb, or one of its own for a long entry (long.go), of
-	// which written bytes are written already.
+	// rows receives the rows of keys. It is pb, or a separate batch for a long entry (long.go).
+	// written counts the bytes of that entry that are already committed.
 	rows    *engine.Batch
 	long    bool
 	written int
 	out     Outcome
 	next    Applied
-	// main is the revision of the changes being added, sub the least that the
-	// next of them may have.
+	// main is the revision of the changes being added, and sub the lowest sub-revision allowed for
+	// the next.
 	main, sub int64
-	// time is when the next revision was made, 0 if the entry does not say.
+	// time is the time of the next revision, or 0 if the entry has none.
 	time int64
 
-	// indexed is how many of the events have their row in the revision index. The rows are
-	// written together: in order, which is what a memtable takes in most cheaply.
+	// indexed is the number of events whose index rows are written. Those rows are added together
+	// and in order, which is cheapest for a memtable.
 	indexed int
 
 	// bulk are the BulkDeletes of the batch.
 	bulk bulkDeletes
-	// kept are rows of keys that are attached to a lease no more. A BulkDelete may still need
-	// them, which the commit finds out.
+	// kept holds the 'a' rows of detached keys that a BulkDelete may still need. Commit decides.
 	kept map[string]struct{}
-	// staged are the pieces of an entry that is not whole yet (staged.go).
+	// staged holds the pieces of an incomplete entry (staged.go).
 	staged [][]byte
 
-	// puts, deletes and putBytes count what becomes of keys.
+	// puts, deletes and putBytes count the batch's changes.
 	puts, deletes, putBytes int64
 
-	// made is memory for events.
+	// made holds preallocated events.
 	made []madeEvent
 
 	*scratch
 }
 
-// scratch is what all batches of a store share.
+// scratch is shared by all batches of a store.
 type scratch struct {
-	// keyBuf and valueBuf are memory for keys and values.
+	// keyBuf and valueBuf are reusable buffers.
 	keyBuf, valueBuf []byte
-	// expected is how many events the last batch had, maxExpected at most: the next will have about
-	// as many.
+	// expected is the number of events in the last batch, up to maxExpected. It sizes the next
+	// batch's slices.
 	expected int
 }
 
 const maxExpected = 512
 
-// madeEvent is an event and what it is about.
+// madeEvent is an event with its KeyValue, in one allocation.
 type madeEvent struct {
 	event mvccpb.Event
 	kv    mvccpb.KeyValue
 }
 
-// maxMade is how many events are allocated together. Who keeps one keeps all of them.
+// maxMade is the number of events that are allocated together. One retained event pins them all.
 const maxMade = 16
 
-// event adds an event to the outcome, and returns its Kv, which is still to be set.
+// event adds an event to the outcome, and returns its Kv for the caller to fill.
 func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	n := len(b.out.Events)
 	if n == 0 {
@@ -87,14 +86,13 @@ func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	return &e.kv
 }
 
-// Outcome is what an applied batch changed, for those that watch: a batch's
-// effects, decoded once for all of them.
+// Outcome holds the decoded effects of an applied batch, for its observers.
 type Outcome struct {
-	// Events are the changes of keys in revision order, without PrevKv. Their
-	// bytes alias the entries that they came from. Subs are their sub revisions.
+	// Events are the changes of keys in revision order, without PrevKv. Their bytes alias the
+	// entries that they came from. Subs are their sub-revisions.
 	Events []*mvccpb.Event
 	Subs   []uint32
-	// Bulk are the deletions of many keys, in revision order; Events has none of them.
+	// Bulk holds the bulk deletes, in revision order. Events omits them.
 	Bulk []BulkDelete
 	// Leases are the changes of leases, in order.
 	Leases []LeaseChange
@@ -106,20 +104,19 @@ type Outcome struct {
 	Revision int64
 }
 
-// LeaseChange is a lease granted, revoked or checkpointed, or the note that a
-// group takes part in it.
+// LeaseChange is a grant, revocation or checkpoint of a lease, or a group joining or leaving it.
 type LeaseChange struct {
 	ID int64
 	// TTL is that of a grant, in seconds.
 	TTL int64
-	// Remaining is what a checkpoint leaves of the TTL, in seconds.
+	// Remaining is the remaining time in a checkpoint, in seconds.
 	Remaining int64
-	// Group is the one that has joined or left.
+	// Group is the group that joined or left.
 	Group GroupID
 	Kind  LeaseChangeKind
 }
 
-// LeaseChangeKind tells what happened to a lease.
+// LeaseChangeKind is the type of a LeaseChange.
 type LeaseChangeKind int8
 
 // The kinds.
@@ -137,10 +134,9 @@ func (s *Store) NewBatch() *Batch {
 	return &Batch{store: s, pb: pb, rows: pb, next: s.applied, staged: s.staged, scratch: &s.scratch}
 }
 
-// Add adds the effects of the entry at index. They may be empty. After an error
-// the batch must be dropped: the entry does not make sense to this version, or
-// is damaged.
-// REQUIRES: index > the last one's, and effects is not changed afterwards.
+// Add adds the effects of the entry at index, which may be empty. An error means that the entry is
+// damaged or from a newer version, and the batch must be dropped. REQUIRES: index is above the
+// previous one, and effects is not modified afterwards.
 func (b *Batch) Add(index, term uint64, effects []byte) error {
 	if index <= b.next.Index {
 		return fmt.Errorf("mvcc: entry %d follows entry %d", index, b.next.Index)
@@ -197,7 +193,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 		id, remaining := r.num(), r.num()
 		ttl, err := b.leaseTTL(id)
 		if errors.Is(err, engine.ErrNotFound) {
-			return nil // revoked before it in the log
+			return nil // The lease was revoked earlier in the log.
 		}
 		if err != nil {
 			return err
@@ -298,7 +294,7 @@ func (b *Batch) addDelete(r *effectReader) error {
 	return nil
 }
 
-// checkRevision says whether a change may have the revision rev, and notes it.
+// checkRevision returns an error unless rev may follow the previous change, and records it.
 func (b *Batch) checkRevision(rev Revision) error {
 	if rev.Main == 0 || rev.Sub < b.sub || rev.Sub > maxSub {
 		return fmt.Errorf("revision %d.%d of a change", rev.Main, rev.Sub)
@@ -349,14 +345,14 @@ func (b *Batch) SetPlace(epoch, number uint64) { b.next.Epoch, b.next.Number = e
 // SetCompleted notes that the group has completed a decision.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision stores what Store.Decision returns, in place of the last.
+// SetDecision replaces the decision that Store.Decision returns.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))
 }
 
-// SetClosed stores a closed revision of the member, for Store.Closed.
-// REQUIRES: what every group has of it was committed before.
+// SetClosed stores the member's closed revision, for Store.Closed. REQUIRES: every group has
+// already committed its changes up to rev.
 func (b *Batch) SetClosed(rev int64) error {
 	return b.setMetaRevision(metaClosed, rev)
 }
@@ -371,7 +367,7 @@ func (b *Batch) setMeta(name string, row []byte) error {
 	return b.pb.Set(b.keyBuf, row, nil)
 }
 
-// SetMember stores a member's row; an empty one says that it was removed.
+// SetMember stores a member's row. An empty row marks the member as removed.
 func (b *Batch) SetMember(id uint64, row []byte) error {
 	b.keyBuf = b.store.group.memberKey(b.keyBuf[:0], id)
 	return b.pb.Set(b.keyBuf, row, nil)
@@ -382,7 +378,7 @@ func (b *Batch) SetConfState(state []byte) error {
 	return b.setMeta(metaConfState, state)
 }
 
-// Len is how many bytes the batch has.
+// Len returns the size of the batch in bytes.
 func (b *Batch) Len() int {
 	if b.long {
 		return b.pb.Len() + b.written + b.rows.Len()
@@ -390,8 +386,8 @@ func (b *Batch) Len() int {
 	return b.pb.Len()
 }
 
-// Commit applies the batch and lets readers see it. It is not synced: the log
-// is. It must not be called again, whatever it returns.
+// Commit applies the batch and makes it visible. It does not sync, because the log is durable. It
+// must be called at most once, even if it fails.
 func (b *Batch) Commit() (Outcome, error) {
 	s := b.store
 	err := b.addIndex()
@@ -425,7 +421,7 @@ func (b *Batch) Commit() (Outcome, error) {
 			s.Compact(b.out.Compacted)
 		}
 	}
-	// Last: whoever sees the revision sees its changes and what they imply.
+	// Store the revision last, so that a reader that sees it also sees all its effects.
 	s.revision.Store(b.next.Revision)
 	b.out.Revision = b.next.Revision
 	b.expected = min(len(b.out.Events), maxExpected)
@@ -455,8 +451,8 @@ func (b *Batch) commitBulk() error {
 	return nil
 }
 
-// commitRows commits rows of the applying goroutine. Only that adds BulkDeletes: where there are
-// none, WriteTombstones writes nothing beside it.
+// commitRows commits a batch of the applying goroutine. Only that goroutine adds BulkDeletes, so if
+// none is pending, WriteTombstones cannot run concurrently and no lock is needed.
 func (s *Store) commitRows(rows *engine.Batch) error {
 	if len(s.pending()) > 0 {
 		s.committing.Lock()
@@ -472,7 +468,7 @@ func commitAndClose(rows *engine.Batch) error {
 	return rows.Close()
 }
 
-// Drop gives up a batch that will not be committed.
+// Drop discards an uncommitted batch.
 func (b *Batch) Drop() {
 	if b.long {
 		_ = b.rows.Close()

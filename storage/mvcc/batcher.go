@@ -10,45 +10,43 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The 'k' rows lie in the order of keys, and a View shows them in that of revisions. To
-// look each up where it is would be to read and decompress a block for nearly every
-// row. Instead a batch takes many revisions at a time from the index, reads their rows
-// in the order of keys, which for what was written together is about how they lie, and
-// gives them back in that of revisions.
+// The 'k' rows are in key order, but a View returns them in revision order. Looking each up on its own would decompress
+// a block for nearly every row. So a batch takes many revisions from the index, reads their rows in key order, and
+// returns them in revision order.
 
 const (
-	// maxBatchBytes is how much of keys and rows a batch has; one row may be longer. Two are in memory: one that is read, one that is given.
+	// maxBatchBytes limits the keys and rows of a batch; a single row may exceed it. Two batches are in memory, one
+	// being filled and one being consumed.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
-	// firstBatchRows is as many as the first batch tries.
+	// firstBatchRows is the number of rows that the first batch tries.
 	firstBatchRows = 1 << 10
 )
 
 // batch is a run of revisions and their rows.
 type batch struct {
 	rows []batchRow
-	// data has the keys and the rows.
+	// data holds the keys and the rows.
 	data []byte
 }
 
-// batchRow is a revision, in the store of that number. Its key is data[key:rec], its
-// 'k' row data[rec:end].
+// batchRow is a revision in the store with the given index. Its key is data[key:rec], and its 'k' row data[rec:end].
 type batchRow struct {
 	rev           Revision
 	store         int
 	key, rec, end int
 }
 
-// batcher reads batches. It is for one goroutine.
+// batcher reads batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
-	// ahead are revisions, from next on, that are read from the index and not given
-	// yet; keys are their keys. rec and end mean nothing there.
+	// ahead[next:] holds the revisions that are read from the index and not yet in a batch. Their key and rec are
+	// offsets into keys.
 	ahead []batchRow
 	next  int
 	keys  []byte
 	ended bool
-	// rows is how many the next batch tries, which follows how long they are.
+	// rows is the number of rows that the next batch tries. It adapts to their size.
 	rows  int
 	order []int
 	seek  []byte
@@ -56,7 +54,7 @@ type batcher struct {
 
 func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} }
 
-// read fills b with the next revisions; it has none at the end.
+// read fills b with the next revisions. At the end b is empty.
 func (r *batcher) read(b *batch) error {
 	if r.next == len(r.ahead) && !r.ended {
 		if err := r.look(); err != nil {
@@ -96,7 +94,7 @@ func (r *batcher) look() error {
 	return nil
 }
 
-// fetch fills b with revisions. false is that they are too long together.
+// fetch fills b with the rows of the given revisions. It returns false if they do not fit.
 func (r *batcher) fetch(b *batch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return r.keys[rows[i].key:rows[i].rec] }
@@ -108,7 +106,7 @@ func (r *batcher) fetch(b *batch, rows []batchRow) (fits bool, err error) {
 		if c := cmp.Compare(rows[i].store, rows[j].store); c != 0 {
 			return c
 		}
-		// The rows of a key lie from the newest to the oldest.
+		// The versions of a key are stored newest first.
 		return cmp.Or(bytes.Compare(key(i), key(j)), cmp.Compare(j, i))
 	})
 	for n, i := range r.order {
@@ -169,19 +167,17 @@ func (b *batch) each(fn func(*Version) error) error {
 	return nil
 }
 
-// eachVersion calls fn for the revisions of a walk and their rows. The next batch is
-// read meanwhile.
+// eachVersion calls fn for each revision of a walk, with its row. It reads the next batch concurrently.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // Its Err may tell of an end before its Done does.
+	caller := ctx // Its Err may report an end before its Done does.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *batch, 2), make(chan *batch)
 	for range cap(free) {
-		// All at once, instead of by copies of twice the size. What is not needed is
-		// never touched.
+		// Allocate at once, to avoid copying on growth. Unused pages are never touched.
 		free <- &batch{data: make([]byte, 0, maxBatchBytes)}
 	}
-	var failed error // before full is closed
+	var failed error // set before full is closed
 	go func() {
 		defer close(full)
 		r := newBatcher(w)

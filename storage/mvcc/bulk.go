@@ -11,55 +11,51 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// One request may delete any number of keys: a range, or all keys of a lease. Where they are
-// many, the log does not name them. It has a BulkDelete, which says between which keys they
-// lie, how many they are, and at which revision they are deleted. All replicas have the same
-// versions before that revision, and so find the same keys.
+// One request may delete any number of keys: a range, or all keys of a lease. If they are many, the log does not list
+// them. It holds a BulkDelete with their bounds, their number and the revision. All replicas have the same versions
+// before that revision, so they find the same keys.
 //
-// Applying it writes one row. From then on nobody finds the keys at that revision or a later
-// one. Their tombstones are written afterwards, some at a time, while others are served
-// (tombstones.go). So neither the memory that it takes nor the time that others wait for it
-// grows with the number of keys.
+// Applying a BulkDelete writes one row, which hides the keys from that revision on. Their tombstones are written later,
+// in small batches, while other requests are served (tombstones.go). So neither the memory nor the delay of other
+// requests grows with the number of keys.
 //
-//  1. The changes of one revision that have a BulkDelete among them are about different
-//     keys. So it has deleted a version exactly if that is of an earlier revision.
-//  2. Who reads takes the list of BulkDeletes without all tombstones before the view of the
-//     rows (Store.view). One that is not in the list has its tombstones in the view, or is of a
-//     revision that the reader does not ask for.
+//  1. In a revision with a BulkDelete, all changes are of different keys. So a BulkDelete deletes only versions of
+//     earlier revisions.
+//  2. A reader loads the list of pending BulkDeletes before it opens its view (Store.view). A BulkDelete that is not in
+//     the list either has all its tombstones in the view, or is newer than the revision being read.
 
-// BulkDelete deletes the keys from First to Last, both included, that there are before its
-// revision; only those of a lease, if Lease is not 0.
+// BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
+// keys of that lease.
 type BulkDelete struct {
-	// Rev is the revision of the first of them. The others follow in the order of keys, each
-	// with the next sub revision.
+	// Rev is the revision of the first deletion. The others follow in key order, with consecutive sub-revisions.
 	Rev Revision
-	// Keys is how many they are, KeyBytes how long all of them are together.
+	// Keys is the number of keys, and KeyBytes their total length.
 	Keys, KeyBytes int64
 	Lease          int64
 	First, Last    []byte
 }
 
-// Span is the span in which the keys lie.
+// Span returns the span that contains the keys.
 func (d *BulkDelete) Span() Span { return Span{d.First, append(bytes.Clone(d.Last), 0)} }
 
 func (d *BulkDelete) spans(key []byte) bool {
 	return bytes.Compare(d.First, key) <= 0 && bytes.Compare(key, d.Last) <= 0
 }
 
-// Deletes says whether it has deleted the version of key that has this head.
+// Deletes reports whether d deletes the version of key with the given head.
 func (d *BulkDelete) Deletes(key []byte, h Head) bool {
 	return h.Mod < d.Rev.Main && (d.Lease == 0 || d.Lease == h.Lease) && d.spans(key)
 }
 
-// Touches says whether a key of span may be among those that it deletes.
+// Touches reports whether d may delete a key in span.
 func (d *BulkDelete) Touches(span Span) bool {
 	return bytes.Compare(span.Key, d.Last) <= 0 && (span.End == nil || bytes.Compare(d.First, span.End) < 0)
 }
 
-// versionBytes is what the tombstones take, and their rows in the index.
+// versionBytes returns the size of the tombstones and their index rows.
 func (d *BulkDelete) versionBytes() int64 { return d.Keys*versionBytes(nil, 0) + 2*d.KeyBytes }
 
-// check returns what makes no sense.
+// check returns an error if d is invalid.
 func (d *BulkDelete) check() error {
 	if d.Keys <= 0 || d.KeyBytes < 0 || len(d.First) == 0 || bytes.Compare(d.First, d.Last) > 0 || d.Rev.Sub+d.Keys-1 > maxSub {
 		return fmt.Errorf("revision %d.%d deletes %d keys from %q to %q", d.Rev.Main, d.Rev.Sub, d.Keys, d.First, d.Last)
@@ -67,21 +63,20 @@ func (d *BulkDelete) check() error {
 	return nil
 }
 
-// bulkDelete is a BulkDelete without all its tombstones.
+// bulkDelete is a pending BulkDelete, which still lacks tombstones.
 type bulkDelete struct {
 	BulkDelete
-	// written and writtenBytes are like Keys and KeyBytes, of those that have their tombstones;
-	// at is the last key that was looked at. Who changes them holds Store.scrubbing and committing,
-	// who reads them one of the two.
+	// written and writtenBytes are Keys and KeyBytes for the tombstones written so far, and at is the last key
+	// processed. Writing them requires both Store.scrubbing and Store.committing; reading requires either.
 	written, writtenBytes int64
 	at                    []byte
 }
 
-// bulkDeletes are those of a store, in the order of their revisions.
+// bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes says whether one of them has deleted, at revision upTo or before it, a version that
-// was made at revision mod. lease returns the version's lease.
+// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key from revision mod. lease
+// returns that version's lease, if it is needed.
 func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false
@@ -103,13 +98,12 @@ func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, e
 	return false, nil
 }
 
-// deletesHead is deletes of a version whose head is known.
+// deletesHead is like deletes for a version whose head is known.
 func (l bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
 	return l.next(key, h, upTo) != 0
 }
 
-// next returns the revision, up to upTo, at which one of them has deleted a version, 0 if
-// none has.
+// next returns the revision, at most upTo, of the BulkDelete that deletes a version, or 0.
 func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	for _, d := range l {
 		if d.Rev.Main > upTo {
@@ -122,26 +116,24 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// goesBy says whether one of them may find key by the row by which it is attached to a lease.
+// goesBy reports whether a BulkDelete may use the 'a' row of lease and key to find the key.
 func (l bulkDeletes) goesBy(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs is goesBy of those that have not come to key yet.
-// REQUIRES: Store.committing is held.
+// needs is like goesBy, but ignores BulkDeletes that have already passed key. REQUIRES: Store.committing is held.
 func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
 		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.at) > 0
 	})
 }
 
-// mayDetach says whether the row by which key is attached to a lease may stand for a version
-// that one of them has deleted.
+// mayDetach reports whether the 'a' row of lease and key may belong to a version that a BulkDelete has deleted.
 func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
-// in returns those that may have deleted keys of span, up to revision upTo.
+// in returns the BulkDeletes up to revision upTo that may delete keys in span.
 func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 	for _, d := range l {
 		if d.Rev.Main <= upTo && d.Touches(span) {
@@ -151,7 +143,7 @@ func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 	return some
 }
 
-// before returns those of revisions before main.
+// before returns the BulkDeletes of revisions before main.
 func (l bulkDeletes) before(main int64) bulkDeletes {
 	n := 0
 	for n < len(l) && l[n].Rev.Main < main {
@@ -160,7 +152,7 @@ func (l bulkDeletes) before(main int64) bulkDeletes {
 	return l[:n]
 }
 
-// pending returns the BulkDeletes that lack tombstones. The list is not changed.
+// pending returns the BulkDeletes that lack tombstones. The list is immutable.
 func (s *Store) pending() bulkDeletes {
 	if l := s.bulk.Load(); l != nil {
 		return *l
@@ -168,7 +160,7 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view returns an iterator, and the BulkDeletes that may lack tombstones in what it shows.
+// view returns an iterator, and the BulkDeletes whose tombstones it may lack.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		replaced := s.replaced.Load()
@@ -180,14 +172,14 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.replaced.Load() == replaced {
 			return it, pending, err
 		}
-		// The rows may be those of another replica, which has fewer tombstones.
+		// The rows may now be another replica's, with fewer tombstones.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}
 	}
 }
 
-// awaitBulk adds BulkDeletes that the rows are about to have, or have had already.
+// awaitBulk adds the BulkDeletes of rows that are about to be ingested. They may already be known.
 func (s *Store) awaitBulk(more bulkDeletes) {
 	s.noteBulk(more...)
 	l := append(slices.Clone(s.pending()), more...)
@@ -206,17 +198,17 @@ func (s *Store) setPending(l bulkDeletes) {
 	s.missing.Store(n)
 }
 
-// LastBulk returns the greatest revision of which the rows may have, or have had, a BulkDelete.
+// LastBulk returns an upper bound of the revisions of all BulkDeletes that the store has had.
 func (s *Store) LastBulk() int64 { return s.lastBulk.Load() }
 
-// noteBulk is for who opens the store, and the applying goroutine.
+// noteBulk raises lastBulk. Only Open and the applying goroutine call it.
 func (s *Store) noteBulk(l ...*bulkDelete) {
 	for _, d := range l {
 		s.lastBulk.Store(max(s.lastBulk.Load(), d.Rev.Main))
 	}
 }
 
-// MissingTombstones returns how many keys are deleted whose tombstones are still to be written.
+// MissingTombstones returns the number of deleted keys whose tombstones are not written yet.
 func (s *Store) MissingTombstones() int64 { return s.missing.Load() }
 
 // addBulk adds a BulkDelete to a batch.
@@ -235,13 +227,13 @@ func (b *Batch) addBulk(r *effectReader) error {
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)
-	b.store.noteBulk(d) // before the rows are there
+	b.store.noteBulk(d) // before the rows are committed
 	b.out.Bulk = append(b.out.Bulk, d.BulkDelete)
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }
 
-// The value of a 'b' row has the fields of a bulkDelete in their order, but for its revision:
-// numbers are varints, byte strings are preceded by their length. Part of the file format, and should not be changed.
+// encode returns the value of a 'b' row: the fields of a bulkDelete in order, without the revision. Numbers are
+// varints, and byte strings are preceded by their length. Part of the file format, and should not be changed.
 func (d *bulkDelete) encode() []byte {
 	e := Effects{}
 	for _, v := range []int64{d.Keys, d.KeyBytes, d.Lease} {
@@ -282,8 +274,7 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 	return d, nil
 }
 
-// viewBulk returns the BulkDeletes that lack tombstones in a view, which is it, an iterator
-// over rows of the group.
+// viewBulk returns the BulkDeletes that are pending in the view of the given iterator.
 func (s *Store) viewBulk(it *engine.Iterator) (l bulkDeletes, err error) {
 	lower, upper := s.group.bounds(tableBulk)
 	rows, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
@@ -305,7 +296,7 @@ func (s *Store) viewBulk(it *engine.Iterator) (l bulkDeletes, err error) {
 	return l, rows.Error()
 }
 
-// loadBulk reads what is kept in memory of the rows.
+// loadBulk loads the pending BulkDeletes from their rows.
 func (s *Store) loadBulk() error {
 	lower, upper := s.group.bounds(tableBulk)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

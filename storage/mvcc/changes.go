@@ -10,10 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change of a key in span with main revision from
-// up to and including to, in revision order and without PrevKv, until fn
-// returns an error, which it returns. It returns ErrCompacted, before the first
-// call, if from is below the compacted revision. to may be any revision that
+// Changes calls fn for every change of a key in span in the main revisions [from, to], in revision
+// order and without PrevKv. It stops at fn's first error and returns it. It returns ErrCompacted,
+// before the first call, if from is below the compacted revision. to may be any revision that
 // readers may see.
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
@@ -34,17 +33,17 @@ func Changes(
 	return v.Each(ctx, span, fn)
 }
 
-// ChangesView is a view of the changes in some revisions. It must be closed, and is for one
-// goroutine.
+// ChangesView is a view of the changes in a range of revisions. It must be closed, and is not safe
+// for concurrent use.
 type ChangesView struct{ w *walk }
 
-// OpenChanges fixes a view of the changes of stores with main revision from up to and including
-// to. It returns ErrCompacted if from is below the compacted revision.
+// OpenChanges pins a view of the stores' changes in the main revisions [from, to]. It returns
+// ErrCompacted if from is below the compacted revision.
 func OpenChanges(stores []*Store, from, to int64) (*ChangesView, error) {
 	return openChanges(stores, Span{}, from, to)
 }
 
-// openChanges is OpenChanges of the keys of span.
+// openChanges is like OpenChanges for the keys of span.
 func openChanges(stores []*Store, span Span, from, to int64) (*ChangesView, error) {
 	w, err := newWalk(context.Background(), stores, span, from, to)
 	if err != nil {
@@ -78,11 +77,11 @@ func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event
 	return w.err
 }
 
-// Close gives the view back.
+// Close releases the view.
 func (v *ChangesView) Close() { v.w.close() }
 
-// changesOfKey is Changes for one key. Its versions lie side by side, newest
-// first, so that they are walked backwards; the revision index is not needed.
+// changesOfKey is Changes for one key. Its versions are adjacent, newest first, so it iterates
+// backwards and needs no revision index.
 func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	from = max(from, 1)
 	k := keyChanges{key: key, from: from, to: to, fn: fn}
@@ -102,7 +101,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if len(k.bulk) == 0 {
 		ok = it.Last()
 	} else {
-		// One may have deleted the version that the key had before from.
+		// A BulkDelete may have deleted the key's last version before from.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
 			if _, err := k.look(it); err != nil {
 				return err
@@ -134,18 +133,18 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	return k.deleted(k.last, to)
 }
 
-// keyChanges are the changes of a key.
+// keyChanges is the state of changesOfKey.
 type keyChanges struct {
 	key      []byte
 	from, to int64
 	fn       func(*mvccpb.Event) error
-	// bulk may have deleted the key, and have no tombstone yet.
+	// bulk holds the pending BulkDeletes that may delete the key.
 	bulk bulkDeletes
-	// last is the version that was looked at last, nil if there is none or it is a tombstone.
+	// last is the previous version, or nil if there is none or it is a tombstone.
 	last *Head
 }
 
-// look returns the event of the version that it stands on.
+// look returns the event of the iterator's current version.
 func (k *keyChanges) look(it *engine.Iterator) (*mvccpb.Event, error) {
 	_, rev, err := splitDataKey(it.Key())
 	if err != nil {
@@ -166,7 +165,7 @@ func (k *keyChanges) look(it *engine.Iterator) (*mvccpb.Event, error) {
 	return ev, nil
 }
 
-// deleted calls fn if a version was deleted in bulk up to a revision.
+// deleted calls fn with a deletion if a BulkDelete up to revision upTo deletes version.
 func (k *keyChanges) deleted(version *Head, upTo int64) error {
 	if version == nil || len(k.bulk) == 0 {
 		return nil
@@ -177,7 +176,7 @@ func (k *keyChanges) deleted(version *Head, upTo int64) error {
 	return nil
 }
 
-// cloneForData returns an iterator over the 'k' table of the view of it.
+// cloneForData returns an iterator over the 'k' table in the given iterator's view.
 func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	lower, upper := s.group.bounds(tableData)
 	data, err := it.Clone(engine.CloneOptions{
@@ -204,7 +203,7 @@ func recordAt(data *engine.Iterator, seek, key []byte, rev Revision) ([]byte, er
 	return rec, nil
 }
 
-// makeEvent makes the event of a 'k' row; it copies both.
+// makeEvent builds the event of a 'k' row. It copies key and rec.
 func makeEvent(key, rec []byte, rev Revision) (*mvccpb.Event, error) {
 	buf := make([]byte, len(key)+len(rec))
 	copy(buf[copy(buf, key):], rec)

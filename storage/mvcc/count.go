@@ -2,14 +2,12 @@ package mvcc
 
 import "sync"
 
-// A client that pages through n keys asks for each page at the same revision
-// and wants with each the count of what is left. Counting anew for each would
-// cost n²/page, so that what one page has counted is kept for the next: after
-// a page that ended with key k, the count of [k+"\x00", end) at that revision
-// is what the page counted less what it returned.
+// A client that pages through n keys reads every page at the same revision, and each page carries
+// the count of the remaining keys. Counting for each page would cost n²/page. So a page that ends
+// with key k caches the count of [k+"\x00", end) at that revision: its own count minus the keys
+// that it returned.
 
-// countsSize bounds the pagers that can be under way at once before they push
-// each other out, which costs them one walk.
+// countsSize limits the cached counts. A list whose count is evicted has to count once more.
 const countsSize = 1024
 
 type countKey struct {
@@ -17,11 +15,10 @@ type countKey struct {
 	start, end string
 }
 
-// Counts remembers counts of spans at fixed revisions, which never change. It
-// forgets in the order of arrival. The zero Counts is empty; it may be used
-// concurrently.
+// Counts caches the key counts of spans at fixed revisions, and evicts the oldest first. The zero
+// value is ready to use, and its methods may be called concurrently.
 type Counts struct {
-	mu     sync.Mutex // guards the fields below; nothing is taken after it
+	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	counts map[countKey]int64
 	order  []countKey
 	next   int
@@ -30,7 +27,7 @@ type Counts struct {
 func spanCountKey(span Span, rev int64) countKey {
 	k := countKey{rev: rev, start: string(span.Key), end: string(span.End)}
 	if span.End == nil {
-		k.end = "\x00" // no real end: every End is greater than its Key
+		k.end = "\x00" // never a real end, because every End is greater than its Key
 	}
 	return k
 }
@@ -44,8 +41,7 @@ func (c *Counts) Known(span Span, rev int64) (int64, bool) {
 	return n, ok
 }
 
-// Note remembers the number of keys of span at rev.
-// REQUIRES: no change at rev or before it is to come.
+// Note caches the number of keys in span at rev. REQUIRES: all changes up to rev are applied.
 func (c *Counts) Note(span Span, rev, n int64) {
 	k := spanCountKey(span, rev)
 	c.mu.Lock()
@@ -66,8 +62,8 @@ func (c *Counts) Note(span Span, rev, n int64) {
 	c.next = (c.next + 1) % countsSize
 }
 
-// KnownCount returns the number of keys of span at rev if a page before has
-// counted it. Nothing is known of a compacted revision: who counts is refused.
+// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It
+// returns false for a compacted revision, so that the count fails.
 func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		return 0, false

@@ -16,10 +16,10 @@
 //	'l' lease lease id (8)                granted TTL, remaining TTL
 //	'j' join  lease id (8), group (2)     (empty)
 //	'a' attach lease id (8), user key     (empty)
-//	'c' member member id (8)              the member layer's; empty if it was removed
+//	'c' member member id (8)              see storage/member; empty if it was removed
 //	'm' meta  name                        see meta.go
 //	'n' record table, 0x00, name          see records.go
-//	's' staged number (8)                 a piece of an entry that is not whole yet
+//	's' staged number (8)                 a piece of an incomplete entry
 //	't' time   main (8)                   when that revision was made (times.go)
 //	'b' bulk   main (8), sub (4)          see bulk.go; while some of its tombstones are missing
 //
@@ -27,23 +27,22 @@
 //
 // # Invariants
 //
-//  1. One Pebble batch holds whole raft entries together with the applied
-//     index: after a crash the state is that of some applied index. A long entry
-//     takes several; what a crash leaves of it nobody sees, and it is
-//     applied again (long.go).
-//  2. An 'r' row and its 'k' row are written and deleted together. Those of keys that
-//     were deleted in bulk come later; who reads finds what is missing by the 'b' row (bulk.go).
-//  3. Of the versions of a key with main <= Compacted, only the newest can be
-//     read. Reads below Compacted are refused before any row below it is
-//     deleted, and a read checks again after it has fixed its view.
+//  1. One Pebble batch holds whole raft entries together with the applied index, so after a crash
+//     the state is that of some applied index. A long entry takes several batches. Its partial rows
+//     are invisible, and it is applied again after a crash (long.go).
+//  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
+//     written later; until then readers derive them from the 'b' row (bulk.go).
+//  3. Of the versions of a key with main <= Compacted, only the newest can be read. Reads below
+//     Compacted are refused before any row below it is deleted, and a read checks again after it
+//     has opened its view.
 //  4. A tombstone at exactly the compacted revision is kept until the next
 //     compaction, so that a watch from there delivers the deletion, as in etcd.
-//  5. An 'a' row is there exactly if the newest version of its key names the
-//     lease, or did before the key was deleted in bulk.
+//  5. An 'a' row exists exactly if the newest version of its key names the lease, or did so before
+//     a bulk delete.
 //
-// Reads may run concurrently with each other and with an Apply. Apply is for
-// one goroutine, as is Scrub for another. WriteTombstones is for any.
+// Reads may run concurrently with each other and with a Batch. One goroutine applies batches, and
+// one runs Scrub. Any goroutine may call WriteTombstones.
 //
-// A replica that is far behind is given another's rows: export.go says what is
-// sent, ingest.go how it takes the place of the state.
+// A replica that is far behind receives another's rows. export.go sends them, and ingest.go
+// replaces the state with them.
 package mvcc

@@ -7,10 +7,9 @@ import (
 	"slices"
 )
 
-// Effects is a list of changes in the order in which they are applied: what a
-// raft entry carries. Its encoding is part of the log's format, and should not
-// be changed; a kind may be added. Numbers are varints, byte strings are
-// preceded by their length.
+// Effects is a list of changes in the order in which they are applied. It is the payload of a raft
+// entry. Its encoding is part of the log's format, and should not be changed; a kind may be added.
+// Numbers are varints, byte strings are preceded by their length.
 //
 //	put         sub, key, create, version, lease, lease before, value
 //	delete      sub, key, lease before
@@ -23,7 +22,7 @@ import (
 //	leave       lease, group
 //	records     table, version, number of rows, each: name, and 0 or 1 and value
 //	bulk delete sub, keys, bytes of keys, lease, first key, last key
-//	time        milliseconds since 1970: when the revision that follows was made
+//	time        Unix milliseconds: when the following revision was made
 type Effects struct{ buf []byte }
 
 // effectKind is the first byte of an effect.
@@ -44,13 +43,13 @@ const (
 	effectTime       effectKind = 12
 )
 
-// NewEffects encodes onto dst.
+// NewEffects returns an Effects that appends to dst.
 func NewEffects(dst []byte) *Effects { return &Effects{dst} }
 
 // Bytes returns the encoding; it is valid until the next change of e.
 func (e *Effects) Bytes() []byte { return e.buf }
 
-// Grow makes room for so many bytes.
+// Grow reserves space for the given number of bytes.
 func (e *Effects) Grow(bytes int) { e.buf = slices.Grow(e.buf, bytes) }
 
 func (e *Effects) kind(k effectKind) { e.buf = append(e.buf, byte(k)) }
@@ -60,7 +59,7 @@ func (e *Effects) bytes(b []byte) {
 	e.buf = append(e.buf, b...)
 }
 
-// Revision gives the puts and deletes that follow their main revision.
+// Revision sets the main revision of the following puts and deletes.
 func (e *Effects) Revision(main int64) {
 	e.kind(effectRevision)
 	e.num(main)
@@ -87,14 +86,13 @@ func (e *Effects) Delete(sub int64, key []byte, leaseBefore int64) {
 	e.num(leaseBefore)
 }
 
-// Time says when the revision that follows was made, in milliseconds since 1970.
+// Time records when the following revision was made, in Unix milliseconds.
 func (e *Effects) Time(ms int64) {
 	e.kind(effectTime)
 	e.num(ms)
 }
 
-// Bulk writes tombstones for all keys that d deletes. Its main revision is that of the
-// puts and deletes beside it.
+// Bulk adds a bulk delete, at the current main revision.
 func (e *Effects) Bulk(d *BulkDelete) {
 	e.kind(effectBulk)
 	for _, v := range []int64{d.Rev.Sub, d.Keys, d.KeyBytes, d.Lease} {

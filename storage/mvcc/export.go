@@ -12,20 +12,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A replica that lags behind the truncated log is sent its group's rows: an
-// Export makes chunks of them, an Ingest at the other side takes them.
+// A replica that lags behind the truncated log receives its group's rows. An Export produces chunks
+// of them, and an Ingest on the other side consumes them.
 //
 //	rows   1 | key length | key | value length | value | ... | checksum (4)
 //	end    2 | number of rows (8) | checksum (4)
 //
-// The lengths are varints; the rows are in key order over all chunks. The
-// checksum is CRC-32C over all chunks up to this one, without their checksums, so
-// that a chunk that is missing, or comes twice, or from another export, shows at
-// once. It is what members say to each other, and should not be changed; a kind
-// of chunk may be added.
+// The lengths are varints, and the rows are in key order across all chunks. The checksum is the
+// CRC-32C of all chunks so far, without their checksums, so a missing, repeated or foreign chunk is
+// detected at once. The format is part of the protocol between members, and should not be changed;
+// a kind of chunk may be added.
 //
-// Rows that say something of the member and not of the group are left out:
-// metaClosed and metaRestored.
+// The rows that describe the member rather than the group, metaClosed and metaRestored, are
+// omitted.
 const (
 	chunkRows = 1
 	chunkEnd  = 2
@@ -34,7 +33,7 @@ const (
 	chunkEndLen = 1 + 8 + chunkSumLen
 )
 
-// span returns the engine's bounds of everything that the group has.
+// span returns the engine's bounds for all rows of the group.
 func (g GroupID) span() (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, 0)), engine.AppendPrefix(g.table(nil, 0xff))
 }
@@ -53,9 +52,8 @@ func (c *chunkSums) next(chunk []byte) uint32 {
 	return c.sum
 }
 
-// Export reads all rows of a group as they are in one view. It holds no more in
-// memory than a chunk; on the disk it keeps what the view needs until it is
-// closed. It is for one goroutine.
+// Export reads all rows of a group from one view. It holds one chunk in memory, and pins the view's
+// files until it is closed. It is not safe for concurrent use.
 type Export struct {
 	it       *engine.Iterator
 	maxBytes int
@@ -66,15 +64,13 @@ type Export struct {
 	sums             chunkSums
 	rows             uint64
 	buf              []byte
-	// started says that the iterator stands on a row or behind the last, ended
-	// that the last chunk was given out.
+	// started is set once the iterator is positioned, and ended once the last chunk is returned.
 	started, ended bool
 }
 
-// Export fixes a view of all that is applied. Chunks are of about maxBytes, more
-// where one row is. It may be called beside anything, but first waits for a
-// flush.
-// REQUIRES: maxBytes > 0.
+// Export pins a view of the applied state, after waiting for a flush. Chunks have about maxBytes,
+// unless a single row is larger. It may be called concurrently with any method. REQUIRES: maxBytes
+// > 0.
 func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()
 	it, err := engine.NewFileIter(context.Background(), s.db, lower, upper)
@@ -138,7 +134,7 @@ func (e *Export) Next() ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("mvcc: export: %w", err)
 		}
-		// Not a row more than maxBytes, but one at least.
+		// Stay within maxBytes, but take at least one row.
 		if len(e.buf) > 1 && len(e.buf)+len(key)+len(value)+2*binary.MaxVarintLen32+chunkSumLen > e.maxBytes {
 			break
 		}
@@ -160,7 +156,7 @@ func (e *Export) Next() ([]byte, error) {
 	return e.buf, nil
 }
 
-// Close gives the view back.
+// Close releases the view.
 func (e *Export) Close() error {
 	if err := e.it.Close(); err != nil {
 		return fmt.Errorf("mvcc: export: %w", err)

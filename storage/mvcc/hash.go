@@ -9,11 +9,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// HashKV returns a checksum over the versions at or below rev that a compaction
-// at compacted leaves (compacted is returned), the same on every member and,
-// given the same requests, the same as etcd's: CRC-32C over its rows, each a
-// revision and a KeyValue, in revision order (etcd, storage/mvcc/hash.go).
-// rev 0 is the head. It does not depend on how far Scrub is.
+// HashKV returns a checksum of the versions at or below rev that survive the last compaction, whose
+// revision it also returns. A rev of 0 means the current revision. The checksum is the same on
+// every member, regardless of Scrub's progress. Given the same requests it equals etcd's: the
+// CRC-32C of its rows, each a revision and a KeyValue, in revision order (etcd,
+// storage/mvcc/hash.go).
 func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, compacted int64, err error) {
 	if rev <= 0 {
 		rev = s.Revision()
@@ -25,10 +25,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is Store.HashKV of what several stores hold together. It returns the
-// revision of the last compaction that is effective in one of them, or
-// compacted if that is later.
-// REQUIRES: no change at rev or before it is to come.
+// HashKV is Store.HashKV over several stores. It returns the greatest of compacted and the stores'
+// compacted revisions. REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,
 ) (hash uint32, at int64, err error) {
@@ -37,12 +35,12 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// Nothing above these can be missing in the views, for those are older.
+	// The views are older than this check, so they lack nothing above at.
 	if at = compactedIn(stores, compacted); rev < at {
 		return 0, 0, ErrCompacted
 	}
-	// etcd looks below the compacted revision only for what is live at rev, or
-	// for what is live at the compacted revision if nothing is live at rev.
+	// Below the compacted revision etcd hashes only the versions that are live at rev. If nothing
+	// is live at rev, it takes those that are live at the compacted revision.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -54,8 +52,7 @@ func HashKV(
 	return h.sum, at, err
 }
 
-// compactedIn returns the revision of the last compaction that is effective in one of the
-// stores, or compacted if that is later.
+// compactedIn returns the greatest of compacted and the stores' compacted revisions.
 func compactedIn(stores []*Store, compacted int64) int64 {
 	for _, s := range stores {
 		compacted = max(compacted, s.Compacted())
@@ -63,8 +60,7 @@ func compactedIn(stores []*Store, compacted int64) int64 {
 	return compacted
 }
 
-// anyLive says whether any key is there at rev. In which order it looks at the
-// stores is all the same.
+// anyLive reports whether any key exists at rev. The order of the stores does not matter.
 func anyLive(ctx context.Context, stores []*Store, rev int64) (bool, error) {
 	segments := make([]Segment, len(stores))
 	for i, s := range stores {
@@ -91,11 +87,11 @@ type hasher struct {
 	buf  []byte
 }
 
-// newHasher returns a hasher that has the name of etcd's bucket, with which it begins.
+// newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes that w walks over, those at compacted and below only if they
-// are live at anchor.
+// addAll hashes the changes of a walk. Those at or below compacted count only if they are live at
+// anchor.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {
@@ -112,7 +108,7 @@ func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	return w.err
 }
 
-// add hashes the change that w stands on.
+// add hashes the walk's current change.
 func (h *hasher) add(w *walk) error {
 	rec, err := w.record()
 	if err != nil {

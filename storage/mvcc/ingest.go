@@ -16,39 +16,35 @@ import (
 // ingestPrefix begins the names of the directories of ingests.
 const ingestPrefix = "ingest-"
 
-// maxTableBytes is about the greatest size of a table that an Ingest writes.
+// maxTableBytes is the approximate maximum size of a table that an Ingest writes.
 const maxTableBytes = 64 << 20
 
-// Ingest takes the chunks of an Export, writes their rows to tables of its own,
-// and puts these in place of a group's state. It holds no more in memory than
-// the blocks of one table. It is for one goroutine, the last step (Commit) for
-// the applying one.
+// Ingest writes the chunks of an Export to new tables, and replaces a group's state with them. It
+// holds at most the blocks of one table in memory. It is not safe for concurrent use, and only the
+// applying goroutine may call Commit.
 //
 // # The order of Commit
 //
-//  1. No step of Scrub is under way, nor begins: it would go by rows that are
-//     not there any more, and note that it has come less far than the new ones.
-//  2. Reads below the revision up to which the new rows are scrubbed are
-//     refused. A read that finds the new rows so finds itself refused; one that
-//     has the old ones may be refused too early, for a compaction that was
-//     decided anyhow. And it knows of the keys that were deleted in bulk and have no
-//     tombstones in the new rows, though they may have them in the old ones (Store.view).
-//  3. The new rows replace the old ones at once, and durably.
-//  4. The member's closed revision is written again. It is true still: the new
-//     state has all that the old one had. It is lost in a crash as any batch is,
-//     with all that came after.
-//  5. What the store keeps in memory is read anew, the revision that readers may
-//     see last.
+//  1. Scrub is blocked. A step would act on rows that no longer exist, and record less progress
+//     than the new rows have.
+//  2. Reads below the scrubbed revision of the new rows are refused. So a read that sees the new
+//     rows is refused if it must be. A read that sees the old rows may be refused early, but only
+//     for a compaction that is already decided. The pending BulkDeletes of the new rows are
+//     announced too, because the old rows may have tombstones that the new ones lack (Store.view).
+//  3. The new rows replace the old ones, atomically and durably.
+//  4. The member's closed revision is written again. It still holds, because the new state has
+//     everything that the old one had. A crash may lose this write, like any batch, together with
+//     all later ones.
+//  5. The store reloads its state in memory, and publishes its revision last.
 //
-// No closed revision can claim more than is there after a crash. It says what was
-// committed before its batch; it is there only if its memtable was flushed, and
-// then the older ones were; and rows that were ingested before it are durable
-// since then.
+// After a crash no stored closed revision claims more than the state has. It covers only batches
+// committed before its own. If it survived, its memtable was flushed, and so were all older ones.
+// Ingested rows were durable before it was written.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
 	group GroupID
-	// dir is this ingest's own.
+	// dir is the directory of this ingest.
 	dir        string
 	tableBytes uint64
 
@@ -58,27 +54,27 @@ type Ingest struct {
 	rows  uint64
 	// last is the greatest key so far.
 	last []byte
-	// keys are those of the rows that are looked at on the way.
+	// keys holds the keys of the meta rows that the ingest inspects.
 	keys struct{ applied, closed, confState, restored, scrubbed []byte }
 
-	// applied, conf, scrubbed and bulk are what the rows say.
+	// applied, conf, scrubbed and bulk are decoded from the rows.
 	applied  Applied
 	conf     []byte
 	scrubbed int64
 	bulk     bulkDeletes
-	// marked says that metaRestored was written, complete that the last chunk has
-	// come, and finished that the tables are durable.
+	// marked is set once metaRestored is written, complete once the last chunk has arrived, and
+	// finished once the tables are durable.
 	marked, complete, finished bool
-	// err is what ended it.
+	// err is the error that ended the ingest.
 	err error
-	// replaced, if not nil, is called when the new rows can be read and the store knows
-	// nothing of them. For tests.
+	// replaced, if set, is called when the new rows are readable and the store has not reloaded
+	// yet. For tests.
 	replaced func()
 }
 
-// NewIngest begins to take rows of a group for db, whose file system fs is. The
-// tables lie in a directory of their own in dir until Drop or Commit; dir is on
-// db's file system, and what a crash leaves there RemoveIngests removes.
+// NewIngest begins an ingest of a group's rows into db, whose file system is fs. The tables are
+// written to a new directory under dir, which must be on that file system. RemoveIngests cleans up
+// after a crash.
 func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, error) {
 	in := &Ingest{
 		db: db, fs: fs, group: g, sums: newChunkSums(), tableBytes: maxTableBytes,
@@ -95,8 +91,8 @@ func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, err
 	return in, nil
 }
 
-// RemoveIngests removes what the ingests of a process before have left in dir,
-// and nothing else there. To be called before the first NewIngest.
+// RemoveIngests removes the ingest directories that an earlier process left in dir. It must be
+// called before the first NewIngest.
 func RemoveIngests(fs engine.FS, dir string) error {
 	names, err := fs.List(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -113,7 +109,7 @@ func RemoveIngests(fs engine.FS, dir string) error {
 	return nil
 }
 
-// Add takes the next chunk. After an error the ingest can only be dropped.
+// Add adds the next chunk. After an error the ingest can only be dropped.
 func (in *Ingest) Add(chunk []byte) error {
 	if in.err == nil {
 		if err := in.add(chunk); err != nil {
@@ -131,7 +127,7 @@ func (in *Ingest) add(chunk []byte) error {
 	if in.complete {
 		return errors.New("a chunk after the last")
 	}
-	// First of all, for all of the chunk: nothing of a damaged one is believed.
+	// Verify the checksum before trusting any part of the chunk.
 	if in.sums.next(chunk[:n]) != binary.BigEndian.Uint32(chunk[n:]) {
 		return errors.New("a chunk is damaged, or is not the next")
 	}
@@ -168,7 +164,7 @@ func (in *Ingest) addRows(body []byte) error {
 }
 
 func (in *Ingest) addRow(key, value []byte) error {
-	// NB: a key that is none must not get into a comparison.
+	// NB: an invalid key must not reach the comparer.
 	if err := in.group.checkKey(key); err != nil {
 		return err
 	}
@@ -187,7 +183,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note looks at the rows that say something of the state.
+// note decodes the rows that describe the state.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -217,8 +213,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// mark writes the row that says what was ingested, in its place between those
-// that have come.
+// mark writes the metaRestored row, at its sorted position among the received rows.
 func (in *Ingest) mark() error {
 	if in.applied.Index == 0 {
 		return errors.New("no row says how far the log was applied")
@@ -251,20 +246,18 @@ func (in *Ingest) closeTable() error {
 	return table.Close()
 }
 
-// Applied returns how far the log has been applied in the rows. To be asked
-// after the last chunk.
+// Applied returns the applied position of the rows. It is valid after the last chunk.
 func (in *Ingest) Applied() Applied { return in.applied }
 
-// ConfState returns raft's configuration in the rows, nil if there is none. To be
-// asked after the last chunk.
+// ConfState returns raft's configuration in the rows, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
-// Scrubbed returns up to which revision Scrub has deleted what a compaction has
-// freed: below it versions may be missing. To be asked after the last chunk.
+// Scrubbed returns the revision below which the rows may lack versions. It is valid after the last
+// chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
-// Finish makes the tables durable. It fails if the last chunk has not come. It
-// may be called again.
+// Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called
+// again.
 func (in *Ingest) Finish() error {
 	if in.err != nil || in.finished {
 		return in.err
@@ -291,9 +284,9 @@ func (in *Ingest) finish() error {
 	return nil
 }
 
-// Commit puts the rows in place of the state of s, and has s know them. After an
-// error what s knows is not to be relied upon. For the applying goroutine.
-// REQUIRES: s is the group's store over the database of NewIngest.
+// Commit replaces the state of s with the rows, and reloads s. After an error s must not be used.
+// Only the applying goroutine may call it. REQUIRES: s is the group's store in the database of
+// NewIngest.
 func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err := in.Finish(); err != nil {
 		return err
@@ -337,12 +330,12 @@ func (in *Ingest) Drop() {
 	if in.err == nil {
 		in.err = errors.New("mvcc: ingest: dropped")
 	}
-	// What can't be removed now is by RemoveIngests.
+	// RemoveIngests removes any leftovers.
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// ReplacedIn counts the ingests that have replaced rows of the stores, or are about to. What
-// FinishDeletes has written is there as long as it stays the same.
+// ReplacedIn counts the ingests that have replaced the stores' rows, or are about to. The
+// tombstones that FinishDeletes wrote remain as long as the count is unchanged.
 func ReplacedIn(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.replaced.Load()
@@ -350,9 +343,8 @@ func ReplacedIn(stores []*Store) (n int64) {
 	return n
 }
 
-// reload takes over what the rows say, which an ingest has replaced. Counts that
-// are remembered stay: they are of revisions of which the old rows had all. For
-// the applying goroutine.
+// reload reloads the store after an ingest. The cached counts stay valid, because the old rows were
+// complete at their revisions. Only the applying goroutine may call it.
 func (s *Store) reload() error {
 	applied, compacted, scrubbed, err := s.load()
 	if err != nil {
@@ -369,13 +361,12 @@ func (s *Store) reload() error {
 	if !s.deferred {
 		s.Compact(compacted)
 	}
-	// Last, as in Commit of a batch.
+	// Store the revision last, as Batch.Commit does.
 	s.revision.Store(applied.Revision)
 	return nil
 }
 
-// Restored returns the index and the term up to which the state was ingested
-// when it last was, 0 if it never was.
+// Restored returns the index and the term of the last ingested snapshot, or 0 if there was none.
 func (s *Store) Restored() (index, term uint64, err error) {
 	row, err := s.readMeta(metaRestored)
 	if err != nil || row == nil {
@@ -387,8 +378,7 @@ func (s *Store) Restored() (index, term uint64, err error) {
 	return binary.BigEndian.Uint64(row), binary.BigEndian.Uint64(row[8:]), nil
 }
 
-// checkKey says whether key can be one of the group's: it begins with the group
-// and a table, and ends as a key of that table does.
+// checkKey returns an error unless key is a valid key of one of the group's tables.
 func (g GroupID) checkKey(key []byte) error {
 	// The shortest has the group, a table and 0x00.
 	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {

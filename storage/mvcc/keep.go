@@ -7,41 +7,42 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Keeper is given what scrubs are about to delete. It is called by the goroutine that scrubs.
+// Keeper receives the versions that a scrub is about to delete. Its methods run on the scrubbing
+// goroutine.
 //
-// What was kept may come again, if a crash, or rows of another replica, came between that
-// and the deletion.
+// A version may be passed twice if a crash or a snapshot precedes its deletion.
 type Keeper interface {
-	// Begin says that versions will be deleted that changes above a revision have replaced, up
-	// to another. If Kept was not called since the last Begin, what came then comes again, or later.
+	// Begin announces the versions that changes in the revisions (from, to] have replaced. If the
+	// previous Begin was not followed by Kept, its versions are passed again, now or later.
 	Begin(from, to int64)
-	// Most is about how many bytes may come between Begin and Kept.
+	// Most returns the approximate limit on the bytes between Begin and Kept.
 	Most() int64
-	// BatchEnd returns up to where the changes from revision rev on are looked at together. What they
-	// have replaced comes by key, and of a key from the newest to the oldest.
+	// BatchEnd returns the last revision of the batch of changes that starts at rev. The versions
+	// that a batch replaced are passed in key order, newest first within a key.
 	BatchEnd(rev int64) (last int64)
-	// Wants says whether a version of a key is to be kept that a compaction at revision by, and none
-	// before it, frees: that which has replaced it, or the next if it is a deletion.
+	// Wants reports whether to keep a version of key. by is the lowest compaction that frees it:
+	// the revision that replaced it or, for a tombstone, the next revision.
 	Wants(key []byte, by int64) bool
-	// Keep takes a version: its key, and its 'k' row. Both are valid only within the call.
+	// Keep receives a version as its key and its 'k' row. Both are valid only during the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept says that this was all, up to a revision. When it returns the versions may be
-	// deleted: they are durable elsewhere, or are given up.
+	// Kept reports that all versions up to revision to have been passed. They may be deleted once
+	// it returns, so it must make them durable or give them up.
 	Kept(to int64)
 }
 
-// SetKeeper has scrubs give what they delete to k. To be called before the first.
+// SetKeeper makes scrubs pass the versions that they delete to k. It must be called before the
+// first scrub.
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
-// KeyRevision is a version, and the one that follows.
+// KeyRevision identifies a version and its successor.
 type KeyRevision struct {
 	Key []byte
 	Rev Revision
-	// Newer is the revision of the next version of the key, 0 if that is not known.
+	// Newer is the revision of the key's next version, or 0 if that is unknown.
 	Newer int64
 }
 
-// Newer looks for the next versions that are still there, of those of which none is known.
+// Newer fills in the missing Newer fields from the versions in the store.
 func (s *Store) Newer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -73,7 +74,7 @@ func (s *Store) Newer(all []KeyRevision) error {
 	return nil
 }
 
-// DecodeVersion returns the version of a key that a 'k' row is. It shares the memory of both.
+// DecodeVersion decodes a 'k' row. The result aliases key and record.
 func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
 	err = v.set(rev, key, record)
 	return v, err

@@ -41,7 +41,7 @@ const CoreGroup GroupID = 1
 // GroupSet is a set of groups: bit 1<<id is set for the group of that id.
 type GroupSet uint64
 
-// OnlyCore is the set of core alone.
+// OnlyCore is the set that contains only core.
 const OnlyCore GroupSet = 1 << CoreGroup
 
 // With returns the set with g in it.
@@ -50,7 +50,7 @@ func (s GroupSet) With(g GroupID) GroupSet { return s | 1<<g }
 // Without returns the set without g.
 func (s GroupSet) Without(g GroupID) GroupSet { return s &^ (1 << g) }
 
-// Has says whether g is in the set.
+// Has reports whether g is in the set.
 func (s GroupSet) Has(g GroupID) bool { return s>>g&1 == 1 }
 
 // All returns the groups in the order of their ids.
@@ -64,7 +64,7 @@ func (s GroupSet) All() iter.Seq[GroupID] {
 	}
 }
 
-// Only returns the group of a set of one; ok is false of any other.
+// Only returns the group of a set with one member. For any other set ok is false.
 func (s GroupSet) Only() (g GroupID, ok bool) {
 	return GroupID(bits.TrailingZeros64(uint64(s))), s != 0 && s&(s-1) == 0
 }
@@ -158,7 +158,7 @@ func (g GroupID) attachKey(dst []byte, id int64, key []byte) []byte {
 	return engine.AppendPrefix(append(dst, key...))
 }
 
-// splitAttachKey returns what attachKey was made of.
+// splitAttachKey is the inverse of attachKey.
 func splitAttachKey(row []byte) (id int64, key []byte) {
 	row = row[tablePrefixLen : len(row)-1]
 	return int64(binary.BigEndian.Uint64(row)), row[8:]
@@ -176,9 +176,9 @@ func (g GroupID) attachBounds(id int64) (lower, upper []byte) {
 	return lower, upper
 }
 
-// Head is what a version says of itself beside its value.
+// Head is the metadata of a version.
 type Head struct {
-	// Mod, Create, Version and Lease are etcd's.
+	// Mod, Create, Version and Lease have the meaning that they have in etcd.
 	Mod, Create, Version, Lease int64
 }
 
@@ -205,7 +205,7 @@ func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 	return h, value, nil
 }
 
-// keyValue makes etcd's KeyValue of a head; it keeps key and value.
+// keyValue builds a KeyValue that aliases key and value.
 func (h Head) keyValue(key, value []byte) *mvccpb.KeyValue {
 	kv := new(mvccpb.KeyValue)
 	h.setKeyValue(kv, key, value)

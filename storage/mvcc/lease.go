@@ -67,7 +67,7 @@ func (s *Store) Leases(fn func(id, ttl, remaining int64)) error {
 	})
 }
 
-// Joins calls fn for every note that a group takes part in a lease.
+// Joins calls fn for every pair of a lease and a group that takes part in it.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {
@@ -85,11 +85,10 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// errEnough ends a walk that has found what it was for.
+// errEnough stops an iteration early.
 var errEnough = errors.New("mvcc: enough")
 
-// AttachedKeys returns the first of the keys that are attached to a lease, so many at most; 0
-// is for all.
+// AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
 func (s *Store) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	lower, upper := s.group.attachBounds(id)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -122,7 +121,7 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte,
 	return keys, err
 }
 
-// each calls fn for every row between two keys, both valid only within fn.
+// each calls fn for every row in [lower, upper). key and row are valid only during the call.
 func (s *Store) each(lower, upper []byte, fn func(key, row []byte) error) error {
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -131,7 +130,7 @@ func (s *Store) each(lower, upper []byte, fn func(key, row []byte) error) error 
 	return eachRow(it, fn)
 }
 
-// eachRow is each of an iterator's rows, and closes it.
+// eachRow calls fn for every row of an iterator, and closes the iterator.
 func eachRow(it *engine.Iterator, fn func(key, row []byte) error) (err error) {
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var row []byte

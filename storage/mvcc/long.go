@@ -2,29 +2,27 @@ package mvcc
 
 import "errors"
 
-// One request may delete everything, and Pebble bounds what one of its batches holds, as
-// memory does. So the rows of the keys that a long entry changes are written by several
-// batches, and only the last says that the entry is applied:
+// An entry may be larger than a Pebble batch should be. So the key rows of a long entry are written
+// in several batches, and only the last marks the entry as applied:
 //
-//  1. Who reads does not see the rows before that: their revisions are above the
-//     store's. Who reads the newest versions, which is evaluation, has those of entries
-//     that are not applied in memory, over the store's.
-//  2. A crash in between leaves some of the rows. The entry is in the log, and committed,
-//     so that it is applied again after the start, and writes the same rows. Rows that
-//     say something of themselves alone, such as those of records and compactions,
-//     are in the last batch.
-//  3. Until then metaUnfinished says up to which revision there may be such rows, so that
-//     Verify does not take them for damage.
+//  1. Readers do not see the rows before that, because their revisions are above the store's.
+//     Evaluation does read the newest versions, but it overlays them with the unapplied entries
+//     anyway.
+//  2. A crash in between leaves some of the rows. The entry is committed, so it is applied again
+//     after the start and writes the same rows. Rows without a revision, such as records and
+//     compactions, are in the last batch.
+//  3. Until then metaUnfinished holds the highest revision of such rows, so that Verify does not
+//     report them as damage.
 
-// defaultLongBytes is how many bytes of effects a long entry has, and about how many
-// of their rows one batch.
+// defaultLongBytes is the size of effects above which an entry is long, and the approximate size of
+// each of its batches.
 const defaultLongBytes = 16 << 20
 
-// SetLongBytes has entries of more than n bytes of effects written by several batches.
-// To be called before the store is used.
+// SetLongBytes sets the size of effects above which an entry is long. It must be called before the
+// store is used.
 func (s *Store) SetLongBytes(n int) { s.longBytes = n }
 
-// IsLong says whether so many bytes of effects need a Batch of their own.
+// IsLong reports whether effects of the given size need a Batch of their own.
 func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 
 func (b *Batch) beginLong() {
@@ -34,7 +32,7 @@ func (b *Batch) beginLong() {
 	b.rows, b.long = b.store.db.NewBatch(), true
 }
 
-// maybeWriteLong writes the rows of a long entry that there are, if they are many.
+// maybeWriteLong commits the pending rows of a long entry if there are enough.
 func (b *Batch) maybeWriteLong() error {
 	if b.rows.Len() < b.store.longBytes {
 		return nil
@@ -57,8 +55,8 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes what is left of a long entry's rows. The batch, which follows, finishes
-// what was not.
+// endLong commits the remaining rows of a long entry. It clears metaUnfinished in the main batch,
+// once that covers the unfinished revision.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {

@@ -10,44 +10,41 @@ import (
 
 // The rows of the 'm' table. Part of the file format.
 const (
-	// metaApplied: how far the log has been applied (Applied), in the same batch
-	// as what it changed.
+	// metaApplied: the applied position (Applied), written in the same batch as the changes.
 	metaApplied = "applied"
 	// metaClosed: a closed revision of the member, 8 bytes; see Batch.SetClosed.
 	metaClosed = "closed"
 	// metaCompacted: the compacted revision, 8 bytes.
 	metaCompacted = "compacted"
-	// metaScrubbed: up to which main revision Scrub has finished with the last
-	// compaction, 8 bytes.
+	// metaScrubbed: the main revision up to which Scrub has run, 8 bytes.
 	metaScrubbed = "scrubbed"
-	// metaFreed: what the versions that Scrub has deleted took, 8 bytes; see
-	// Store.Bytes.
+	// metaFreed: the total size of the versions that Scrub has deleted, 8 bytes; see Store.Bytes.
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"
-	// metaDecision: the last transaction of several groups that core has decided:
-	// its id, 8 bytes, and the effects on the other groups as core's log has them.
+	// metaDecision: core's last multi-group decision. It is an ID of 8 bytes, and the effects on
+	// the other groups in the format of core's log.
 	metaDecision = "decision"
-	// metaRestored: the index and the term up to which the state was ingested when
-	// it last was, 8 bytes each; see Store.Restored.
+	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
+	// Store.Restored.
 	metaRestored = "restored"
-	// metaUnfinished: up to which revision there may be rows of a long entry that is
-	// not applied, 8 bytes (long.go); not there if there are none.
+	// metaUnfinished: the highest revision of the rows of an unapplied long entry, 8 bytes
+	// (long.go). It is absent if there are none.
 	metaUnfinished = "unfinished"
 )
 
-// Applied says how far the log has been applied.
+// Applied is the position up to which the log has been applied.
 type Applied struct {
 	// Index and Term are those of the last applied entry.
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the greatest that the group is fenced with, Number that of the
-	// last entry applied in it (docs/protocol.md, 2).
+	// Epoch is the epoch of the group's last fence, and Number the number of the last entry applied
+	// in it (docs/protocol.md, 2).
 	Epoch, Number uint64
 	// Completed is the id of the last decision that the group has completed.
 	Completed uint64
-	// Written is what all versions that were ever written take; see Store.Bytes.
+	// Written is the total size of all versions ever written; see Store.Bytes.
 	Written int64
 }
 

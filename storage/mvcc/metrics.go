@@ -5,16 +5,16 @@ import (
 	"sync/atomic"
 )
 
-// Tally is what a store has done since it was opened.
+// Tally holds a store's counters since it was opened.
 type Tally struct {
-	// Puts and Deletes count the changes of keys that were applied, and PutBytes
-	// the keys and values of the former.
+	// Puts and Deletes count the applied changes. PutBytes is the size of the puts' keys and
+	// values.
 	Puts, Deletes, PutBytes int64
-	// Scrubbed counts the versions that compactions have freed and that are deleted.
+	// Scrubbed counts the versions that Scrub has deleted.
 	Scrubbed int64
 }
 
-// tally is added to once for a batch.
+// tally is updated once per batch.
 type tally struct {
 	puts, deletes, putBytes, scrubbed atomic.Int64
 }
@@ -29,7 +29,7 @@ func (t *tally) add(b *Batch) {
 	}
 }
 
-// Tally returns what the store has done since it was opened.
+// Tally returns the store's counters.
 func (s *Store) Tally() Tally {
 	t := &s.tally
 	return Tally{
@@ -37,20 +37,19 @@ func (s *Store) Tally() Tally {
 	}
 }
 
-// versionBytes is what the two rows of a version take that has a record of so many
-// bytes: 'k' has the key and the record, 'r' the key again.
+// versionBytes returns the size of a version's two rows: 'k' has the key and the record, and 'r'
+// the key again.
 func versionBytes(key []byte, record int) int64 {
-	const fixed = 2*tablePrefixLen + 24 // revisions and what ends the keys
+	const fixed = 2*tablePrefixLen + 24 // the revisions and the keys' terminators
 	return int64(fixed + 2*len(key) + record)
 }
 
-// Bytes returns what the versions take that no compaction has freed, before Pebble
-// compresses them: what a quota is about. All replicas have the same but for what
-// each has still to scrub.
+// Bytes returns the uncompressed size of the stored versions, which is the measure for quotas.
+// Replicas differ only by the versions that they have not scrubbed yet.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
-// loadBytes takes them from the rows. At once: of old rows and new ones the difference could
-// be beyond every quota.
+// loadBytes loads the size from the rows, in one store. A mix of old and new counters could exceed
+// any quota.
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
@@ -58,8 +57,7 @@ func (s *Store) loadBytes() error {
 	return err
 }
 
-// DiskUsage returns about what the group's rows take on disk; what is only in
-// memory is left out.
+// DiskUsage estimates the size of the group's rows on disk, without the memtables.
 func (s *Store) DiskUsage() (uint64, error) {
 	lower, upper := s.group.span()
 	n, err := s.db.EstimateDiskUsage(lower, upper)

@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Records are small facts of the cluster that are no keys of clients, such as its
-// users and its alarms. They have no revision; each table of them has a version, the
-// number of its changes. The row without a key holds it.
+// Records hold small amounts of cluster data other than clients' keys, such as users and alarms.
+// They have no revision. Each table has a version, which counts its changes and is stored in the
+// row with the empty key.
 
 // RecordWrite is one row of a change of a table.
 type RecordWrite struct {
@@ -46,13 +46,13 @@ func recordsVersion(row []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Records returns a table's version and its rows. It may be called beside anything.
+// Records returns a table's version and its rows. It may be called concurrently with any method.
 func (s *Store) Records(table string) (version int64, rows map[string][]byte, err error) {
 	first := s.group.recordKey(nil, table, "")
 	prefix := len(first) - 1
 	upper := engine.AppendPrefix(append(append(s.group.table(nil, tableRecord), table...), 1))
 	rows = map[string][]byte{}
-	// One view: the version and its rows belong together.
+	// Read the version and the rows from one view.
 	err = s.each(first, upper, func(key, row []byte) (err error) {
 		if name := key[prefix : len(key)-1]; len(name) > 0 {
 			rows[string(name)] = bytes.Clone(row)
@@ -124,7 +124,7 @@ func (v *View) Records(table string) (version int64, rows map[string][]byte, err
 	return version, rows, err
 }
 
-// Records makes a table of these rows, at version 1.
+// Records creates a table with the given rows, at version 1.
 func (r *Restore) Records(table string, rows []RecordWrite) error {
 	for _, w := range rows {
 		r.keyBuf = CoreGroup.recordKey(r.keyBuf[:0], table, w.Key)

@@ -7,14 +7,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// restoreBatchBytes is about how much of a Restore is in memory at a time.
+// restoreBatchBytes is the approximate size of one batch of a Restore.
 const restoreBatchBytes = 1 << 20
 
-// Restore fills the empty states of groups with the rows of a backup. They become
-// those of a member whose logs have not begun. It is for one goroutine.
+// Restore fills the empty states of groups with the rows of a backup, for a member whose logs have
+// not begun. It is not safe for concurrent use.
 //
-// The steps are Version for each row in the order of revisions, Lease for each
-// lease, and Finish.
+// Call Version for each version in revision order, Lease for each lease, and then Finish.
 type Restore struct {
 	db     *engine.DB
 	groups []GroupID
@@ -23,12 +22,12 @@ type Restore struct {
 	batch   *engine.Batch
 	last    Revision
 	written map[GroupID]int64
-	// leases are those that there are.
+	// leases holds the IDs of the restored leases.
 	leases           map[int64]bool
 	keyBuf, valueBuf []byte
 }
 
-// NewRestore begins a restore into groups in db, of which of says who owns a key.
+// NewRestore begins a restore into groups in db. The function of maps a key to its group.
 func NewRestore(db *engine.DB, groups []GroupID, of func(key []byte) GroupID) *Restore {
 	return &Restore{
 		db: db, groups: groups, of: of, batch: db.NewBatch(),
@@ -91,17 +90,16 @@ func (r *Restore) commit() error {
 	return err
 }
 
-// Finish adds what follows from the rows, gives the groups the revision that they
-// are at, and makes everything durable. compacted is the compacted revision, scrubbed
-// the one up to which a compaction has gone to its end; 0 is none.
-// REQUIRES: scrubbed <= compacted <= revision, which is not before any row.
+// Finish adds the derived rows, sets the groups' revision, and makes everything durable. compacted
+// is the compacted revision, and scrubbed the revision of the last finished compaction; either may
+// be 0. REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
 		return fmt.Errorf("mvcc: restore: revision %d, compacted at %d (%d), after one at %d",
 			revision, compacted, scrubbed, r.last.Main)
 	}
 	for _, g := range r.groups {
-		// The rows of before must be there to be read.
+		// Commit first, because attach reads these rows.
 		if err := r.commit(); err != nil {
 			return fmt.Errorf("mvcc: restore: %w", err)
 		}
@@ -133,7 +131,7 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach notes the leases of a group's keys, as their newest versions name them.
+// attach attaches a group's keys to the leases of their newest versions.
 func (r *Restore) attach(g GroupID) error {
 	lower, upper := g.bounds(tableData)
 	it, err := r.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

@@ -9,7 +9,7 @@ import (
 // within one.
 type Revision struct{ Main, Sub int64 }
 
-// Compare is negative if r comes before other, and positive if it comes behind.
+// Compare returns -1, 0 or +1 as r is before, equal to or after other.
 func (r Revision) Compare(other Revision) int {
 	return cmp.Or(cmp.Compare(r.Main, other.Main), cmp.Compare(r.Sub, other.Sub))
 }
@@ -18,17 +18,17 @@ func (r Revision) Compare(other Revision) int {
 const FirstRevision = 1
 
 var (
-	// ErrCompacted says that the revision asked for is below the last compaction.
+	// ErrCompacted means that the requested revision is below the compacted one.
 	ErrCompacted = errors.New("mvcc: required revision has been compacted")
-	// ErrFutureRevision says that the revision asked for is not written yet.
+	// ErrFutureRevision means that the requested revision is not written yet.
 	ErrFutureRevision = errors.New("mvcc: required revision is a future revision")
 )
 
-// Span is the interval [Key, End) of user keys; a nil End is no bound.
+// Span is the interval [Key, End) of user keys; a nil End is unbounded.
 type Span struct{ Key, End []byte }
 
-// SpanOf makes a Span of etcd's key and range_end: an empty end means the one
-// key, "\x00" every key from key on.
+// SpanOf converts etcd's key and range_end to a Span. An empty end means the single key, and "\x00"
+// all keys from key on.
 func SpanOf(key, end []byte) Span {
 	switch {
 	case len(end) == 0:
@@ -42,18 +42,18 @@ func SpanOf(key, end []byte) Span {
 	}
 }
 
-// Contains says whether key lies in the span.
+// Contains reports whether key lies in the span.
 func (s Span) Contains(key []byte) bool {
 	return string(key) >= string(s.Key) && (s.End == nil || string(key) < string(s.End))
 }
 
-// Single says whether the span is of one key.
+// Single reports whether the span holds exactly one key.
 func (s Span) Single() bool {
 	n := len(s.Key)
 	return len(s.End) == n+1 && s.End[n] == 0 && string(s.End[:n]) == string(s.Key)
 }
 
-// and returns the span of the keys that lie in both.
+// and returns the intersection of two spans.
 func (s Span) and(other Span) Span {
 	if string(s.Key) < string(other.Key) {
 		s.Key = other.Key
@@ -64,5 +64,5 @@ func (s Span) and(other Span) Span {
 	return s
 }
 
-// Empty says whether no key can lie in the span.
+// Empty reports whether no key can lie in the span.
 func (s Span) Empty() bool { return s.End != nil && string(s.Key) >= string(s.End) }

@@ -17,53 +17,49 @@ type Segment struct {
 	Span  Span
 }
 
-// Cursor walks the keys of a span as they were at one revision, in key order. It
-// must be closed, and is for one goroutine.
+// Cursor iterates over the keys of a span at one revision, in key order. It must be closed, and is
+// not safe for concurrent use.
 type Cursor interface {
-	// Next moves to the next key and says whether there is one. At the end, or
-	// after a failure that Err tells, it returns false.
+	// Next moves to the next key. It returns false at the end or after an error; see Err.
 	Next() bool
 	// Key returns the current key, valid until the next move.
 	Key() []byte
 	// KV returns the current key and value; keysOnly leaves the value out.
 	KV(keysOnly bool) (*mvccpb.KeyValue, error)
-	// Look is KV without a copy: kv is valid until the next move.
+	// Look is like KV without a copy. kv is valid until the next move.
 	Look(kv *mvccpb.KeyValue, keysOnly bool) error
-	// MaxSize returns how many bytes the current key and value take at most as protobuf. It does
-	// not read the value.
+	// MaxSize returns an upper bound of the current KeyValue's protobuf size, without reading the
+	// value.
 	MaxSize() int
-	// CountRest counts the keys from the next one on and ends the walk.
+	// CountRest counts the remaining keys and ends the scan.
 	CountRest() (int64, error)
-	// Err returns what ended the walk early, nil if nothing did.
+	// Err returns the error that ended the scan, if any.
 	Err() error
 	Close() error
 }
 
 var _ Cursor = (*Scanner)(nil)
 
-// WithoutValue returns kv, which may be others' too, without its value.
+// WithoutValue returns a shallow copy of kv without its value.
 func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
 		Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version, Lease: kv.Lease,
 	}
 }
 
-// Scanner is a Cursor over what is stored.
-// It holds a consistent view of each store that it walks: what is applied or
-// scrubbed after it was made does not change what it sees. It must be closed.
-// It is for one goroutine.
+// Scanner is a Cursor over stored rows. It holds a consistent view of each of its stores, which
+// later batches and scrubs do not affect. It must be closed, and is not safe for concurrent use.
 type Scanner struct {
 	openSegment
-	// rest are the segments after the one that is walked.
+	// rest holds the segments after the current one.
 	rest []openSegment
 	ctx  context.Context
 	main int64
 	err  error
 
-	// started says whether the iterator stands on a row; done, that there is
-	// none any more.
+	// started is set once the iterator is positioned, and done when no rows are left.
 	started, done bool
-	// steps counts rows between looks at ctx.
+	// steps counts the rows between checks of ctx.
 	steps int
 
 	key     []byte
@@ -71,19 +67,18 @@ type Scanner struct {
 	seekBuf []byte
 }
 
-// openSegment is a Segment as a Scanner walks it; without an iterator it has no
-// keys.
+// openSegment is a Segment with its iterator, which is nil if the span is empty.
 type openSegment struct {
 	store *Store
 	it    *engine.Iterator
-	// deletes are those that may have deleted keys of it and lack tombstones.
+	// deletes holds the pending BulkDeletes that may delete its keys.
 	deletes bulkDeletes
 }
 
-// stepsPerCheck is how many rows a scan visits between looks at its context.
+// stepsPerCheck is the number of rows between two checks of a scan's context.
 const stepsPerCheck = 1024
 
-// Latest is the revision that is whatever is applied.
+// Latest is a revision that stands for the newest applied state.
 const Latest int64 = maxRevision
 
 // Scan opens a Scanner at main revision rev, which must not be compacted. A
@@ -104,8 +99,8 @@ func (s *Store) scan(ctx context.Context, span Span, rev int64) (*Scanner, error
 	return &Scanner{openSegment: open, ctx: ctx, main: rev}, nil
 }
 
-// ScanSegments opens a Scanner that walks one segment after the other.
-// REQUIRES: the keys of each come after those of the one before.
+// ScanSegments opens a Scanner over a sequence of segments. REQUIRES: the segments are disjoint and
+// in key order.
 func ScanSegments(ctx context.Context, segments []Segment, rev int64) (*Scanner, error) {
 	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments))}
 	for _, seg := range segments {
@@ -136,13 +131,12 @@ func (s *Store) openSegment(span Span, rev int64) (openSegment, error) {
 	return openSegment{s, it, deletes.in(span, rev)}, nil
 }
 
-// ScanLatest is Scan of everything applied so far.
+// ScanLatest is like Scan for the newest applied state.
 func (s *Store) ScanLatest(ctx context.Context, span Span) (*Scanner, error) {
 	return s.scan(ctx, span, maxRevision)
 }
 
-// Next moves to the next key and says whether there is one. At the end, or
-// after a failure that Err tells, it returns false.
+// Next implements Cursor.
 func (sc *Scanner) Next() bool {
 	for !sc.done && sc.err == nil {
 		if sc.it != nil && sc.nextInSegment() {
@@ -180,7 +174,7 @@ func (sc *Scanner) nextInSegment() bool {
 	return false
 }
 
-// nextSegment goes on to the next segment, if there is one.
+// nextSegment moves to the next segment, if there is one.
 func (sc *Scanner) nextSegment() {
 	if len(sc.rest) == 0 {
 		sc.done = true
@@ -193,9 +187,9 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves from a key's newest version to the one at the scan's revision,
-// to the next key's if it has none. live says whether the key was there; moved
-// is false at the end.
+// settle moves from a key's newest version to its version at the scan's revision, or on to the next
+// key if it has none. live reports whether that version exists and is not deleted. moved is false
+// at the end.
 func (sc *Scanner) settle() (live, moved bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -270,8 +264,8 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 	return nil
 }
 
-// MaxSize implements Cursor. A record has the same numbers as a KeyValue, in as many bytes, but for
-// their tags, and the revision of the change.
+// MaxSize implements Cursor. A record encodes the same numbers as a KeyValue in the same bytes,
+// except for the tags and the mod revision.
 func (sc *Scanner) MaxSize() int {
 	const tags = 6
 	value := sc.it.LazyValue()
@@ -295,7 +289,7 @@ func (sc *Scanner) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 	return h.keyValue(buf[:n:n], buf[n:]), nil
 }
 
-// CountRest counts the keys from the next one on and ends the scan.
+// CountRest implements Cursor.
 func (sc *Scanner) CountRest() (int64, error) {
 	var n int64
 	for sc.Next() {
@@ -304,10 +298,10 @@ func (sc *Scanner) CountRest() (int64, error) {
 	return n, sc.err
 }
 
-// Err returns what ended the scan early, nil if nothing did.
+// Err implements Cursor.
 func (sc *Scanner) Err() error { return sc.err }
 
-// Close gives the views back.
+// Close releases the views.
 func (sc *Scanner) Close() error {
 	err := sc.close()
 	for i := range sc.rest {

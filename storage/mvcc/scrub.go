@@ -11,10 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// ScrubPending says whether a compaction has left something to delete.
+// ScrubPending reports whether a compaction has left something to delete.
 func (s *Store) ScrubPending() bool { return s.Scrubbed() < s.compacted.Load() || s.cut.Load() }
 
-// HasScrubbed says whether what a compaction at a revision has freed is deleted, as far as it is effective.
+// HasScrubbed reports whether Scrub has deleted all that a compaction at rev frees, as far as that compaction is in
+// effect.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.cut.Load() {
@@ -23,23 +24,20 @@ func (s *Store) HasScrubbed(rev int64) bool {
 	return done >= rev || !s.ScrubPending()
 }
 
-// Scrubbed returns the compacted revision up to which Scrub has come: below it versions are missing.
+// Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// Scrub deletes what compactions have freed. Its work grows with the number of
-// changes since the last compaction, not with the number of keys: it walks the
-// revisions from the last compaction to this one and, for each, deletes the
-// version of its key that came before. It looks for these in rounds of many
-// changes. A step deletes about stepRows rows in
-// one batch; between steps it calls pause, which may wait, and which ends the
-// scrub by returning false. What was done is kept: the next Scrub goes on
-// behind it. It stops before keys that were deleted in bulk and have no tombstones yet
-// (FinishDeletes). For one goroutine.
+// Scrub deletes the versions that compactions have freed. It walks the changes between the last compaction and this
+// one, and deletes the version that each replaced. So its cost grows with the number of changes, not of keys.
+//
+// A round finds the replaced versions of many changes, and deletes them in steps of about stepRows rows. Between steps
+// Scrub calls pause, which may block, and which stops the scrub by returning false. The next Scrub resumes there. Scrub
+// also stops before a pending BulkDelete (FinishDeletes). Only one goroutine may scrub.
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }
 
-// ScrubTo is Scrub of what compactions up to rev have freed.
+// ScrubTo is like Scrub, but stops at revision rev.
 func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	for limit := s.scrubLimit(rev); s.Scrubbed() < limit || s.Scrubbed() == limit && s.cut.Load(); limit = s.scrubLimit(rev) {
 		if goOn, err := s.scrubSome(rev, stepRows, pause); err != nil || !goOn {
@@ -49,8 +47,8 @@ func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	return nil
 }
 
-// scrubLimit returns up to which revision Scrub may go now: it goes by tombstones, of which
-// some may be missing (bulk.go).
+// scrubLimit returns the revision up to which Scrub may run. Scrub needs tombstones, so it stops before a pending
+// BulkDelete (bulk.go).
 func (s *Store) scrubLimit(to int64) int64 {
 	to = min(to, s.compacted.Load())
 	if l := s.pending(); len(l) > 0 {
@@ -59,11 +57,11 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps is how many steps of changes a round has at most. The more they are, the less it takes to
-// find a version: most are beside the one before, and so are their values.
+// roundSteps limits the steps of a round. Larger rounds find versions faster, because more of them share blocks.
 const roundSteps = 32
 
-// scrubSome finds what many changes have replaced, has it kept if there is a Keeper, and deletes it.
+// scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
+// them.
 func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	s.scrubbing.Lock()
 	locked := true
@@ -74,7 +72,7 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	}()
 	from, last, target := s.scrubFrom(), s.Scrubbed(), s.scrubLimit(to)
 	if from >= target {
-		return true, nil // rows were replaced
+		return true, nil // An ingest has replaced the rows.
 	}
 	if s.cut.Load() {
 		last = from
@@ -104,45 +102,44 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound works through revisions, a step at a time. What a step leaves is what a compaction at its
-// last revision leaves, so that whoever opens the store then may let it be read from there on
-// (doc.go, invariant 4).
+// scrubRound scrubs a range of revisions in steps. Each step leaves the state of a compaction at its last revision, so
+// a store that is opened then can be read from that revision on (doc.go, invariant 4).
 type scrubRound struct {
 	store *Store
 	// keeper is nil if nothing is to be kept.
 	keeper Keeper
-	// from is what the last round has done, or an older compaction; to is the last revision of this one.
+	// from is the end of the previous round or compaction, and to the last revision of this round.
 	from, to int64
-	// done is up to where the Keeper has everything once this round was prepared.
+	// done is the revision up to which the Keeper has everything once this round is prepared.
 	done int64
-	// changes are those that no step has yet, in the order of revisions. That at revision from is looked
-	// at again: a tombstone there was kept.
+	// changes holds the remaining changes, in revision order. Those at revision from are included again, because their
+	// tombstones were kept.
 	changes []scrubChange
-	// long says that there are too many: scrubLong has to do them.
+	// long is set if a revision has too many changes for a round. scrubLong handles it.
 	long bool
-	// last is the last revision that is done.
+	// last is the last finished revision.
 	last int64
-	// looked counts the changes that were looked at.
+	// looked counts the examined changes.
 	looked int
-	// bytes were given to the Keeper, which takes most.
+	// bytes counts the bytes passed to the Keeper, and most is its limit.
 	bytes, most int64
-	// kept are the tombstones of the last revision: they may go once a step goes beyond it.
+	// kept holds the tombstones of the last revision. They are deleted once a step passes it.
 	kept []*scrubChange
 }
 
-// scrubChange is a change, and what it frees.
+// scrubChange is a change and the version that it frees.
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// older is the version that it has replaced, of size bytes; its revision is 0 if there is none, or
-	// if it is a tombstone of this round, which goes by itself.
+	// older is the replaced version, and size its size. It is zero if there is none, or if it is a tombstone of this
+	// round, which is deleted as its own change.
 	older Revision
 	size  int
-	// tombstone says that it is one, and goes by itself.
+	// tombstone is set if the change is a deletion, whose row is deleted too.
 	tombstone bool
 }
 
-// prepare finds what the next changes free, about so many at most.
+// prepare finds the versions that the next changes free, for about most changes.
 func (r *scrubRound) prepare(most int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -163,18 +160,18 @@ func (r *scrubRound) prepare(most int) (err error) {
 	})
 }
 
-// errTooMuch means that the changes have replaced more than the Keeper takes at once.
+// errTooMuch means that the replaced versions exceed the Keeper's limit.
 var errTooMuch = errors.New("mvcc: a round of a scrub is too large")
 
-// bounded calls fn, which lists about so many changes and looks at them, with fewer if what they have replaced
-// is more than the Keeper takes.
+// bounded calls fn, which lists and examines about most changes. It retries with fewer if the replaced versions exceed
+// the Keeper's limit.
 func (r *scrubRound) bounded(most int, fn func(most int) error) error {
 	if r.keeper == nil {
 		return fn(most)
 	}
 	s, bytes := r.store, r.keeper.Most()
 	for n := most; ; {
-		// The next are probably as large as those before.
+		// Assume that the next versions are as large as the last.
 		if s.roundChanges > 0 {
 			n = min(most, s.roundChanges)
 		}
@@ -194,7 +191,7 @@ func (r *scrubRound) bounded(most int, fn func(most int) error) error {
 	}
 }
 
-// lookAll finds what the changes have replaced, in the view of it, and has it kept.
+// lookAll finds the replaced versions in the given iterator's view, and passes them to the Keeper.
 func (r *scrubRound) lookAll(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -221,7 +218,7 @@ func (r *scrubRound) lookAll(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the changes. It never cuts a revision, and has one behind the last at least.
+// list reads the round's changes. It never splits a revision, and includes at least one after r.last.
 func (r *scrubRound) list(it *engine.Iterator, most int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -248,11 +245,11 @@ func (r *scrubRound) list(it *engine.Iterator, most int) error {
 	return nil
 }
 
-// looksPerYield is how many versions are looked for before others that wait for a processor go first.
+// looksPerYield is the number of lookups between two yields of the processor.
 const looksPerYield = 16
 
-// look finds what changes have replaced, by key, and of a key from the newest to the oldest: so it
-// walks through data, and does not jump about. What is to be kept the Keeper gets.
+// look finds the versions that changes have replaced, and passes the wanted ones to the Keeper. It works in the order
+// of the table, by key and newest first, so that the iterator only moves forward.
 func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -272,16 +269,16 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 			runtime.Gosched()
 		}
 		seek = r.store.group.dataKey(seek[:0], c.key, c.rev)
-		// It often stands there, as what the change before has replaced.
+		// The iterator is often there already, on the version that the previous change replaced.
 		if !ok || !bytes.Equal(data.Key(), seek) {
 			if ok = data.SeekPrefixGE(seek); !ok || !bytes.Equal(data.Key(), seek) {
 				if err := data.Error(); err != nil {
 					return fmt.Errorf("mvcc: scrub: %w", err)
 				}
-				continue // damage: whoever reads the revision is told
+				continue // The state is damaged. A read of this revision reports it.
 			}
 		}
-		// What the same revision has replaced goes with that.
+		// A change that the same revision replaced is deleted with its replacement.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -291,8 +288,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 				}
 			}
 		}
-		// There is one older version at most that is not a change of this round: of those behind it each
-		// went when the one in front of it was looked at.
+		// At most one older version is not a change of this round. Earlier rounds deleted the rest.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: scrub: %w", err)
@@ -315,7 +311,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	return nil
 }
 
-// keep gives the Keeper the version on which data stands, which the revision by frees.
+// keep passes the iterator's current version, which revision by frees, to the Keeper.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, by) {
@@ -332,24 +328,23 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by in
 	return nil
 }
 
-// scrubStep is what a step deletes.
+// scrubStep is one batch of deletions.
 type scrubStep struct {
 	batch *engine.Batch
-	// rows are those looked at or deleted, versions those deleted, of two rows each, and freed their
-	// bytes.
+	// rows counts the examined and deleted rows. versions counts the deleted versions, of two rows each, and freed
+	// their bytes.
 	rows, versions int
 	freed          int64
 }
 
-// step deletes what the next changes free.
+// step deletes the versions that the next changes free.
 func (r *scrubRound) step(stepRows int) error {
 	step := scrubStep{batch: r.store.db.NewBatch()}
 	defer func() { _ = step.batch.Close() }()
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// A revision is never cut: a step ends before the next one, but not
-		// before it has done one behind the last.
+		// A step ends between revisions, and only after it has finished at least one.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break
@@ -380,7 +375,7 @@ func (r *scrubRound) step(stepRows int) error {
 	return nil
 }
 
-// drop deletes the tombstones that are kept, if they are of a revision before this.
+// drop deletes the kept tombstones of revisions below before.
 func (r *scrubRound) drop(step *scrubStep, before int64) error {
 	for len(r.kept) > 0 && r.kept[0].rev.Main < before {
 		if err := r.delete(step, r.kept[0].key, r.kept[0].rev, 0); err != nil {
@@ -407,8 +402,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 	return nil
 }
 
-// commitScrub does a step, which deletes what a compaction at revision to frees.
-// REQUIRES: scrubbing is held.
+// commitScrub commits a step and records to as the scrubbed revision. REQUIRES: scrubbing is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
 	freed := s.freed + step.freed
 	err := step.batch.Set(s.group.metaKey(metaScrubbed), encodeRevision(to), nil)

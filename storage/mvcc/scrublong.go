@@ -7,13 +7,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A revision may have deleted ten million keys. Its scrub fits into no batch, and is cut: from one
-// revision to the next, in steps of which each leaves what a compaction at the next one allows. So the
-// first notes that one as scrubbed. What a crash leaves of the rest is found because the first scrub of a
-// store looks at one revision more than it would have to.
+// A revision may have deleted ten million keys, which is too many to scrub in one batch. Such a
+// revision is scrubbed in many steps. Each leaves a state that is valid for a compaction at that
+// revision, so the first step already records it as scrubbed. After a crash the rest is found
+// because a store's first scrub starts one revision early.
 
-// scrubFrom returns the revision from which the next scrub goes on.
-// REQUIRES: scrubbing is held.
+// scrubFrom returns the revision at which the next scrub starts. REQUIRES: scrubbing is held.
 func (s *Store) scrubFrom() int64 {
 	from := s.scrubbed.Load()
 	if !s.resumed || s.cut.Load() {
@@ -22,7 +21,8 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong ends a round before a revision that is too long for it, or says that there is nothing else.
+// cutLong ends a round before a revision that is too long for it. If that leaves nothing to do, it
+// marks the round as long.
 func (r *scrubRound) cutLong(main int64) {
 	if r.long = main-1 <= r.last; r.long {
 		r.changes = nil
@@ -34,9 +34,9 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong deletes what a compaction at the revision behind from frees, and one at from does not.
-// First all of it is kept, so that the history has no gap meanwhile. It ends early if there are more
-// ingests than replaced.
+// scrubLong deletes the versions that a compaction at from+1 frees and one at from does not. It
+// passes all of them to the Keeper first, so that the history has no gap meanwhile. It ends early
+// if the count of ingests no longer equals replaced.
 func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
@@ -55,7 +55,7 @@ func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool)
 					return false, fmt.Errorf("mvcc: scrub: %w", err)
 				}
 				if !goOn {
-					return true, nil // Other rows are there: it begins anew.
+					return true, nil // An ingest has replaced the rows, so the scrub starts over.
 				}
 				if !pause() {
 					return false, nil
@@ -69,8 +69,8 @@ func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool)
 	return true, nil
 }
 
-// part reads so many changes from the key of a row on, and finds what they have replaced. It returns the
-// key of the next row, none at the end.
+// part reads up to most changes from the index key first on, and finds the versions that they
+// replaced. It returns the next index key, or nil at the end.
 func (r *scrubRound) part(first []byte, most int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: first, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
@@ -90,7 +90,7 @@ func (r *scrubRound) part(first []byte, most int) (next []byte, err error) {
 	return next, err
 }
 
-// listPart reads so many changes. It returns the key of the next row, none at the end.
+// listPart reads up to most changes. It returns the next index key, or nil at the end.
 func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err error) {
 	for ok := it.First(); ok; ok = it.Next() {
 		if len(r.changes) == most {
@@ -113,8 +113,8 @@ func (r *scrubRound) listPart(it *engine.Iterator, most int) (next []byte, err e
 	return next, nil
 }
 
-// stepOfLong deletes what the next changes free, unless they were only to be kept. It returns false if
-// the rows are not those that were looked at any more.
+// stepOfLong deletes the versions that the next changes free, unless this pass is for the Keeper.
+// It returns false if an ingest has replaced the rows.
 func (r *scrubRound) stepOfLong(replaced int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubbing.Lock()
@@ -144,7 +144,7 @@ func (r *scrubRound) stepOfLong(replaced int64, stepRows int, isLast bool) (bool
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		s.cut.Store(true) // Nobody may take the revision for done.
+		s.cut.Store(true) // The revision is recorded as scrubbed, but is not finished.
 		return true, s.commitScrub(&step, r.to)
 	}
 	if err := s.commitScrub(&step, r.to); err != nil {

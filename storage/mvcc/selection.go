@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Selection is the keys of a span, only those of a lease if Lease is not 0.
+// Selection is the keys of a span. If Lease is not 0, it is only the keys of that lease.
 type Selection struct {
 	Span  Span
 	Lease int64
@@ -19,15 +19,16 @@ func (s Selection) has(key []byte, h Head, live bool) bool {
 	return live && (s.Lease == 0 || h.Lease == s.Lease) && s.Span.Contains(key)
 }
 
-// Selected is what a Selection has at a revision.
+// Selected summarizes the keys of a Selection at a revision.
 type Selected struct {
-	// At is the revision, Keys the number of keys, and KeyBytes how long all of them are together.
+	// At is the revision, Keys the number of keys, and KeyBytes their total length.
 	At, Keys, KeyBytes int64
-	// All of them lie from First to Last, both included.
+	// All keys are in [First, Last].
 	First, Last []byte
 }
 
-// Change takes in that a key, whose version was before at At, has another one now.
+// Change updates n for a key whose version has changed from before to now. was and is report
+// whether the key existed.
 func (n *Selected) Change(s Selection, key []byte, before Head, was bool, now Head, is bool) {
 	had, has := s.has(key, before, was), s.has(key, now, is)
 	switch {
@@ -41,7 +42,7 @@ func (n *Selected) Change(s Selection, key []byte, before Head, was bool, now He
 	}
 }
 
-// add has the key between First and Last.
+// add extends [First, Last] to include key.
 func (n *Selected) add(key []byte) {
 	if n.First == nil || bytes.Compare(key, n.First) < 0 {
 		n.First = bytes.Clone(key)
@@ -51,11 +52,11 @@ func (n *Selected) add(key []byte) {
 	}
 }
 
-// ErrUnsettled says that something can't be counted now: a long entry is being applied, or a
-// compaction has overtaken it. Try again.
+// ErrUnsettled means that keys cannot be counted now, because a long entry is being applied or a
+// compaction has overtaken the count. The caller should retry.
 var ErrUnsettled = errors.New("mvcc: the state is being changed in a way that nothing can be counted")
 
-// Select counts what a selection has at a revision of its choice, the newest that is applied.
+// Select counts the keys of a selection at the newest applied revision.
 func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 	if sel.Lease != 0 {
 		return s.selectAttached(ctx, sel)
@@ -82,13 +83,14 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 	return n, sc.Err()
 }
 
-// head returns a revision that is not compacted, and that the store has everything up to.
+// head returns an uncompacted revision up to which the store has all its changes.
 func (s *Store) head() int64 {
-	// A compaction is effective once everything up to it is applied, which may be less than it.
+	// A compaction takes effect once everything up to it is applied, but this group's own revision
+	// may be lower.
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached goes by the rows of the keys of a lease, which are only those of now.
+// selectAttached counts through the lease's 'a' rows, which reflect only the newest state.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
 	compacted := s.Compacted() // before the view
 	lower, upper := s.group.span()
@@ -105,7 +107,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// Some rows of a long entry are there before it is applied.
+	// Some rows of a long entry exist before it is applied.
 	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
 	if err != nil {
 		return n, err
@@ -117,7 +119,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// What is deleted now has all keys of the lease there are, if it comes at the next revision.
+	// A BulkDelete at the next revision would find exactly the lease's current keys.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {
@@ -140,9 +142,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince adds to keys those of span that may have changed after revision rev, in
-// what is applied. It looks at so many changes of the store at most; ok is false if that
-// was not enough, or if what has changed is not known any more.
+// ChangedSince adds to keys the keys in span that may have changed after revision rev. It examines
+// at most most changes. ok is false if there were more, or if the changes are no longer known.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
@@ -177,13 +178,13 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int
 	return true, it.Error()
 }
 
-// Reselect brings what Select has returned to a newer revision, the newest that is applied, by
-// what has changed since. ok is false if that is not known, or would take long.
+// Reselect updates a result of Select to the newest applied revision, from the changes since. ok is
+// false if those are unknown or too many.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // before the changes are looked for
+	n.At = s.head() // before reading the changes
 	keys := map[string]struct{}{}
-	// A change takes about as long as sixteen keys of a walk.
+	// One change costs about as much as sixteen keys of a scan.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

@@ -8,22 +8,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// An entry that is too long for the log comes in pieces (docs/protocol.md, 2). They are
-// rows of the 's' table until the last of them is there: so the log can be truncated, a
-// configuration applied and a snapshot sent between them.
+// An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). They are stored in
+// the 's' table until the last one arrives. So the log can be truncated, a configuration applied
+// and a snapshot sent between two pieces.
 
-// Stage keeps a piece behind those that are there. It is not changed afterwards.
+// Stage appends a piece. The caller must not modify it afterwards.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
-	// NB: another Batch may have begun with the same pieces, and was dropped.
+	// NB: copy the slice, which a dropped Batch may have shared.
 	b.staged = append(b.staged[:len(b.staged):len(b.staged)], piece)
 	return b.pb.Set(b.keyBuf, piece, nil)
 }
 
-// Staged returns the pieces that there are, in order.
+// Staged returns the staged pieces, in order.
 func (b *Batch) Staged() [][]byte { return b.staged }
 
-// Unstage forgets the pieces.
+// Unstage drops the staged pieces.
 func (b *Batch) Unstage() error {
 	for i := range b.staged {
 		b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], i)
@@ -35,11 +35,10 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns how many pieces there are of an entry that is not whole yet. For the
-// applying goroutine.
+// Staged returns the number of staged pieces. Only the applying goroutine may call it.
 func (s *Store) Staged() int { return len(s.staged) }
 
-// StagedBytes returns how long they are together. It may be called beside anything.
+// StagedBytes returns the total size of the staged pieces. Any goroutine may call it.
 func (s *Store) StagedBytes() int64 { return s.stagedBytes.Load() }
 
 func (s *Store) setStaged(pieces [][]byte) {

@@ -23,43 +23,43 @@ type Store struct {
 	revision atomic.Int64
 	// compacted is the compacted revision, 0 if there never was a compaction.
 	compacted atomic.Int64
-	// scrubbed is the compacted revision up to which Scrub has come. cut says that it has not
-	// finished with that, resumed that it has finished with what a process before has left
-	// (scrublong.go); that one belongs to who holds scrubbing.
+	// scrubbed is the revision up to which Scrub has run. cut is set while that revision is
+	// unfinished. resumed is set once any leftovers of an earlier process are scrubbed
+	// (scrublong.go); scrubbing guards it.
 	scrubbed atomic.Int64
 	cut      atomic.Bool
 	resumed  bool
-	// roundChanges is how many changes a round of Scrub looks at, if the Keeper takes no more; else 0.
+	// roundChanges limits the changes of a round of Scrub to fit the Keeper, or is 0.
 	roundChanges int
-	// scrubbing is held by each step of Scrub, and while an Ingest replaces the
-	// rows. Nothing is taken after it.
+	// scrubbing is held by each step of Scrub, by WriteTombstones, and while an Ingest replaces the
+	// rows. It is taken before committing.
 	scrubbing sync.Mutex
-	// replaced counts the Ingests that have replaced the rows, or are about to. Who adds to it
-	// holds scrubbing, and has told bulk before.
+	// replaced counts the Ingests that have replaced the rows, or are about to. It is incremented
+	// under scrubbing, after bulk is updated.
 	replaced atomic.Int64
 	// listed, if not nil, is called between the two steps of view. For tests.
 	listed func()
 	// keeper: see SetKeeper.
 	keeper Keeper
 
-	// committing is held while rows are written: by the applying goroutine, and by
-	// WriteTombstones. It may be taken after scrubbing; nothing is taken after it.
+	// committing is held while the applying goroutine or WriteTombstones writes rows. No other lock
+	// is taken while it is held.
 	committing sync.Mutex
-	// bulk are the BulkDeletes that lack tombstones, of missing keys (bulk.go). Who replaces
-	// them holds committing, or opens the store, or is the applying goroutine and holds scrubbing.
+	// bulk holds the pending BulkDeletes, and missing counts their unwritten tombstones (bulk.go).
+	// They are written by Open, under committing, or by the applying goroutine under scrubbing.
 	bulk    atomic.Pointer[bulkDeletes]
 	missing atomic.Int64
-	// lastBulk is what LastBulk says.
+	// lastBulk is the result of LastBulk.
 	lastBulk atomic.Int64
-	// worked grows while something large goes on.
+	// worked increases during long operations.
 	worked atomic.Int64
 
 	// applied belongs to the applying goroutine, as does decided, the revision of
 	// the last compaction in the log.
 	applied Applied
 	decided int64
-	// staged are the pieces of an entry that is not whole yet, unfinished is
-	// metaUnfinished; for the applying goroutine too, as is scratch.
+	// staged holds the pieces of an incomplete entry, and unfinished mirrors metaUnfinished. The
+	// applying goroutine owns both, and scratch.
 	scratch     scratch
 	staged      [][]byte
 	stagedBytes atomic.Int64
@@ -69,8 +69,8 @@ type Store struct {
 	// deferred: see DeferCompactions.
 	deferred bool
 
-	// bytes is what Bytes returns: all that was ever written less freed, which is what all
-	// scrubs have freed, and belongs to who holds scrubbing.
+	// bytes is the result of Bytes: Applied.Written minus freed. freed is the total that scrubs
+	// have deleted; scrubbing guards it.
 	bytes atomic.Int64
 	freed int64
 
@@ -78,7 +78,7 @@ type Store struct {
 	tally  tally
 }
 
-// Open opens the group's state in db, empty or as it was left.
+// Open opens the group's state in db, which may be empty.
 func Open(db *engine.DB, group GroupID) (*Store, error) {
 	s := &Store{db: db, group: group, longBytes: defaultLongBytes}
 	applied, compacted, scrubbed, err := s.load()
@@ -92,7 +92,7 @@ func Open(db *engine.DB, group GroupID) (*Store, error) {
 	return s, s.loadBytes()
 }
 
-// load reads what is kept in memory of the rows.
+// load reads the store's metadata from its rows.
 func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	row, err := s.readMeta(metaApplied)
 	if err != nil {
@@ -117,24 +117,22 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions has compactions take effect when Compact is called and not
-// when they are applied: in a store that is one of several, the others may not
-// have everything up to that revision yet. It returns the revision of the last
-// compaction in the log. To be called before the store is used.
+// DeferCompactions makes compactions take effect when Compact is called, not when they are applied.
+// A store among several needs that, because the others may not have reached the revision yet. It
+// returns the revision of the last compaction in the log, and must be called before the store is
+// used.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
 	return s.decided
 }
 
-// Decided returns the revision of the last compaction in the log. For the
-// applying goroutine.
+// Decided returns the revision of the last compaction in the log. Only the applying goroutine may
+// call it.
 func (s *Store) Decided() int64 { return s.decided }
 
-// Compact makes a compaction at rev effective: reads below it are refused, and
-// Scrub deletes. It does nothing if a later one is.
-// REQUIRES: the store has every change of its keys up to rev, and there will be
-// no other.
+// Compact makes a compaction at rev take effect: reads below it are refused, and Scrub may delete.
+// It does nothing if a later one is in effect. REQUIRES: the store has all its changes up to rev.
 func (s *Store) Compact(rev int64) {
 	for {
 		before := s.compacted.Load()
@@ -144,13 +142,13 @@ func (s *Store) Compact(rev int64) {
 	}
 }
 
-// Worked returns a number that grows while many keys are counted, or a long entry is applied.
+// Worked returns a counter that increases while many keys are counted or a long entry is applied.
 func (s *Store) Worked() int64 { return s.worked.Load() }
 
-// Group returns the group whose state it is.
+// Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }
 
-// StoresOf returns the span, with s.
+// StoresOf returns span as a single segment of s.
 func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
 
 // Revision returns the greatest revision that readers may see.
@@ -159,7 +157,7 @@ func (s *Store) Revision() int64 { return s.revision.Load() }
 // Compacted returns the compacted revision, 0 if there never was a compaction.
 func (s *Store) Compacted() int64 { return s.compacted.Load() }
 
-// Applied returns how far the log has been applied. For the applying goroutine.
+// Applied returns how far the log has been applied. Only the applying goroutine may call it.
 func (s *Store) Applied() Applied { return s.applied }
 
 // ConfState returns raft's configuration as it was stored by
@@ -179,8 +177,8 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 	return binary.BigEndian.Uint64(row), row[8:], nil
 }
 
-// Members calls fn for every member's row; an empty one says that the member was
-// removed. row is fn's.
+// Members calls fn for every member's row. An empty row marks a removed member. fn may keep the
+// row.
 func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	lower, upper := s.group.bounds(tableMember)
 	return s.each(lower, upper, func(key, row []byte) error {
@@ -215,7 +213,7 @@ func (s *Store) DurableApplied() (Applied, error) {
 	return a, err
 }
 
-// checkRevision says whether a read at rev may be served.
+// checkRevision returns an error unless a read at rev may be served.
 func (s *Store) checkRevision(rev int64) error {
 	if rev > s.Revision() {
 		return ErrFutureRevision
@@ -230,8 +228,8 @@ func (s *Store) checkCompacted(rev int64) error {
 	return nil
 }
 
-// Get returns the key as it was at main revision rev, nil if it was not there.
-// The KeyValue belongs to the caller.
+// Get returns the key as it was at main revision rev, or nil if it did not exist. The KeyValue
+// belongs to the caller.
 func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	var kv *mvccpb.KeyValue
 	err := s.point(key, rev, func(h Head, value []byte) {
@@ -242,26 +240,25 @@ func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// Head returns the key's newest version of those applied so far, without its
-// value; ok says whether the key is there.
+// Head returns the key's newest applied version without its value. ok reports whether the key
+// exists.
 func (s *Store) Head(key []byte) (h Head, ok bool, err error) { return s.HeadAt(key, maxRevision) }
 
-// HeadAt returns the key's version at main revision rev without its value; ok says whether the
-// key was there.
+// HeadAt returns the key's version at main revision rev without its value. ok reports whether the
+// key existed.
 func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 	err = s.point(key, rev, func(found Head, _ []byte) { h, ok = found, true })
 	return h, ok, err
 }
 
-// Latest is Get at the newest of the versions applied so far.
+// Latest is like Get for the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
-// maxRevision stands for "whatever is applied": no such revision is ever
-// handed out.
+// maxRevision stands for the newest applied state. It is never handed out.
 const maxRevision = 1<<63 - 1
 
-// point calls found with the version of key at rev, if the key was there. The
-// value is valid only within found.
+// point calls found with the version of key at rev, if the key existed. The value is valid only
+// during the call.
 func (s *Store) point(key []byte, rev int64, found func(Head, []byte)) error {
 	if len(key) == 0 {
 		return nil
@@ -269,8 +266,7 @@ func (s *Store) point(key []byte, rev int64, found func(Head, []byte)) error {
 	var keyBuf, upperBuf [256]byte
 	seek := s.group.dataSeek(keyBuf[:0], key, rev)
 	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
-	// The first key after every version of this one is its prefix with one
-	// more 0x00: the empty extension of user key key+"\x00".
+	// The first engine key after all versions of key is the prefix of key+"\x00".
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)
 	if err != nil {

@@ -2,24 +2,23 @@ package mvcc
 
 import "context"
 
-// HashTail is what HashKV needs of the changes that a compaction frees, so that the hash at
-// the compacted revision stays what it was: etcd remembers it, too. The rows below From that
-// the hash has are those that are live at To, and outlive the compaction; so only what came
-// between has to be read before it is deleted.
+// HashTail preserves the hash at a compacted revision, as etcd does. It is the checksum of the
+// changes that the compaction frees, taken before they are deleted. The other rows in the hash are
+// at or below From and live at To, so they survive the compaction and can be read later.
 type HashTail struct {
-	// From is the compaction before, To the one whose hash this is.
+	// From is the previous compaction, and To the compaction whose hash this is.
 	From, To int64
-	// sum is the checksum of the changes above From up to To, and size their length.
+	// sum is the checksum of the changes in (From, To], and size their length.
 	sum  uint32
 	size int64
-	// whole is set if no key is there at To: then the hash has rows that the compaction
-	// frees below From, too, and sum is all of it.
+	// whole is set if no key exists at To. The hash then also has rows below From that the
+	// compaction frees, so sum is the entire hash.
 	whole bool
 }
 
 // NewHashTail reads the changes that a compaction at to is about to free. It returns nil if some
-// of them are gone already, as after a restart in the middle.
-// REQUIRES: no change at to or before it is to come, and nobody scrubs the stores.
+// are already deleted, as after a restart during a scrub. REQUIRES: all changes up to to are
+// applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -39,7 +38,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 		return nil, err
 	}
 	defer w.close()
-	// A view may have the rows of a snapshot that has come meanwhile.
+	// A snapshot may have replaced the rows meanwhile.
 	if !areScrubbed(stores, t.From) {
 		return nil, nil
 	}
@@ -48,8 +47,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	return t, err
 }
 
-// areScrubbed says whether all that is deleted in the stores is what a compaction at rev has
-// freed.
+// areScrubbed reports whether every store is scrubbed exactly up to rev.
 func areScrubbed(stores []*Store, rev int64) bool {
 	for _, s := range stores {
 		s.scrubbing.Lock()
@@ -62,8 +60,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns what HashKV returned at To before the compaction. compacted returns the
-// compaction that is effective by now.
+// HashKV returns the hash at To as it was before the compaction. compacted returns the current
+// compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func() int64) (uint32, error) {
 	if t.whole {
 		return t.sum, nil
@@ -73,7 +71,7 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func()
 		return 0, err
 	}
 	defer w.close()
-	// What the next compaction frees may be missing in the views.
+	// The views may lack versions that a later compaction has freed.
 	if compactedIn(stores, compacted()) > t.To {
 		return 0, ErrCompacted
 	}
@@ -84,9 +82,9 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func()
 	return joinChecksums(h.sum, t.sum, t.size), nil
 }
 
-// joinChecksums returns the CRC-32C of two texts, one behind the other, of which the second
-// has size bytes. A CRC is the rest of a division of polynomials over GF(2): the first text's
-// is multiplied by x for each bit that follows, and the second's added.
+// joinChecksums returns the CRC-32C of the concatenation of two texts, the second of size bytes. A
+// CRC is the remainder of a polynomial division over GF(2). So the first is multiplied by x for
+// each following bit, and the second is added.
 func joinChecksums(first, second uint32, size int64) uint32 {
 	const one, x8 = 1 << 31, 1 << 23 // the lowest power is the highest bit
 	shift, power := uint32(one), uint32(x8)

@@ -10,11 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Revisions have times. The sequencer says, at most about once a second in each group
-// (storage/evaluate), when it has made a revision; the revisions behind it, up to the next
-// of which that is known, are of the same second. It is in the log, so that all members
-// know the same, and costs nothing where nothing is written. By whose clock that is changes
-// with the sequencer: times may go back by as much as clocks differ.
+// Revisions have times. About once a second in each group, the sequencer records when it made a
+// revision (storage/evaluate). The following revisions, up to the next recorded one, are from the
+// same second. The times are in the log, so all members agree on them, and an idle group writes
+// none. They come from the sequencer's clock, so they may go back when the sequencer changes.
 
 // Moment is a revision and when it was made.
 type Moment struct {
@@ -22,7 +21,7 @@ type Moment struct {
 	Time     time.Time
 }
 
-// addTime notes when the revision was made that has just begun.
+// addTime stores the time of the revision that has just begun.
 func (b *Batch) addTime() error {
 	b.keyBuf = b.store.group.timeKey(b.keyBuf[:0], b.main)
 	b.valueBuf = binary.BigEndian.AppendUint64(b.valueBuf[:0], uint64(b.time))
@@ -50,7 +49,7 @@ func (s *Store) times() (*engine.Iterator, error) {
 	return it, nil
 }
 
-// momentAt is where an iterator of times stands; ok is false if it has ended.
+// momentAt returns the moment at an iterator's position. ok is false at the end.
 func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	if !valid {
 		return m, false, it.Error()
@@ -62,8 +61,8 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	return m, err == nil, err
 }
 
-// Moments returns up to n known times, in order: the last that is not behind rev, if there
-// is one, and those after it.
+// Moments returns up to n recorded times, in order, starting with the last one at or before rev if
+// there is one.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -81,8 +80,8 @@ func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	return all, it.Error()
 }
 
-// MomentOf returns the last known time of a revision up to rev: about when rev was made. ok
-// is false if that is not known any more, or was never.
+// MomentOf returns the last recorded time at or before rev, which is about when rev was made. ok is
+// false if there is none.
 func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -115,14 +114,13 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	return m, ok, errors.Join(err, merr)
 }
 
-// timesSlack is how much older than they have to be times get before they are deleted, so
-// that it is many at once.
+// timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes when revisions were made before t, but for the last, which those behind
-// it have; also those of revisions that can be read still.
+// ForgetTimes deletes the recorded times before t, even of revisions that can still be read. It
+// keeps the last of them, which dates the following revisions.
 func (s *Store) ForgetTimes(t time.Time) error {
-	// No Ingest replaces the rows meanwhile.
+	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubbing.Lock()
 	defer s.scrubbing.Unlock()
 	after, ok, err := s.MomentAfter(t)

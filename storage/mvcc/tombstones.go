@@ -11,20 +11,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// bulkKeys goes through the keys of a BulkDelete that have no tombstones in a view, in their
-// order. It must be closed. It is for one goroutine.
+// bulkKeys iterates, in key order, over the keys of a BulkDelete that lack tombstones in a view. It
+// must be closed, and is not safe for concurrent use.
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// scan goes through the keys before the revision, if they are those of a range. If they
-	// are of a lease attached does, and data has the versions; before are the BulkDeletes of
-	// earlier revisions.
+	// For a range, scan reads the keys as of the previous revision. For a lease, attached reads its
+	// 'a' rows and data their versions. before holds the BulkDeletes of earlier revisions.
 	scan           *Scanner
 	attached, data *engine.Iterator
 	before         bulkDeletes
 	begun          bool
-	// all has next stop at every key that is attached to the lease; other says that the current
-	// one is none of these.
+	// If all is set, next stops at every 'a' row of the lease, and sets other if d does not delete
+	// its key.
 	all, other bool
 
 	key  []byte
@@ -32,13 +31,13 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys begins to go through the keys of d in a view, which is it, an iterator over rows
-// of the group; view are the BulkDeletes that lack tombstones there.
+// bulkKeys returns an iterator over the keys of d in the view of the iterator it. view holds the
+// BulkDeletes that are pending there.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, view bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), view)
 }
 
-// rest is the span of those keys that have no tombstones.
+// rest returns the span of the keys that still lack tombstones.
 func (d *bulkDelete) rest() Span {
 	span := d.Span()
 	if len(d.at) > 0 {
@@ -47,7 +46,7 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn is bulkKeys of a span.
+// bulkKeysIn is like bulkKeys for the keys in span.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, view bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, before: view.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -73,8 +72,8 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	return k, nil
 }
 
-// next moves to the next key and says whether there is one. At the end, or after a failure
-// that err tells, it returns false. key is valid until the next move.
+// next moves to the next key, which is valid until the following move. It returns false at the end,
+// or after setting err.
 func (k *bulkKeys) next() bool {
 	if k.err != nil {
 		return false
@@ -114,8 +113,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the head of a key's version at a revision, as an iterator over versions
-// of s has it. seek is scratch.
+// newestVersion returns the head of a key's version at a revision, read through data. seek is
+// scratch space.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -154,19 +153,17 @@ func (k *bulkKeys) close() error {
 	return err
 }
 
-// ErrBulkDiffers says that a BulkDelete has found other keys than those that it was made for:
-// this replica differs from the one that has evaluated it. It is done all the same.
+// ErrBulkDiffers means that a BulkDelete found different keys than the sequencer counted, so this
+// replica differs from the sequencer's. The deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: a bulk delete has found other keys than those that were counted")
 
-// WriteTombstones writes the tombstones of up to n keys that BulkDeletes have deleted, and says
-// whether there are more to write. It may be called beside anything. What is applied waits while
-// they are written.
+// WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
+// remain. Any goroutine may call it. It blocks the applying goroutine while it writes.
 func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err error) {
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: not while the rows are replaced, or are looked at by Scrub. So nobody else takes
-	// anything off the list, either.
+	// NB: the lock excludes ingests and Scrub, and with them all other removals from the list.
 	s.scrubbing.Lock()
 	defer s.scrubbing.Unlock()
 	if len(s.pending()) == 0 {
@@ -176,13 +173,15 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	var keys []bulkKey
 	all := false
 	if d.Lease == 0 {
-		// Between two of them there may be any number of keys that were deleted before.
+		// Scan before taking committing, because any number of deleted keys may lie between two
+		// live ones.
 		keys, all, err = s.lackTombstones(ctx, d, n)
 	}
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	if d.Lease != 0 {
-		// NB: not before. Who detaches a key in the meantime keeps the row for it (needs).
+		// NB: scan under committing. A batch that detaches a key keeps its 'a' row only if the
+		// BulkDelete has not passed it (needs).
 		keys, all, err = s.lackTombstones(ctx, d, n)
 	}
 	if err != nil {
@@ -204,17 +203,16 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	return len(later) > 0, err
 }
 
-// bulkKey is a key that was attached to a lease, if that is not 0. other says that it is attached
-// to the lease of a BulkDelete, and none of its keys.
+// bulkKey is a key and the lease that it was attached to, if any. other is set if it has an 'a' row
+// of the BulkDelete's lease, but is not deleted by it.
 type bulkKey struct {
 	key   []byte
 	lease int64
 	other bool
 }
 
-// lackTombstones returns the next n keys of the first BulkDelete that lacks tombstones; all says
-// that there are no others.
-// REQUIRES: scrubbing is held.
+// lackTombstones returns the next n keys of d, the first pending BulkDelete. all is set if no
+// others remain. REQUIRES: scrubbing is held.
 func (s *Store) lackTombstones(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -227,7 +225,7 @@ func (s *Store) lackTombstones(ctx context.Context, d *bulkDelete, n int) (found
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.all = true // Rows were kept for it (Batch.detach).
+	keys.all = true // Batch.detach has kept 'a' rows for d.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -238,9 +236,8 @@ func (s *Store) lackTombstones(ctx context.Context, d *bulkDelete, n int) (found
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes those of the next keys of d; done says that they are the last. later are
-// the BulkDeletes after it.
-// REQUIRES: scrubbing and committing are held.
+// writeTombstones writes the tombstones for the next keys of d. done is set if they are the last.
+// later holds the BulkDeletes after d. REQUIRES: scrubbing and committing are held.
 func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey, done bool) (err error) {
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
@@ -273,8 +270,8 @@ func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey
 	return nil
 }
 
-// detachDeleted deletes the rows by which keys of d were attached to their leases, but for those
-// that were put with the same lease again, or that one of later finds by that.
+// detachDeleted deletes the 'a' rows of keys, except for keys that were put again with the same
+// lease, and rows that a later BulkDelete needs.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.goesBy(k.lease, k.key) })
 	if len(keys) == 0 {
@@ -292,7 +289,7 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 		if err != nil {
 			return err
 		}
-		// An older version is the one that was deleted: its tombstone is in b.
+		// A version older than d is the deleted one, whose tombstone is in b.
 		if live && h.Lease == k.lease && h.Mod >= d.Rev.Main {
 			continue
 		}
@@ -303,12 +300,11 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// TombstonesAtOnce is how many tombstones should be written while what is applied waits: that takes
-// a few milliseconds.
+// TombstonesAtOnce is the recommended n for WriteTombstones. It blocks the applying goroutine for a
+// few milliseconds.
 const TombstonesAtOnce = 256
 
-// FinishDeletes returns when all tombstones up to revision rev are there. It writes those that
-// are missing.
+// FinishDeletes writes all missing tombstones up to revision rev.
 func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 	for {
 		if l := s.pending(); len(l) == 0 || l[0].Rev.Main > rev {
@@ -317,6 +313,6 @@ func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 		if _, err := s.WriteTombstones(ctx, TombstonesAtOnce); err != nil {
 			return err
 		}
-		runtime.Gosched() // whoever is applied has waited
+		runtime.Gosched() // Let the blocked applying goroutine run.
 	}
 }

@@ -11,20 +11,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Rows is what a store has, as Verify has counted it.
+// Rows holds the counts that Verify has found.
 type Rows struct {
-	// Keys are there at the end, Versions are all that are kept, Tombstones those of
-	// them that say that the key was deleted.
+	// Keys counts the live keys, Versions all stored versions, and Tombstones the deletions among
+	// them.
 	Keys, Versions, Tombstones int64
-	// Attached are the keys with a lease, Leases those that there are, Records the
-	// records in all tables.
+	// Attached counts the keys with a lease, Leases the leases, and Records the rows of all tables
+	// of records.
 	Attached, Leases, Records int64
-	// Bytes is what Store.Bytes should be.
+	// Bytes is the expected value of Store.Bytes.
 	Bytes int64
 }
 
-// verifier is one Verify. It tells of damage by report, and goes on behind it; an
-// error is that something can't be read.
+// verifier is the state of one Verify. It passes damage to report and continues. Its methods return
+// an error only if something cannot be read.
 type verifier struct {
 	*Store
 	ctx    context.Context
@@ -34,13 +34,13 @@ type verifier struct {
 	steps  int
 	// compacted is the revision of core's last compaction.
 	compacted int64
-	// paired are the versions of which the 'r' row was found, joined the newest
-	// versions of which the 'a' row was.
+	// paired counts the versions whose 'r' row was found, and joined the newest versions whose 'a'
+	// row was.
 	paired, joined int64
 	keyBuf         []byte
 
-	// key is the user key whose versions are gone through, from the newest on; newer
-	// is the one before, if any.
+	// key is the user key whose versions are being checked, newest first. newer is the previous
+	// one.
 	key   []byte
 	newer version
 }
@@ -51,14 +51,13 @@ type version struct {
 	tombstone bool
 }
 
-// errUnfinished says that the member has stopped in the middle of a large change, which the
-// next start finishes.
+// errUnfinished means that the member stopped during a large change, which its next start finishes.
 var errUnfinished = errors.New("mvcc: a large change was being applied when the member stopped: start it once, and look again")
 
-// Verify reads all rows of the store, which nobody may change meanwhile, and compares
-// them with each other. It calls report with each thing that is not as the package's
-// doc says; an error says that something can't be read. owns says which keys are the
-// group's. It keeps a few rows in memory.
+// Verify reads all rows of the store and checks them against the package's invariants. It calls
+// report for each violation, and returns an error only if something cannot be read. owns reports
+// whether a key belongs to the group. Verify uses little memory. The store must not change
+// meanwhile.
 func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report func(damage string)) (Rows, error) {
 	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
 		return Rows{}, errUnfinished
@@ -74,8 +73,8 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// An 'r' row has the revision of its 'k' row in its key, so that there is one
-			// too many exactly if there are more than were found from there.
+			// An 'r' row's key identifies its 'k' row, so there is a stray one only if there are
+			// more than were paired.
 			if revs == v.paired {
 				return nil
 			}
@@ -108,7 +107,7 @@ func (v *verifier) check() error {
 	return nil
 }
 
-// table calls fn for every row of a table whose key is in order.
+// table calls fn for every row of a table that has a valid key.
 func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	lower, upper := v.group.bounds(table)
 	return v.each(lower, upper, func(key, row []byte) error {
@@ -123,7 +122,7 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// known looks for tables that there are not.
+// known reports unknown tables.
 func (v *verifier) known() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -150,7 +149,7 @@ func (v *verifier) known() error {
 	return nil
 }
 
-// tables are all that there are.
+// tables lists all known tables.
 const tables = string(tableAttach) + string(tableBulk) + string(tableMember) + string(tableData) + string(tableJoin) +
 	string(tableLease) + string(tableMeta) + string(tableRecord) + string(tableRevs) + string(tableStaged) + string(tableTime)
 
@@ -193,18 +192,17 @@ func (v *verifier) dataRow(key, row []byte) error {
 	return v.pair(user, rev)
 }
 
-// possible says whether the head alone makes sense.
+// possible reports whether the head is valid by itself.
 func (v *version) possible() bool {
 	return v.Create > 0 && v.Version > 0 && v.Create <= v.Mod &&
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
 }
 
-// chain compares a version with the next newer one of its key: of those that are
-// kept none is missing in between.
+// chain checks that a version is the direct predecessor of the next newer one.
 func (v *verifier) chain(older version) {
 	newer := v.newer
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
-		return // a bad record, which was told
+		return // a bad record, which was already reported
 	}
 	at := func(what string) {
 		v.damage("key %q at revision %d %s, after the version at %d", v.key, newer.rev.Main, what, older.rev.Main)
@@ -225,7 +223,7 @@ func (v *verifier) chain(older version) {
 	}
 }
 
-// has says whether there is a row, which fn may look at.
+// has reports whether a row exists, and passes it to fn if that is not nil.
 func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	row, closer, err := v.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -308,7 +306,7 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// small reads the tables that are small.
+// small checks the small tables.
 func (v *verifier) small() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {
@@ -341,7 +339,7 @@ func (v *verifier) small() error {
 	return errors.Join(told(err), v.ctx.Err())
 }
 
-// RecordTable is what a table of records has.
+// RecordTable summarizes a table of records.
 type RecordTable struct {
 	Name             string
 	Version, Records int64
@@ -380,9 +378,8 @@ func (s *Store) RecordTables(fn func(RecordTable)) error {
 	return err
 }
 
-// History calls fn for every version of a key that is kept, from the oldest to the
-// newest: those too that a compaction has freed, as long as their rows are there. What
-// fn is given is valid only within it.
+// History calls fn for every stored version of a key, oldest first, including compacted ones that
+// are not scrubbed yet. The Version is valid only during the call.
 func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error) error {
 	if len(key) == 0 {
 		return nil
@@ -393,8 +390,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: history: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// A BulkDelete may have deleted the last version, and have no tombstone for it yet. Which place
-	// that has in its revision is not known then.
+	// A pending BulkDelete may have deleted the last version. The sub-revision of that deletion is
+	// not known yet.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

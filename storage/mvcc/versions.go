@@ -8,16 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every version of the keys in span that is there, those too that a
-// compaction has freed, as long as their rows are: by key, and of a key from the newest to the
-// oldest. What fn is given is valid only within it.
+// Versions calls fn for every stored version of the keys in span, including compacted ones that are
+// not scrubbed yet. The order is by key, newest first within a key. The Version is valid only
+// during the call.
 //
-// wanted, if it is not nil, is asked about each of them first: the value of a version that is not
-// wanted is not read. Its error ends the walk, as fn's does.
+// If wanted is not nil, it filters the versions before their values are read. An error from wanted
+// or fn ends the iteration.
 //
-// No deletion up to revision upTo is missing: tombstones that BulkDeletes have not got yet are
-// written first. If that returns ErrBulkDiffers neither function was called, and Versions can be
-// called again.
+// Versions first writes any missing tombstones up to revision upTo. If that returns ErrBulkDiffers,
+// neither function was called, and the caller may retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, wanted func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
@@ -26,11 +25,11 @@ func (s *Store) Versions(
 	}, span, wanted, fn)
 }
 
-// ErrNoTombstones means that keys are deleted whose tombstones are still to be written.
+// ErrNoTombstones means that a BulkDelete still lacks tombstones.
 var ErrNoTombstones = errors.New("mvcc: tombstones are missing")
 
-// VersionsIn calls fn for every version in span that the store's database, or a copy of it, has. If
-// deletions up to revision upTo are missing there it returns ErrNoTombstones, and fn was not called.
+// VersionsIn calls fn for every version in span in db, which is the store's database or a copy. If
+// tombstones up to revision upTo are missing there, it returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -79,9 +78,8 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim calls next with the first key in span that has versions here, and then with the first
-// that is not before what next has returned, until there is none. The key is valid only within
-// next.
+// Skim calls next with the first key in span that has versions. It then seeks to the key that next
+// returns, and repeats until no key is left. The key is valid only during the call.
 func (s *Store) Skim(ctx context.Context, span Span, next func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())
@@ -92,8 +90,8 @@ func (s *Store) Skim(ctx context.Context, span Span, next func(key []byte) (from
 	})
 }
 
-// eachRow calls step with an iterator on a version of a key in span, until step, which moves
-// it, says that there are no more.
+// eachRow positions an iterator on the first version in span, and calls step, which moves it, until
+// step returns false.
 func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*engine.Iterator) (more bool, err error)) (err error) {
 	if span.Empty() {
 		return nil
@@ -114,11 +112,10 @@ func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones is view with all tombstones of keys in span, up to a revision.
+// viewWithTombstones opens a view that has all tombstones in span up to a revision.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: they may go missing between FinishDeletes and the view: another replica's rows may
-		// have fewer.
+		// NB: an ingest between FinishDeletes and the view may bring rows with fewer tombstones.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

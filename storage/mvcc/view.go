@@ -9,15 +9,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// View is what several stores of one database have at a revision, for a backup. It
-// can be gone through again and again and shows the same; what it needs is kept on
-// the disk until it is closed, and nothing of it in memory. It is for one goroutine.
+// View is a consistent view of several stores in one database at a revision, for a backup. It can
+// be read repeatedly. It pins files on disk until it is closed, but no memtables. It is not safe
+// for concurrent use.
 type View struct {
 	walk walk
-	// core stands for the first store.
+	// core iterates over the first store.
 	core *engine.Iterator
-	// Revision is the greatest that is shown, Compacted what reads below are refused
-	// of, Scrubbed up to where rows that a compaction has freed are gone; 0 is none.
+	// Revision is the view's revision, Compacted its compacted revision, and Scrubbed the revision
+	// up to which freed rows are deleted. The last two may be 0.
 	//
 	// Invariant: Scrubbed <= Compacted <= Revision.
 	Revision, Compacted, Scrubbed int64
@@ -29,14 +29,13 @@ type Version struct {
 	Rev        Revision
 	Key, Value []byte
 	Head       Head
-	// Tombstone says that the key was deleted; there is no Value then, and no Head.
+	// Tombstone is set for a deletion, which has no Value and no Head.
 	Tombstone bool
 }
 
-// NewView fixes a view of stores, the first of which is core's, at rev. compacted is
-// the revision below which reads are refused already. It first waits for a flush. It
-// returns ErrCompacted if a compaction has overtaken rev.
-// REQUIRES: every change up to rev is there.
+// NewView pins a view of stores at rev, after waiting for a flush. The first store must be core's.
+// compacted returns the revision below which reads are refused. NewView returns ErrCompacted if a
+// compaction has overtaken rev. REQUIRES: every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
 	if err != nil {
@@ -53,7 +52,7 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compacted func() i
 	return v, nil
 }
 
-// wholeIters returns iterators of one view over everything that each store has, with all tombstones
+// wholeIters returns an iterator over all rows of each store, from one view that has all tombstones
 // up to rev.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
@@ -72,7 +71,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if ReplacedIn(stores) == replaced {
 			return its, nil
 		}
-		// The rows may be those of another replica, which has fewer tombstones.
+		// The rows may now be another replica's, with fewer tombstones.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: view: %w", err)
@@ -98,7 +97,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() in
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Nothing above these can be missing, for the view is older.
+		// The view is older than these values, so it lacks nothing above them.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compacted()); v.Compacted > v.Revision {
@@ -132,8 +131,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns how far core's log was applied. It may be behind Revision or
-// before it.
+// Applied returns core's applied position, which may be before or after Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns raft's configuration in core, nil if there is none.
@@ -141,7 +139,7 @@ func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
 }
 
-// set makes v of a revision, its key and its 'k' row.
+// set decodes a 'k' row into v.
 func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
 	if !v.Tombstone {
@@ -150,15 +148,14 @@ func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	return err
 }
 
-// Versions calls fn for every version, in the order of revisions. It holds some rows
-// ahead.
+// Versions calls fn for every version, in revision order. It reads ahead in batches.
 func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	v.walk.rewind()
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, those of a key from the newest to the
-// oldest. newest is the first of them. This is the quicker walk.
+// VersionsByKey calls fn for every version, newest first within a key. newest is set for a key's
+// first version. It is faster than Versions.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
 	w := &v.walk
 	var row Version
@@ -239,7 +236,7 @@ func (v *View) each(table byte, fn func(key, row []byte) error) error {
 	return v.core.Error()
 }
 
-// Close gives the view back.
+// Close releases the view.
 func (v *View) Close() {
 	v.walk.close()
 	_ = v.core.Close()

@@ -11,45 +11,43 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// walk goes through the revision indexes of one or several stores as if they
-// were one, in revision order. It holds a view of each store from when it began.
-// It must be closed. It is for one goroutine.
+// walk iterates over the merged revision indexes of one or more stores, in revision order. It holds
+// a view of each store. It must be closed, and is not safe for concurrent use.
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// at stands on the current revision rev, of key; nil before the first. key is
-	// valid until the next move.
+	// at is the store that holds the current revision rev, or nil before the first. key is that
+	// revision's key, valid until the next move.
 	at  *storeWalk
 	rev Revision
 	key []byte
 	err error
 
-	// steps counts revisions between looks at ctx.
+	// steps counts the revisions between checks of ctx.
 	steps   int
 	seekBuf []byte
 }
 
-// storeWalk is a walk's place in one store.
+// storeWalk is a walk's position in one store.
 type storeWalk struct {
 	store *Store
 	revs  *engine.Iterator
-	// data looks into the 'k' table of the same view; nil until it is needed.
+	// data iterates over the 'k' table of the same view. It is opened on first use.
 	data *engine.Iterator
-	// place is what orders the revision that revs stands on; nil at the end.
+	// place is the sort key of the current revision, or nil at the end.
 	place []byte
-	// number is which of the stores it is.
+	// number is the index in walk.stores.
 	number int
-	// bulk are the BulkDeletes that lack tombstones in the view. keys, if it is not nil, are
-	// those of one of them, which stand for their tombstones: revs stands on nothing then.
+	// bulk holds the BulkDeletes that are pending in the view. If keys is set, this storeWalk
+	// yields the missing tombstones of one BulkDelete, and revs is unused.
 	bulk bulkDeletes
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the revisions with a main revision from from to to,
-// both included. What it sees of a store is all there if no compaction above from
-// is effective there now. Of keys outside of span it may leave some out: those that were
-// deleted in bulk.
+// newWalk begins a walk over the main revisions [from, to]. Its view of a store is complete if that
+// store's compacted revision is not above from afterwards. It may omit bulk-deleted keys outside
+// span.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -72,8 +70,7 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk has the walk go through the keys of span, too, that were deleted in bulk and have no
-// tombstone in the view of the store in place i.
+// addBulk adds the missing tombstones in span of the store at index i to the walk.
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -93,18 +90,17 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: where others come before them these numbers are too low, but still between those of
-		// other changes.
+		// NB: if span skips earlier keys, these sub-revisions are too low, but still sort correctly
+		// among other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
 }
 
-// next moves to the next revision and says whether there is one. At the end, or
-// after a failure that err tells, it returns false.
+// next moves to the next revision. It returns false at the end, or after setting err.
 func (w *walk) next() bool {
 	if w.steps++; w.steps%stepsPerCheck == 0 {
-		runtime.Gosched() // whoever walks this far is in no hurry
+		runtime.Gosched() // A walk this long is not urgent.
 		if w.err = w.ctx.Err(); w.err != nil {
 			return false
 		}
@@ -139,7 +135,7 @@ func (w *walk) next() bool {
 	return w.err == nil
 }
 
-// move moves a store's iterator, and notes where it has come to.
+// move moves a store's iterator and updates its place.
 func (w *walk) move(s *storeWalk, to func(*engine.Iterator) bool) {
 	if s.keys != nil {
 		w.moveBulk(s)
@@ -166,7 +162,7 @@ func (w *walk) moveBulk(s *storeWalk) {
 	}
 }
 
-// rewind has the next move begin anew.
+// rewind restarts the walk.
 func (w *walk) rewind() { w.at, w.err = nil, nil }
 
 // data returns the iterator over the versions of the current revision's store.
@@ -183,7 +179,7 @@ func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
 	return s.data, nil
 }
 
-// event returns the change at the current revision; it shares nothing.
+// event returns a copy of the change at the current revision.
 func (w *walk) event() (*mvccpb.Event, error) {
 	rec, err := w.record()
 	if err != nil {
@@ -206,8 +202,8 @@ func (w *walk) record() ([]byte, error) {
 	return recordAt(data, w.seekBuf, w.key, w.rev)
 }
 
-// live says whether the current revision is the version of its key at main
-// revision main, and not a tombstone.
+// live reports whether the current revision is the version of its key at main revision main, and
+// not a tombstone.
 func (w *walk) live(main int64) (bool, error) {
 	if w.at.keys != nil {
 		return false, nil
@@ -239,7 +235,7 @@ func (w *walk) live(main int64) (bool, error) {
 	return !deleted, err
 }
 
-// close gives the views back. What was read is right, whatever it meets.
+// close releases the views. Errors are ignored, because they do not affect what was read.
 func (w *walk) close() {
 	for _, s := range w.stores {
 		if s.keys != nil {
