@@ -108,6 +108,8 @@ func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*memb
 	for _, n := range l.nodes[:2] {
 		l.truncated(n, applied)
 	}
+	// The tests take core's leader for that of pods, and a later transfer would start another snapshot.
+	l.eventually(l.leader().LeadsAreSettled, "the leads do not settle")
 	return l
 }
 
