@@ -25,15 +25,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// phase is something that a member is killed in the middle of: between two lines of its log.
+// phase is the work between two log lines, during which a member is killed.
 type phase struct {
 	name, begin, end string
 	members          int
 	shortLogs        bool
-	// again are the flags with which the member is started to do it at once; nil if it does it
-	// as it runs.
+	// again are the flags that make the member begin the phase at its start; nil if it happens while the
+	// member runs.
 	again []string
-	// whole says that nothing may be missing afterwards.
+	// whole is set if no version may be missing afterwards.
 	whole bool
 }
 
@@ -43,9 +43,8 @@ var phases = []phase{
 	{name: "retention", begin: "forgetting ", end: "forgot ", members: 1, again: []string{"--history-max-bytes=1048576"}},
 }
 
-// TestKillHistory kills a member again and again while it does what changes its history. Afterwards
-// verify finds nothing, and each version that was acknowledged is there, or the member says that its
-// history begins later.
+// TestKillHistory repeatedly kills a member while it changes its history. Afterwards verify must find no
+// damage. Each acknowledged version must exist, unless the member reports that its history begins later.
 func TestKillHistory(t *testing.T) {
 	if target.Target != server.Pebbledash {
 		t.Skip("is about Pebbledash alone")
@@ -60,7 +59,7 @@ func TestKillHistory(t *testing.T) {
 		t.Run(p.name, func(t *testing.T) {
 			s := newPast(t, p, seed)
 			for s.amid < kills {
-				// Some kills come when it is over already.
+				// Some kills come after the phase has ended.
 				require.Less(t, s.kills, 20*kills, "the member was killed amid a %s only %d times", p.name, s.amid)
 				s.round()
 			}
@@ -69,7 +68,7 @@ func TestKillHistory(t *testing.T) {
 	}
 }
 
-// past is a cluster whose first member is killed, and what clients were told by all.
+// past is a cluster whose first member is killed, with the writes that the cluster has acknowledged.
 type past struct {
 	phase
 	t      *testing.T
@@ -84,12 +83,12 @@ type past struct {
 	written []change
 
 	mu sync.Mutex // guards the fields below
-	// begun counts how often the phase has begun and not ended; signal is told when it begins.
+	// begun counts the phases that have begun and not ended. signal receives when one begins.
 	begun  int
 	signal chan struct{}
 }
 
-// change is one of a key; value is nil if it has deleted it.
+// change is a change of a key. value is nil for a deletion.
 type change struct {
 	key   string
 	rev   int64
@@ -141,7 +140,7 @@ func (s *past) dial(endpoint string) *clientv3.Client {
 	return c
 }
 
-// line is told what the first member logs.
+// line receives each log line of the first member.
 func (s *past) line(line []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -157,7 +156,7 @@ func (s *past) line(line []byte) {
 	}
 }
 
-// write makes so many changes.
+// write makes n changes.
 func (s *past) write(n int) {
 	s.t.Helper()
 	for n += len(s.written); len(s.written) < n; {
@@ -204,8 +203,7 @@ func (s *past) load() (end func()) {
 	return func() { cancel(); <-done }
 }
 
-// compact compacts at a revision, and waits until the member that is asked has deleted what is
-// older.
+// compact compacts at a revision, and waits until the member has deleted the older versions.
 func compact(ctx context.Context, c *clientv3.Client, rev int64) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -219,7 +217,7 @@ func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
 func (s *past) round() {
 	t := s.t
 	t.Helper()
-	s.write(400) // more than retention leaves, and than short logs have
+	s.write(400) // more than the retention and short logs keep
 	started := make(chan error, 1)
 	if s.again == nil {
 		s.arm()
@@ -252,7 +250,7 @@ func (s *past) round() {
 	case <-late.C():
 		require.Fail(t, "nothing begins", "no %s within a minute; the log ends:\n%s", s.name, s.victim.LogTail())
 	}
-	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C() // a place in it, at random
+	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C() // a random point in the phase
 	require.NoError(t, s.victim.Kill())
 	err := <-started // which may have failed
 	s.t.Logf("killed amid %s: %v", s.name, err)
@@ -273,7 +271,7 @@ func (s *past) round() {
 	s.victim = next
 	require.NoError(t, next.Restart(t.Context()))
 	s.check()
-	// Now nothing is left of it but the history.
+	// Now only the history has these versions.
 	s.write(1)
 	require.NoError(t, compact(t.Context(), s.dial(next.Endpoint()), s.newest()))
 	s.check()
@@ -317,7 +315,7 @@ func (s *past) history() (*historypb.Head, []*historypb.Version) {
 	}
 }
 
-// check compares what the first member has with what was acknowledged.
+// check compares the first member's history with the acknowledged writes.
 func (s *past) check() {
 	t := s.t
 	t.Helper()
@@ -339,7 +337,7 @@ func (s *past) check() {
 	for _, v := range all {
 		at := place{string(v.Key), v.Revision}
 		have[at] = v
-		if !acknowledged[at] { // for the answer came a kill
+		if !acknowledged[at] { // the kill came before the answer
 			changes = append(changes, change{at.key, at.rev, v.Value})
 		}
 	}
@@ -349,7 +347,7 @@ func (s *past) check() {
 		replaced, ok := next[c.key]
 		next[c.key] = c.rev
 		if ok && replaced <= head.Since || c.rev <= head.Since && len(c.value) == 0 {
-			continue // said to be missing
+			continue // the member reports it as missing
 		}
 		v := have[place{c.key, c.rev}]
 		require.NotNil(t, v, "%s has no version of revision %d; the history is whole from %d on", c.key, c.rev, head.Since)

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// checker holds what clients were told against the history, one revision after
-// another. It is used by one goroutine.
+// checker compares the clients' responses with the history, revision by revision. One goroutine uses it.
 type checker struct {
 	*ledger
 	history *history
@@ -19,10 +18,10 @@ type checker struct {
 // counts are for the closing table.
 type counts struct {
 	acknowledged int // writes found as they were acknowledged
-	late         int // writes found that were not acknowledged
-	lost         int // writes not found that were not acknowledged
-	looks        int // answers that were true
-	expired      int // leases that ended by themselves
+	late         int // unacknowledged writes that were found
+	lost         int // unacknowledged writes that were not found
+	looks        int // correct responses to reads
+	expired      int // leases that expired
 	gaps         int // revisions that a kill left out
 }
 
@@ -62,14 +61,13 @@ func (c *checker) advance(rev int64) {
 	clear(c.revokes)
 }
 
-// unattached is all there is at a revocation's revision, without the lease's
-// keys.
+// unattached returns all items at a revocation's revision, except the lease's keys.
 func (c *checker) unattached(o *op) []item {
 	all := c.model.scan(everything, everything, o.rev)
 	return slices.DeleteFunc(all, func(i item) bool { return i.Lease == o.revoke })
 }
 
-// look compares what somebody was shown with the model.
+// look compares the result of a read with the model.
 func (c *checker) look(l look) {
 	if want := c.model.scan(l.key, l.end, l.rev); !slices.Equal(want, l.shown) {
 		c.violation("%s: [%q, %q) at revision %d was %s", l.what, l.key, l.end, l.rev, difference(want, l.shown))
@@ -78,7 +76,7 @@ func (c *checker) look(l look) {
 	c.counts.looks++
 }
 
-// revision checks the revision after the model's, and makes it part of it.
+// revision checks the next revision, and applies it to the model.
 func (c *checker) revision(rev int64) {
 	seen, ok := c.history.at(rev)
 	if !ok {
@@ -87,7 +85,7 @@ func (c *checker) revision(rev int64) {
 		} else {
 			c.violation("revision %d is missing in the history", rev)
 		}
-		return // A write that was told this revision is found in c.writes later.
+		return // A write that was acknowledged at this revision is found in c.writes later.
 	}
 	if o := c.explain(rev, seen); o != nil {
 		c.compare(o, rev, seen.events)
@@ -96,7 +94,7 @@ func (c *checker) revision(rev int64) {
 	c.model.apply(rev, seen.events)
 }
 
-// mayBeMissing says that a kill excuses a revision's absence, or a change of the leader.
+// mayBeMissing reports whether a kill or a leader change excuses a missing revision.
 func (c *checker) mayBeMissing(rev int64) bool {
 	for i, l := range c.lives {
 		if l.shaken && l.mark < rev && (i+1 == len(c.lives) || rev < c.lives[i+1].mark) {
@@ -166,13 +164,12 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	return o
 }
 
-// inTime says that an op that was not answered may be revision rev.
+// inTime reports whether an unanswered op may have made revision rev.
 func (c *checker) inTime(o *op, rev int64) bool {
 	return o.life+1 >= len(c.lives) || rev < c.lives[o.life+1].mark
 }
 
-// compare holds an op's events, and its answer if there was one, against the
-// model.
+// compare checks an op's events and response against the model.
 func (c *checker) compare(o *op, rev int64, got []event) {
 	events, was := c.model.effects(o, rev)
 	if !slices.Equal(events, got) {
@@ -191,8 +188,7 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 	}
 }
 
-// expiry says that a revision is the end of a lease by itself, and holds it
-// against the time.
+// expiry reports whether a revision is the expiry of a lease, and checks that it did not come early.
 func (c *checker) expiry(rev int64, seen account) bool {
 	for _, id := range sortedKeys(c.leases) {
 		l := c.leases[id]

@@ -23,8 +23,7 @@ const (
 	maxMessageBytes = 64 << 20
 )
 
-// dialOptions have a client find the restarted server at once, not after the
-// seconds that gRPC would wait by itself.
+// dialOptions make a client reconnect at once, without gRPC's backoff of seconds.
 func dialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -36,8 +35,7 @@ func dialOptions() []grpc.DialOption {
 	}
 }
 
-// dial opens a connection without a client library: nothing is repeated behind
-// the test's back.
+// dial opens a plain gRPC connection, so that no client library retries a request.
 func dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	u, err := url.Parse(endpoint)
 	if err != nil {
@@ -46,11 +44,11 @@ func dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+u.Host, append(dialOptions(), more...)...)
 }
 
-// patient has requests wait for a connection. Those that have been sent fail
-// with it all the same.
+// patient makes requests wait for a connection. A request that was sent still fails if the connection
+// breaks.
 func patient() grpc.DialOption { return grpc.WithDefaultCallOptions(grpc.WaitForReady(true)) }
 
-// client speaks to one run of the server, and notes what it is told.
+// client talks to one run of the server, and records the responses.
 type client struct {
 	ledger *ledger
 	conn   *grpc.ClientConn
@@ -64,7 +62,7 @@ func newClient(l *ledger, conn *grpc.ClientConn) *client {
 	return &client{l, conn, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn)}
 }
 
-// write sends an op. After an error nobody knows whether it has happened.
+// write sends an op. After an error its outcome is unknown.
 func (c *client) write(ctx context.Context, o *op) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -79,8 +77,7 @@ func (c *client) write(ctx context.Context, o *op) error {
 	return nil
 }
 
-// send has the op sent by the call that clients would use for it, and fills
-// outcome, was and found.
+// send sends the op with the call that real clients would use, and fills in outcome, was and found.
 func (c *client) send(ctx context.Context, o *op) (*pb.ResponseHeader, error) {
 	switch {
 	case o.revoke != 0:
@@ -143,8 +140,7 @@ func (c *client) sendTxn(ctx context.Context, o *op) (*pb.ResponseHeader, error)
 	return r.Header, nil
 }
 
-// errAnswer is an answer that has not the form of the request. It is a
-// violation at any time.
+// errAnswer means that a response does not fit its request. It is always a violation.
 var errAnswer = errors.New("the answer does not fit the request")
 
 func (o *op) removed(r *pb.DeleteRangeResponse) error {
@@ -171,8 +167,8 @@ func (s step) deleteRequest() *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: []byte(s.key), RangeEnd: []byte(s.end), PrevKv: true}
 }
 
-// txnRequest is an op as kube-apiserver would send it: whoever loses is shown
-// what there is.
+// txnRequest builds the transaction that kube-apiserver would send. If the comparison fails, it reads the
+// key.
 func (o *op) txnRequest() *pb.TxnRequest {
 	txn := &pb.TxnRequest{}
 	if o.guard != nil {
@@ -193,11 +189,12 @@ func (o *op) txnRequest() *pb.TxnRequest {
 	return txn
 }
 
-// read asks for a range and notes what it shows.
+// read reads a range and records the result.
 func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	// This holds for a serializable read too: the same member has told it since it was started.
+	// This holds for a serializable read too, because the same member has reported that revision since its
+	// start.
 	toldBefore, toldBy := c.ledger.highestBy()
 	r, err := c.kv.Range(ctx, req)
 	if err != nil {

@@ -19,11 +19,10 @@ import (
 )
 
 const (
-	// founders begin the cluster, and most are its members at most.
+	// A cluster starts with founders members, and grows to at most most.
 	founders, most = 3, 5
 
-	// killsPerOutage is how many kills of a server alone there are for each time that a cluster
-	// goes down.
+	// killsPerOutage is the number of kills of a single server for each outage of a cluster.
 	killsPerOutage = 3
 
 	// alone is how long the members that come back first wait for the others: long enough for an
@@ -48,7 +47,7 @@ type clusterFigures struct {
 	outages, added, removed int
 	first                   int // members that came back before the others
 	late                    int // members that stayed away until the cluster worked again
-	moved                   int // leads, under load
+	moved                   int // leader transfers under load
 }
 
 // other is a member that clients do not ask.
@@ -57,8 +56,8 @@ type other struct {
 	up bool
 }
 
-// TestKillCluster has a cluster grow and shrink between kills of all its members. Clients ask one of
-// them, and it is held to the same as a server alone.
+// TestKillCluster grows and shrinks a cluster between kills of all its members. Clients use one member,
+// which must keep the same rules as a single server.
 func TestKillCluster(t *testing.T) {
 	outages := max(1, int(number(t, killsVariable, defaultKills))/killsPerOutage)
 	seed := seeds.First()
@@ -105,8 +104,8 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	return s
 }
 
-// clusterRound changes the members and has all go down under load, some of them sooner. These come
-// back first, and others only when the cluster works again.
+// clusterRound changes the membership and kills all members under load, some of them early. Those restart
+// first. Some others restart only when the cluster works again.
 func (s *session) clusterRound(t *testing.T) {
 	t.Helper()
 	c := s.cluster
@@ -161,8 +160,7 @@ func (s *session) clusterRound(t *testing.T) {
 	s.verify(t)
 }
 
-// changeMembers removes those that were members longest if there are many, and adds others two times
-// of three.
+// changeMembers removes the oldest members if there are many, and adds new ones two times out of three.
 func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	t.Helper()
 	c := s.cluster
@@ -183,8 +181,8 @@ func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	return nil
 }
 
-// retry asks for a change until it is answered. An error that ends with done says that the change was
-// made, and that its answer was lost.
+// retry repeats a change until it is answered. An error that ends with done means that an earlier attempt
+// succeeded.
 func (c *cluster) retry(ctx context.Context, done string, ask func(context.Context) error) error {
 	for {
 		once, cancel := context.WithTimeout(ctx, requestTimeout/5)
@@ -233,7 +231,7 @@ func (c *cluster) remove(ctx context.Context, o *other) error {
 	return errors.Join(o.Kill(), os.RemoveAll(o.DataDir()))
 }
 
-// add adds a member, which has a vote from the beginning or learns before.
+// add adds a voter or a learner.
 func (c *cluster) add(ctx context.Context, t *testing.T, learner bool) error {
 	t.Helper()
 	urls, err := server.FreeURLs(2)
@@ -284,8 +282,8 @@ func (c *cluster) kill(others ...*other) error {
 	return errors.Join(errs...)
 }
 
-// start starts members, and does not wait until they serve: a minority may not. The channel has the
-// outcome when they do.
+// start starts members without waiting, because a minority cannot serve. The channel receives the result
+// when they serve.
 func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	done := make(chan error, 1)
 	errs := make(chan error, len(others))
@@ -303,7 +301,8 @@ func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	return done
 }
 
-// moveLead has the server that clients ask lose the lead, if it has it, or else get it. That may fail.
+// moveLead moves the leadership away from the clients' server, or to it if it is a follower. That may
+// fail.
 func (s *session) moveLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()

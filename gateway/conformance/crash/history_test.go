@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// history is what watchers of all keys were told of each revision. Whoever is
-// told of a revision first decides; everybody else must be told the same.
+// history holds the events of each revision, as watchers of all keys received them. The first report of a
+// revision is recorded, and later ones must equal it.
 type history struct {
 	clk clock.Clock
 
@@ -19,7 +19,7 @@ type history struct {
 	events    int               // compared or noted; guarded by mu
 }
 
-// account is a revision as a watcher was told of it, and when.
+// account is the events of a revision, and the time when a watcher received them.
 type account struct {
 	events []event
 	when   time.Time
@@ -29,8 +29,7 @@ func newHistory(clk clock.Clock) *history {
 	return &history{clk: clk, revisions: map[int64]account{}}
 }
 
-// add notes that somebody was told of a whole revision. It is an error if it
-// had other events before.
+// add records the events of a whole revision. It fails if they differ from an earlier report.
 func (h *history) add(rev int64, events []event) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

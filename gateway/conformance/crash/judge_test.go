@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// scene is a made-up session, told as its clients and watchers would tell it.
+// scene is a made-up session, as its clients and watchers would record it.
 type scene struct {
 	*ledger
 	checker *checker
@@ -32,8 +32,8 @@ func newScene() *scene {
 	return &scene{l, c, clk, w}
 }
 
-// sent has a client send an op; answered has it answered at rev, with what it
-// replaced or removed; shown has the watcher see it.
+// sent records that a client has sent an op. answered records its response at rev, with the previous
+// values. shown delivers it to the watcher.
 func (s *scene) sent(o *op) *op {
 	s.begin(o)
 	return o
@@ -46,7 +46,7 @@ func (s *scene) answered(o *op, rev int64, was ...[]item) {
 
 func (s *scene) shown(rev int64, events ...*mvccpb.Event) { s.watcher.take(rev, events) }
 
-// done is a write that is answered and shown as it should be.
+// written records a write with a correct response and event.
 func (s *scene) written(id, key string, rev, create, version int64, before ...item) {
 	o := s.sent(putting(id, key))
 	s.answered(o, rev, append([]item{}, before...))
@@ -87,7 +87,7 @@ func is(id, key string, create, mod, version int64) item {
 	return item{Key: key, Value: id, Create: create, Mod: mod, Version: version}
 }
 
-// judge returns what is found.
+// judge returns the violations.
 func (s *scene) judge(upTo int64) string {
 	s.checker.advance(upTo)
 	s.watcher.check(s.checker, 1, upTo)
@@ -95,8 +95,7 @@ func (s *scene) judge(upTo int64) string {
 	return strings.Join(lines, "\n")
 }
 
-// Every fault that this package is there to find is found in a history that has
-// it, and nothing is found in those that have none.
+// The checker finds each planted fault, and reports nothing for correct histories.
 func TestJudge(t *testing.T) {
 	a1, a2 := is("a", "/k", 2, 2, 1), is("b", "/k", 2, 3, 2)
 	for name, c := range map[string]struct {
@@ -270,8 +269,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// expiring has a key put with a lease of two seconds, expire has it end by
-// itself.
+// expiring puts a key with a lease of two seconds, and expire lets the lease expire.
 func (s *scene) expiring() {
 	s.granting(&lease{id: 7, ttl: shortTTL, asked: s.clk.Now(), granted: true})
 	o := s.sent(putting("a", "/k"))

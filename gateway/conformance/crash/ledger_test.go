@@ -8,10 +8,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// verdict collects violations of what doc.go promises. It is safe for
-// concurrent use.
+// verdict collects violations of the rules in doc.go. It is safe for concurrent use.
 type verdict struct {
-	// first is closed at the first violation: there is no use in going on.
+	// first is closed at the first violation, which ends the session.
 	first chan struct{}
 
 	mu    sync.Mutex
@@ -45,11 +44,10 @@ type life struct {
 	// mark is the revision of the first write of this life. Nothing that was
 	// sent in an earlier one may come after it.
 	mark int64
-	// told is the highest revision that anybody had been told when the server
-	// was gone.
+	// told is the highest revision that any client had seen when the server died.
 	told int64
-	// shaken says that an answer failed in the midst of it. That is for a cluster only, whose
-	// leader may change.
+	// shaken is set if a request failed during this life. Only a cluster may do that, when its leader
+	// changes.
 	shaken bool
 }
 
@@ -64,7 +62,7 @@ type lease struct {
 	revoking, revoked bool
 }
 
-// short leases end by themselves during the test, others outlive it.
+// short reports whether the lease expires during the test.
 func (l *lease) short() bool { return l.ttl < longTTL }
 
 // compaction is a request to compact that may have been carried out.
@@ -79,8 +77,7 @@ type hash struct {
 	sum            uint32
 }
 
-// ledger is what clients have been told. Clients write it concurrently; the
-// checker reads it when no client is at work.
+// ledger records all responses. Clients write it concurrently; the checker reads it while they are idle.
 type ledger struct {
 	*verdict
 
@@ -165,8 +162,8 @@ func (l *ledger) done(o *op) {
 	}
 }
 
-// looked notes what a range showed. rev is the revision that it was asked for,
-// or 0; toldBefore is 0 for one that may be stale.
+// looked records the result of a range. rev is the requested revision, or 0. toldBefore is 0 if the read
+// may be stale.
 func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, toldBefore int64, toldBy string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -201,20 +198,20 @@ func (l *ledger) heard(h *pb.ResponseHeader) {
 	l.term = h.RaftTerm
 }
 
-// highest is the highest revision that anybody was told.
+// highest returns the highest revision that any client has seen.
 func (l *ledger) highest() int64 {
 	rev, _ := l.highestBy()
 	return rev
 }
 
-// highestBy says by which answer, too.
+// highestBy is like highest, and also names the response.
 func (l *ledger) highestBy() (int64, string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.told, l.toldBy
 }
 
-// tell notes that a watcher was told a revision.
+// tell records that a watcher has seen a revision.
 func (l *ledger) tell(rev int64, by string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -240,7 +237,7 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 	return reached
 }
 
-// goingDown is to be called before a kill, startLife after a start.
+// goingDown must be called before a kill, and startLife after a start.
 func (l *ledger) goingDown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -253,7 +250,7 @@ func (l *ledger) isDown() bool {
 	return l.down
 }
 
-// shake notes that an answer failed, and returns whether it may.
+// shake records a failed request, and reports whether that is allowed.
 func (l *ledger) shake() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -261,7 +258,7 @@ func (l *ledger) shake() bool {
 	return l.clustered
 }
 
-// endLife notes what was told before the server was gone.
+// endLife records the highest revision that clients saw before the server died.
 //
 // REQUIRES: no client is at work.
 func (l *ledger) endLife() {
@@ -324,8 +321,7 @@ func (l *ledger) compacted(rev int64) {
 	}
 }
 
-// settleCompactions keeps those that happened: up to the revision that the
-// server says it is compacted at.
+// settleCompactions keeps the compactions that happened: those up to the server's compacted revision.
 func (l *ledger) settleCompactions(rev int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// What the environment may ask for.
+// The environment variables of these tests.
 const (
 	killsVariable = "PEBBLEDASH_KILLS"
 	seedVariable  = "PEBBLEDASH_SEED"
@@ -26,12 +26,12 @@ var target *server.Binary
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// A server that is killed is no news here.
+	// gRPC would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(server.RunTests(m, &target))
 }
 
-// TestKill is the whole of it: see doc.go.
+// TestKill kills a single server under load; see doc.go.
 func TestKill(t *testing.T) {
 	kills := int(number(t, killsVariable, defaultKills))
 	seed := seeds.First()
@@ -50,7 +50,7 @@ func TestKill(t *testing.T) {
 	}
 	s.report(t.Output(), seed)
 	for _, task := range tasks {
-		// So many that each task has had its turn several times.
+		// With this many kills, each task has had several turns.
 		if s.figures.kills >= 10*len(tasks) && s.figures.amid[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
 			t.Errorf("the server was never killed in a %s", task.name)
 		}

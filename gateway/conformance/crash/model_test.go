@@ -7,15 +7,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// model is the store as it has to be: every state that every key ever had. A
-// compaction takes nothing from it.
+// model is the expected store: every state of every key. Compactions remove nothing from it.
 type model struct {
 	revision int64    // what has been applied
 	keys     []string // ever written; sorted
 	states   map[string][]state
 }
 
-// state is a key's from item.mod on.
+// state is the state of a key from revision Mod on.
 type state struct {
 	item
 	gone bool
@@ -33,7 +32,7 @@ func (m *model) at(key string, rev int64) (item, bool) {
 	return states[i-1].item, true
 }
 
-// scan is what a range request for key and end answers at a revision.
+// scan returns the result of a range request at a revision.
 func (m *model) scan(key, end string, rev int64) []item {
 	return m.filter(rev, func(i item) bool { return keystate.Covers(key, end, i.Key) })
 }
@@ -53,8 +52,7 @@ func (m *model) filter(rev int64, want func(item) bool) []item {
 	return items
 }
 
-// effects are the events that an op must make as revision rev, and what each of
-// its steps must say was there before.
+// effects returns the events that an op must cause as revision rev, and the previous values of each step.
 //
 // REQUIRES: m.revision == rev-1.
 func (m *model) effects(o *op, rev int64) (events []event, was [][]item) {
@@ -77,7 +75,7 @@ func (m *model) effects(o *op, rev int64) (events []event, was [][]item) {
 	return events, was
 }
 
-// holds says that an op's guard lets it pass.
+// holds reports whether an op's guard is satisfied.
 func (m *model) holds(o *op) bool {
 	if o.guard == nil {
 		return true
@@ -103,7 +101,7 @@ func (m *model) apply(rev int64, events []event) {
 			m.keys = slices.Insert(m.keys, i, e.Key)
 		}
 		s := state{item: e.Item, gone: e.Removed}
-		s.Mod = rev // Whatever the event says: at orders by it.
+		s.Mod = rev // at searches by Mod, so do not trust the event.
 		m.states[e.Key] = append(m.states[e.Key], s)
 	}
 	m.revision = rev

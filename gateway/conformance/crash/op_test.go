@@ -39,7 +39,7 @@ type guard struct {
 	mod int64
 }
 
-// op is a write, and what became of it.
+// op is a write and its outcome.
 type op struct {
 	id    string // in front of every value that it writes
 	life  int    // the run of the server that it was sent to
@@ -48,14 +48,14 @@ type op struct {
 	// revoke is a lease that the op ends, instead of guard and steps.
 	revoke int64
 
-	// told is the highest revision that anybody had been told before it was
-	// sent, toldBy by which answer.
+	// told is the highest revision that any client had seen before the op was sent. toldBy names that
+	// response.
 	told   int64
 	toldBy string
 
 	outcome outcome
 	rev     int64    // of the answer's header
-	was     [][]item // what each step replaced or removed, as the answer says
+	was     [][]item // the previous values of each step, from the response
 	found   []item   // what was there when the guard did not hold
 }
 
@@ -67,8 +67,8 @@ const (
 	refused // because of the guard
 )
 
-// changed says that by its answer the op made a revision. That is not known of
-// a revocation.
+// changed reports whether the response shows that the op made a revision. A revocation's response does not
+// show it.
 func (o *op) changed() bool {
 	if o.outcome != applied {
 		return false
@@ -127,7 +127,7 @@ func idIn(value string) string {
 	return id
 }
 
-// look is what somebody was shown of a range, at a revision.
+// look is the result of a range request at a revision.
 type look struct {
 	what     string // asked how
 	key, end string

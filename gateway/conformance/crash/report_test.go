@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// figures are the session's own for the closing table.
+// figures are the session's counts for the closing table.
 type figures struct {
 	kills      int
 	startKills int            // before the server was ready
@@ -63,7 +63,7 @@ func median(all []time.Duration) time.Duration {
 
 const maxDifferences = 3
 
-// difference says where two lists part.
+// difference describes the first difference of two lists.
 func difference[T fmt.Stringer](want, got []T) string {
 	s := fmt.Sprintf("%d, want %d", len(got), len(want))
 	shown := 0

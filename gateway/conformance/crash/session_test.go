@@ -27,16 +27,15 @@ const (
 
 	maxMarks = 10 // attempts to write first after a start
 
-	// A kill comes after so many answers, mostly, and at once or up to maxDelay
-	// later.
+	// A kill usually comes after at most maxAcks answers, with a delay of up to maxDelay.
 	maxAcks, fewAcks = 1500, 20
 	maxDelay         = 20 * time.Millisecond
 )
 
-// progressArg makes happen within a second what would else take minutes.
+// progressArg shortens the interval of progress notifications from minutes.
 const progressArg = "--watch-progress-notify-interval=100ms"
 
-// session is a server, its clients, and what they have been told.
+// session is a server, its clients, and their responses.
 type session struct {
 	*verdict
 	ledger  *ledger
@@ -47,7 +46,7 @@ type session struct {
 
 	server  *server.Server
 	library *clientv3.Client
-	conn    *grpc.ClientConn // of own watchers, and of what is asked between lives
+	conn    *grpc.ClientConn // for the watchers with their own streams, and for requests between lives
 	watches []*watcher
 	running sync.WaitGroup // watchers
 
@@ -87,14 +86,13 @@ func newIdleSession(seed uint64) *session {
 	return s
 }
 
-// over says that there is no use in going on.
+// over reports whether the session should stop.
 func (s *session) over() bool {
 	n, _ := s.violations()
 	return n > 0
 }
 
-// begin looks at the new store, and starts watchers that will outlive all
-// kills.
+// begin checks the new store, and starts watchers that outlive all kills.
 func (s *session) begin(t *testing.T) {
 	t.Helper()
 	var err error
@@ -155,8 +153,8 @@ func (s *session) started() {
 	s.figures.starts = append(s.figures.starts, s.server.StartDuration())
 }
 
-// mark is the first write of a life: it tells what came before from what comes
-// after. It writes something into every watch.
+// mark makes the first write of a life, which separates it from the previous one. Every watch sees the
+// write.
 func (s *session) mark(t *testing.T) {
 	t.Helper()
 	life := len(s.ledger.lives) - 1
@@ -195,8 +193,7 @@ func (s *session) tryMark(t *testing.T, id string) error {
 	return nil
 }
 
-// round is a life under load, its end, and the start of another. Most are
-// verified before the load goes on.
+// round runs the server under load, kills it and restarts it. Most rounds end with a verification.
 func (s *session) round(t *testing.T) {
 	t.Helper()
 	s.load(t, func(ctx context.Context) { s.kill(ctx, t) })
@@ -204,12 +201,12 @@ func (s *session) round(t *testing.T) {
 		return
 	}
 	s.mark(t)
-	if s.random.IntN(4) > 0 || s.over() { // What is wrong already is told in full.
+	if s.random.IntN(4) > 0 || s.over() { // After a violation, verify at once for a full report.
 		s.verify(t)
 	}
 }
 
-// load has all writers work until end returns, and waits for them.
+// load runs all writers until end returns, and waits for them.
 func (s *session) load(t *testing.T, end func(context.Context)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -244,8 +241,7 @@ func (s *session) load(t *testing.T, end func(context.Context)) {
 	s.ledger.endLife()
 }
 
-// kill waits until enough has been answered, and a little, and kills the
-// server.
+// kill waits for enough answers and a short delay, and kills the server.
 func (s *session) kill(ctx context.Context, t *testing.T) {
 	t.Helper()
 	acks := s.random.IntN(maxAcks)
@@ -270,7 +266,7 @@ func (s *session) kill(ctx context.Context, t *testing.T) {
 	s.figures.kills++
 }
 
-// afterAcks waits until so many ops have been answered, or all is over.
+// afterAcks waits until n ops have been answered, or the session is over.
 func (s *session) afterAcks(ctx context.Context, n int) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -291,7 +287,7 @@ func (s *session) restart(t *testing.T) bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(s.random.Int64N(int64(usual))))
 		err := s.server.Restart(ctx)
 		cancel()
-		if err == nil { // It was faster.
+		if err == nil { // The server was ready before the kill.
 			s.started()
 			return true
 		}
@@ -309,8 +305,7 @@ func (s *session) restart(t *testing.T) bool {
 	return true
 }
 
-// finish has leases end, stops the server as an operator would, and verifies a
-// last time.
+// finish lets leases expire, stops the server gracefully, and verifies it a last time.
 func (s *session) finish(t *testing.T) {
 	t.Helper()
 	s.load(t, func(ctx context.Context) { s.afterAcks(ctx, maxAcks) })
@@ -335,8 +330,7 @@ func (s *session) finish(t *testing.T) {
 	s.verify(t)
 }
 
-// waitForLeases waits until the history has come to the end of all short
-// leases' keys.
+// waitForLeases waits until the history has the deletions of all short leases' keys.
 func (s *session) waitForLeases(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)

@@ -16,8 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// task is something that takes the server a while, and in the middle of which it
-// is killed.
+// task is a long operation during which the server is killed.
 type task struct {
 	name string
 	do   func(context.Context, *session) error
@@ -45,7 +44,7 @@ var tasks = []task{
 		if err != nil {
 			return err
 		}
-		// etcd ends by the signal that asks it to.
+		// etcd exits by raising the signal that stopped it.
 		if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signal() != syscall.SIGTERM && !state.Success() {
 			return errors.New(state.String())
 		}
@@ -53,8 +52,8 @@ var tasks = []task{
 	}},
 }
 
-// killAmid kills the server in the middle of its next task, as far as can be told:
-// how long that takes is learned from the last time.
+// killAmid tries to kill the server in the middle of its next task. It estimates the task's duration from
+// the previous run.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]

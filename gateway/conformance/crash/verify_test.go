@@ -14,19 +14,17 @@ import (
 )
 
 const (
-	// How much of what could be asked is asked after each kill.
+	// The number of samples that are checked after each kill.
 	randomRevisions = 3
 	lastHashes      = 20
 	someLeases      = 20
 
-	// spreadSeconds is how much longer than granted a lease may have after a
-	// restart: a server gives leases the full TTL again, and more to some where
-	// too many would end in the same second, as etcd does.
+	// spreadSeconds bounds how much a lease's TTL may exceed the granted one after a restart. Like etcd, a
+	// server renews all leases then, and extends some so that not too many expire in the same second.
 	spreadSeconds = 60
 )
 
-// verify compares the restarted server with what was told. No writer is at
-// work; leases may end meanwhile.
+// verify compares the restarted server with the ledger. No writer runs, but leases may expire meanwhile.
 func (s *session) verify(t *testing.T) {
 	t.Helper()
 	upTo := s.ledger.lives[len(s.ledger.lives)-1].mark
@@ -45,8 +43,7 @@ func (s *session) verify(t *testing.T) {
 	s.figures.verified++
 }
 
-// verifyUpTo checks everything that was told by now against the history that
-// watchers were told.
+// verifyUpTo checks all responses so far against the history that watchers received.
 func (s *session) verifyUpTo(t *testing.T, upTo int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
@@ -64,8 +61,7 @@ func (s *session) verifyUpTo(t *testing.T, upTo int64) {
 	s.verified = upTo
 }
 
-// verifyHistory reads all the history that there still is, again. It also
-// settles what is compacted.
+// verifyHistory reads the remaining history again, and finds out which revision is compacted.
 func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) error {
 	from := s.ledger.compactedAtLeast()
 	same := func(rev int64, events []event) {
@@ -116,7 +112,7 @@ func (s *session) verifyStates(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyCompacted asks for what has been compacted.
+// verifyCompacted requests revisions that have been compacted.
 func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error {
 	at := s.ledger.compactedAtLeast()
 	if at < firstRevision {
@@ -135,8 +131,8 @@ func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error
 	return nil
 }
 
-// verifyHashes compares HashKV with what it said before. Answers depend on what
-// is compacted, so only those of the same compaction are compared.
+// verifyHashes compares HashKV with its earlier results. A hash depends on the compacted revision, so only
+// hashes with the same one are compared.
 func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error {
 	first, err := c.hash(ctx, upTo)
 	if err != nil {
@@ -163,8 +159,7 @@ func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyLeases wants all leases that were not revoked to be there, and no
-// others.
+// verifyLeases checks that exactly the unrevoked leases exist.
 func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

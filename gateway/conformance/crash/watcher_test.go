@@ -24,8 +24,8 @@ type watcher struct {
 	key, end string
 	prev     bool // asks for the previous states
 	fragment bool
-	// own watchers have a stream of their own, and go on after a broken stream
-	// where they were. Others leave that to client/v3.
+	// own is set if the watcher has its own stream, and resumes by itself when it breaks. The others leave
+	// that to client/v3.
 	own bool
 
 	ledger  *ledger
@@ -42,7 +42,7 @@ type watcher struct {
 	advanced chan bool // of capacity 1: reached has changed
 }
 
-// notice is a revision as a watcher was told of it.
+// notice is a revision as a watcher received it.
 type notice struct {
 	rev    int64
 	events []event
@@ -76,7 +76,7 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 	}
 }
 
-// takeRevision notes all that there is of a revision.
+// takeRevision records the events of a whole revision.
 //
 // REQUIRES: mu.
 func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
@@ -105,7 +105,7 @@ func (w *watcher) at() int64 {
 	return w.reached
 }
 
-// wait waits until everything up to rev has been told.
+// wait waits until the watcher has received everything up to rev.
 func (w *watcher) wait(ctx context.Context, rev int64) error {
 	for w.at() < rev {
 		select {
@@ -117,8 +117,7 @@ func (w *watcher) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// check compares what was told, above one revision and up to another, with the
-// model.
+// check compares the received events in (above, upTo] with the model.
 func (w *watcher) check(c *checker, above, upTo int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -151,7 +150,7 @@ func (w *watcher) checkPrev(c *checker, e event, prev *mvccpb.KeyValue) {
 	}
 }
 
-// watchLibrary watches by client/v3, which goes on by itself.
+// watchLibrary watches with client/v3, which resumes by itself.
 func (w *watcher) watchLibrary(ctx context.Context, client *clientv3.Client) {
 	opts := []clientv3.OpOption{clientv3.WithRange(w.end), clientv3.WithRev(firstRevision), clientv3.WithProgressNotify()}
 	if w.prev {
@@ -176,7 +175,7 @@ func (w *watcher) watchLibrary(ctx context.Context, client *clientv3.Client) {
 func (w *watcher) watchOwn(ctx context.Context, conn *grpc.ClientConn) {
 	for ctx.Err() == nil {
 		err := w.watchOnce(ctx, conn)
-		// gRPC says Internal of a stream that was cut off in its midst.
+		// gRPC reports Internal for a stream that was cut in the middle of a message.
 		if code := status.Code(err); ctx.Err() == nil && code != codes.Unavailable && code != codes.Internal {
 			w.ledger.violation("%s: %v", w.name, err)
 			return

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// The keys. Few enough to meet again and again.
+// The keys are few, so that writers often collide.
 const (
 	root       = "/crash/"
 	sharedRoot = root + "shared/"
@@ -60,8 +60,7 @@ type writer struct {
 	shorts int
 }
 
-// run works until the server goes down or stop is closed. That an op fails
-// before somebody kills the server is a violation.
+// run works until the server goes down or stop is closed. An op that fails before the kill is a violation.
 func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
@@ -95,8 +94,7 @@ func isElection(err error) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || strings.Contains(err.Error(), "raft proposal dropped")
 }
 
-// act does one thing: mostly writes, and among them what makes history shorter
-// or reads it.
+// act performs one random action: usually a write, sometimes a compaction or a read.
 func (w *writer) act(ctx context.Context) error {
 	type choice struct {
 		weight int
@@ -131,7 +129,7 @@ func (w *writer) op() *op {
 	return &op{id: fmt.Sprintf("%s.%d", w.name, w.sent)}
 }
 
-// stone is what values are filled with.
+// stone is the filler of values.
 var stone = strings.Repeat("stone ", 3000)
 
 // value is an op's value for a key: mostly small, now and then large.
@@ -166,8 +164,8 @@ func (w *writer) remove(ctx context.Context) error {
 	return w.write(ctx, o)
 }
 
-// update is what kube-apiserver does: create, change or delete, if the key is
-// as it was last seen. Others write the same keys.
+// update creates, changes or deletes a key if it is unchanged since it was last seen, as kube-apiserver
+// does. Other writers use the same keys.
 func (w *writer) update(ctx context.Context) error {
 	o := w.op()
 	key := w.sharedKey()
@@ -224,8 +222,8 @@ func (w *writer) list(ctx context.Context) error {
 	return err
 }
 
-// watchNew begins a watch of what is new. The member begins it behind all that it has told, and
-// sends nothing older.
+// watchNew starts a watch at the current revision. The watch must begin after every revision that the
+// member has reported, and send nothing older.
 func (w *writer) watchNew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -270,13 +268,13 @@ func (w *writer) between(low, high int64) int64 {
 	return low + w.random.Int64N(high-low+1)
 }
 
-// isCompacted says that err is the right answer to a request for a revision.
+// isCompacted reports whether err correctly refuses a request for a compacted revision.
 func (w *writer) isCompacted(err error, rev int64) bool {
 	return status.Code(err) == codes.OutOfRange && strings.Contains(err.Error(), "compacted") && rev < w.ledger.compactedAtMost()
 }
 
-// compact compacts at a revision that no watcher still needs; often at the very
-// last. A physical one is over when what is of no more use is deleted.
+// compact compacts at a revision that no watcher still needs, often the newest such one. A physical
+// compaction returns after the old versions are deleted.
 func (w *writer) compact(ctx context.Context, physical bool) error {
 	// One at a time: of two, the later may be at a lower revision, and is refused.
 	w.ledger.compactionTurn.Lock()
@@ -316,7 +314,7 @@ func (w *writer) takeHash(ctx context.Context) error {
 	return err
 }
 
-// askProgress has all watches of client/v3 told how far they are.
+// askProgress requests progress for all watches of client/v3.
 func (w *writer) askProgress(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -337,8 +335,8 @@ func (w *writer) useLease(ctx context.Context) error {
 		o := w.op()
 		o.steps = []step{w.leased(o, l)}
 		if l.short() {
-			// It may be over at any time now: no further request needs it. It
-			// gets a key at once, so that the history tells of its end.
+			// The lease may expire at any time, so no later request uses it. It gets a key at once, so
+			// that the history shows its expiry.
 			w.shorts++
 			return w.writeShort(ctx, o)
 		}
@@ -381,8 +379,7 @@ func (w *writer) leased(o *op, l *lease) step {
 	return step{key: key, value: w.value(o), lease: l.id}
 }
 
-// writeShort is write, but for a machine so slow that the lease is over before
-// it is used.
+// writeShort is like write, but tolerates a lease that has already expired on a slow machine.
 func (w *writer) writeShort(ctx context.Context, o *op) error {
 	err := w.write(ctx, o)
 	if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), "lease not found") {

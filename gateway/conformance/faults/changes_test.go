@@ -15,12 +15,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// electorate is the members that have a vote, as the answers to changes of members say.
+// electorate is the set of voters, according to the responses to membership changes.
 type electorate struct {
 	// voters are in the order in which they were given their votes.
 	voters []*member
-	// before are the voters before the last change. A member may not know yet that the last
-	// change is committed, and may go by these. Once all members know it, they are the voters.
+	// before are the voters before the last change. A member that does not know that the change is
+	// committed may still use them. They equal voters once all members know it.
 	before []*member
 }
 
@@ -60,14 +60,13 @@ const (
 	memberRemoved  = "removal"
 )
 
-// act is a part of what it takes to add or to remove a member.
+// act is one step of adding or removing a member.
 type act struct {
 	change string // addition, promotion or removal; "" if the configuration stays as it is
 	do     func(context.Context) error
 }
 
-// perform does acts one after the other. Before each change of the configuration it notes up to where
-// core's log has come.
+// perform runs acts in order. Before each membership change it records the index of core's log.
 func (s *session) perform(ctx context.Context, acts []act) error {
 	for _, a := range acts {
 		if a.change != "" && s.target == server.Pebbledash {
@@ -156,8 +155,8 @@ func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
 
-// reconfigure asks one member after the other until one has answered. An error that ends with done
-// says that the change was made, and that its answer was lost.
+// reconfigure asks each member in turn until one answers. An error that ends with done means that an
+// earlier attempt succeeded.
 func (s *session) reconfigure(ctx context.Context, done string, ask func(context.Context, pb.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -179,7 +178,7 @@ func (s *session) reconfigure(ctx context.Context, done string, ask func(context
 // agree waits until all members know the last change, and compares the voters with those that the
 // cluster lists.
 func (s *session) agree(ctx context.Context) error {
-	for range 2 { // After the second time it is also in the logs that it is committed.
+	for range 2 { // After the second round the logs also record that the change is committed.
 		if err := s.whole(ctx); err != nil {
 			return err
 		}

@@ -18,7 +18,7 @@ import (
 const (
 	// troubleTime is how long a member is paused or slow, awayTime how long it is away.
 	troubleTime, awayTime = 5 * time.Second, 10 * time.Second
-	// slowRate is what a slow link carries in each direction.
+	// slowRate is the bandwidth of a slow link in each direction.
 	slowRate = "2mbit"
 )
 

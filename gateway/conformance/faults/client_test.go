@@ -24,9 +24,8 @@ const (
 	leaseTTL = 3600 // seconds: none ends by itself
 )
 
-// dial makes a client of one member, or of several, as kube-apiserver does. It
-// finds a member that comes back at once, not after the seconds that gRPC would
-// wait by itself.
+// dial makes a client of one or several members, as kube-apiserver does. It reconnects at once, without
+// gRPC's backoff of seconds.
 func dial(endpoints ...string) (*clientv3.Client, error) { return dialTLS(nil, endpoints...) }
 
 func dialTLS(config *tls.Config, endpoints ...string) (*clientv3.Client, error) {
@@ -39,7 +38,7 @@ func dialTLS(config *tls.Config, endpoints ...string) (*clientv3.Client, error) 
 	})
 }
 
-// client sends requests and notes what became of them.
+// client sends requests and records their outcomes.
 type client struct {
 	name     string
 	recorder *recorder
@@ -61,10 +60,10 @@ func (c *client) do(ctx context.Context, q request) *op {
 	return o
 }
 
-// compactedText is in the error of who asks for a revision that is compacted.
+// compactedText is part of the error for a compacted revision.
 const compactedText = "required revision has been compacted"
 
-// classify says what an error proves.
+// classify returns the outcome that an error proves.
 func classify(q *request, err error) outcome {
 	text := err.Error()
 	switch {
@@ -82,8 +81,8 @@ func classify(q *request, err error) outcome {
 	}
 }
 
-// strange says that an error is none that a fault brings about: the member
-// has not understood a request, or complains of itself.
+// strange reports whether no fault explains an error: the member has rejected the request as invalid, or
+// reports an internal error.
 func strange(o *op) bool {
 	if o.outcome != unknown {
 		return false

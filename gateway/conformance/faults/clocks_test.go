@@ -12,13 +12,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// clocks are how wrong the members' clocks are: so much ahead, and so much too
-// fast.
+// clocks lists the offset and the speed of each member's clock.
 var clocks = []string{"0s 1", "1h 1.05", "-1h 0.95", "24h 1", "-24h 1"}
 
-// withClocks builds Pebbledash of this checkout with a clock that can be wrong. A
-// process can not be given another time than the machine's: Linux has namespaces
-// only for the time since its start, and Go does not ask the C library.
+// withClocks builds this checkout with a clock that can be set wrong. A process cannot be given another
+// wall time from outside: Linux's time namespaces cover only the time since boot, and Go does not use the
+// C library.
 func withClocks(t *testing.T) *server.Binary {
 	t.Helper()
 	root, err := filepath.Abs("../../..")

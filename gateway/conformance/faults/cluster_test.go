@@ -26,19 +26,18 @@ import (
 const (
 	clientPort, peerPort = "2379", "2380"
 
-	// retryPause is how long is waited until a change of members is tried again.
+	// retryPause is the wait before a membership change is retried.
 	retryPause = 200 * time.Millisecond
 
-	// notLearner ends the error of who promotes a member that is promoted. That of one who
-	// promotes a learner too early goes on.
+	// notLearner ends the error for promoting a voter. The error for promoting a learner too early has
+	// more text after it.
 	notLearner = "can only promote a learner member"
 
-	// noClusters is what a program says that can not form one yet.
+	// noClusters is the error of a program that cannot form a cluster.
 	noClusters = "only clusters of one member are supported"
 )
 
-// memberArgs make happen within seconds what would else take minutes. Elections
-// take as long as they do by default.
+// memberArgs shorten intervals of minutes to seconds. Elections keep their default timeouts.
 var memberArgs = []string{
 	"--watch-progress-notify-interval=200ms",
 	"--heartbeat-interval=100", "--election-timeout=1000",
@@ -53,11 +52,11 @@ type member struct {
 	lib  *clientv3.Client // of this member alone
 
 	srv *server.Server
-	// up says that it should run, full that its disk has been full since it was
-	// started, so that it may have ended.
+	// up is set if the member should be running. full is set if its disk has been full since it started,
+	// so it may have exited.
 	up, full atomic.Bool
-	// leaving says that it is being removed, and that nobody starts it any more; or that its
-	// place is vacant.
+	// leaving is set while the member is being removed or its place is vacant. It must not be started
+	// then.
 	leaving atomic.Bool
 	witness *witness
 	// generation counts the members that have had this place.
@@ -80,8 +79,7 @@ type cluster struct {
 	disks    bool
 }
 
-// newCluster starts a cluster and has the test end it. Its network has places for some more
-// members than it begins with.
+// newCluster starts a cluster that stops with the test. Its network has places for spares more members.
 func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size, spares int, disks, shortLogs bool, args ...string) *cluster {
 	t.Helper()
 	c := &cluster{
@@ -117,9 +115,8 @@ func (c *cluster) wrapper(m *member) string {
 	return filepath.Join(c.folder, fmt.Sprintf("m%d.sh", m.node))
 }
 
-// prepare makes what a member needs. It is done before anything runs: a script
-// can not be run while another process has it open, as a child that is just
-// being started has all that its parent writes.
+// prepare writes a member's files. It must run before any process starts: a new child briefly holds all
+// open files of its parent, and a script cannot be executed while it is open for writing.
 func (c *cluster) prepare(m *member) error {
 	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/run/netns/%s -- %s \"$@\"\n", c.namespace(m.node), c.program)
 	err := os.WriteFile(c.wrapper(m), []byte(script), 0o700)
@@ -167,7 +164,7 @@ func (c *cluster) launch(ctx context.Context, m *member, initial, state string) 
 	return c.ensure(ctx, m)
 }
 
-// settle gives a new member its place, where nothing runs yet.
+// settle assigns a new member to its place, without starting it.
 func (c *cluster) settle(m *member, initial, state string) (err error) {
 	m.name = m.nextName()
 	m.generation++
@@ -205,7 +202,7 @@ func (c *cluster) argsOf(m *member) []string {
 	return slices.Clone(c.args)
 }
 
-// together does the same with several members at a time.
+// together calls do for several members concurrently.
 func (c *cluster) together(members []*member, do func(*member) error) error {
 	errs := make([]error, len(members))
 	var all sync.WaitGroup
@@ -254,11 +251,11 @@ func (c *cluster) ensure(ctx context.Context, m *member) error {
 	}
 }
 
-// pause stops a member's time; resume lets it go on.
+// pause sends SIGSTOP, and resume SIGCONT.
 func (c *cluster) pause(m *member) error  { return m.srv.Signal(syscall.SIGSTOP) }
 func (c *cluster) resume(m *member) error { return m.srv.Signal(syscall.SIGCONT) }
 
-// ended says that a member's process is gone.
+// ended reports whether a member's process has exited.
 func (m *member) ended() bool {
 	select {
 	case <-m.srv.Exited():
@@ -268,7 +265,7 @@ func (m *member) ended() bool {
 	}
 }
 
-// whileUp is ctx until a member's process ends.
+// whileUp returns a context that also ends when a member's process exits.
 func (c *cluster) whileUp(ctx context.Context, m *member) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	exited := m.srv.Exited()
@@ -282,15 +279,14 @@ func (c *cluster) whileUp(ctx context.Context, m *member) (context.Context, cont
 	return ctx, cancel
 }
 
-// status asks a member what it thinks.
+// status returns a member's Status response.
 func (c *cluster) status(ctx context.Context, m *member) (*pb.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return pb.NewMaintenanceClient(m.lib.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 }
 
-// leader is the member that leads, as those say that know of the latest term.
-// It waits until there is one.
+// leader waits for a leader and returns it, according to the members with the latest term.
 func (c *cluster) leader(ctx context.Context) (*member, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -331,8 +327,7 @@ func (c *cluster) others(some ...*member) []*member {
 	return rest
 }
 
-// replace removes a member from the cluster and has a new one take its place:
-// it learns, and is then given its vote.
+// replace removes a member, adds a learner in its place, and promotes it.
 func (c *cluster) replace(ctx context.Context, old *member, removed func()) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -404,8 +399,8 @@ func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) err
 	return nil
 }
 
-// retry does something until it succeeds. A change of members that is lost
-// with a leader is never answered, so that none is waited for long.
+// retry repeats do until it succeeds. Each attempt has a short timeout, because a membership change that
+// is lost with its leader is never answered.
 func (c *cluster) retry(ctx context.Context, do func(context.Context) error) error {
 	return c.repeat(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -414,7 +409,7 @@ func (c *cluster) retry(ctx context.Context, do func(context.Context) error) err
 	})
 }
 
-// repeat does something until it succeeds, however long each time takes.
+// repeat is like retry, without a timeout for each attempt.
 func (c *cluster) repeat(ctx context.Context, do func(context.Context) error) error {
 	var last error
 	for {
@@ -453,7 +448,7 @@ func (c *cluster) close() error {
 	return errors.Join(errs...)
 }
 
-// tails are the ends of all logs, for who looks for the cause of a failure.
+// tails returns the ends of all logs, to help explain a failure.
 func (c *cluster) tails() string {
 	var b strings.Builder
 	for _, m := range c.members {

@@ -13,19 +13,17 @@ import (
 )
 
 const (
-	// diskBytes is the size of a member's disk. It is a hole: only what a member
-	// writes takes room on the machine.
+	// diskBytes is the size of a member's disk. The file is sparse, so only written blocks take space.
 	diskBytes = 4 << 30
 
 	// slowWrites is how many writes a second a slow disk does. A sync needs
 	// several.
 	slowWrites = 40
 
-	// throttleFile limits the writes of a whole device, whoever makes them. It
-	// is there where control groups are of the first version.
+	// throttleFile limits all writes to a device. It exists with cgroup v1.
 	throttleFile = "/sys/fs/cgroup/blkio/blkio.throttle.write_iops_device"
 
-	// What linux/fs.h calls FIFREEZE and FITHAW.
+	// FIFREEZE and FITHAW of linux/fs.h.
 	freezeRequest, thawRequest = 0xc0045877, 0xc0045878
 
 	diskSuffix = ".disk"
@@ -65,7 +63,7 @@ func newDisk(scratch, name string) (*disk, error) {
 		return nil, err
 	}
 	d.device = fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
-	// A loop device keeps the limit of whoever had it before.
+	// A loop device keeps the limit of its previous user.
 	if canThrottle() {
 		return d, d.throttle(0)
 	}
@@ -82,7 +80,7 @@ func (d *disk) throttle(writes int) error {
 	return os.WriteFile(throttleFile, fmt.Appendf(nil, "%s %d", d.device, writes), 0o600)
 }
 
-// freeze has everybody who writes wait; whoever waits can not even be killed.
+// freeze blocks all writers. A blocked process cannot even be killed.
 func (d *disk) freeze() error { return ioctl(d.folder, freezeRequest) }
 
 // thaw ends freeze.
@@ -120,7 +118,7 @@ func (d *disk) fill() error {
 	return nil
 }
 
-// isFull says that fill was called, and empty was not since.
+// isFull reports whether fill was called after the last empty.
 func (d *disk) isFull() bool {
 	_, err := os.Stat(d.ballast())
 	return err == nil
@@ -135,8 +133,8 @@ func (d *disk) empty() error {
 	return err
 }
 
-// clearDisks removes all disks under a folder. Nobody may use them any more,
-// but for processes that hang because a disk is frozen.
+// clearDisks removes all disks under a folder. Only processes that hang on a frozen disk may still use
+// them.
 func clearDisks(scratch string) error {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {

@@ -1,29 +1,28 @@
-// Package faults puts a cluster of real processes into networks and onto disks
-// that fail, under clients who write, read and watch, and then shows whether
-// all of them were told the truth. It runs the same on Pebbledash and on etcd.
-// It has only tests.
+// Package faults runs a cluster of real processes on networks and disks that fail, while clients write,
+// read and watch. It then checks all responses. It runs unchanged on Pebbledash and on etcd, and has only
+// tests.
 //
 //	main_test.go        which programs, for how long; one trial a fault
-//	fault_test.go       the faults: what goes wrong, for how long, and its end
-//	stage_test.go       what a cluster seldom goes through: restores, changes of members, ...
-//	interruption_test.go  what goes wrong in the middle of that
+//	fault_test.go       the faults: how each begins, lasts and ends
+//	stage_test.go       rare operations: restores, membership changes, ...
+//	interruption_test.go  failures in the middle of a stage
 //	changes_test.go     members are added and removed, step by step
 //	outage_test.go      all members go down after that, and come back in another order
-//	witness_test.go     what members' logs and metrics tell of it
+//	witness_test.go     reads the members' logs and metrics
 //	session_test.go     a cluster under load: workers, watchers, the end
 //	cluster_test.go     members: start, kill, pause, replace
 //	network_test.go     a namespace a member, and cables that can be cut one way
 //	disk_test.go        disks that are slow, hang, or are full
 //	clocks_test.go      members whose clocks are apart
-//	harness_test.go     tests of the two before
+//	harness_test.go     tests of the network and the disks
 //	load_test.go        the load: random requests over keys of several groups
-//	client_test.go      sends one request and notes what became of it
+//	client_test.go      sends one request and records its outcome
 //	watcher_test.go     watches: lasting, broken and resumed, of old revisions
-//	op_test.go          what a request is, and what its answer was
+//	op_test.go          requests and responses
 //	recorder_test.go    all requests, with their times
-//	watchlog_test.go    what a watcher was told
-//	truth_test.go       the history, as a watch of everything tells it in the end
-//	model_test.go       what the store has to do
+//	watchlog_test.go    a watcher's deliveries
+//	truth_test.go       the history, as a watch of all keys delivers it at the end
+//	model_test.go       the specification of the store
 //	judge_test.go       requests against the truth, in linear time
 //	porcupine_test.go   the same by a search for an order
 //	watchjudge_test.go  watches against the truth
@@ -37,39 +36,32 @@
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //
-// What is claimed, and how it is shown. The store is one object: a revision and
-// all keys at it. Each change makes the next revision, and every answer carries
-// the revision that it was given at. So the order of all requests is known, as
-// far as they were answered; the history that a watch from the first revision
-// tells when all is over fixes the place of the others, by the id of a request
-// in each value that it puts. Strict serializability is then that
+// The store is checked as one object: a revision and all keys at it. Each change makes the next revision,
+// and every response carries its revision. So the order of all answered requests is known. At the end, a
+// watch from the first revision places the unanswered ones, because each value contains the id of its
+// request. The history is strictly serializable if
 //
-//  1. every revision is what one request makes of the one before, whole, and
-//     its answer fits;
-//  2. every change that was answered is there at its revision, alone; every
-//     other is there once at most;
-//  3. every read is right at the revision in its header, and every read at an
-//     explicit revision at that;
-//  4. this order is one of real time, over all members and all groups, watchers
-//     included: nobody is told of less than somebody was told before he asked.
+//  1. each revision is the whole effect of one request on the previous revision, and the
+//     request's response matches;
+//  2. each acknowledged change is alone at its revision, and any other change occurs at most once;
+//  3. each read is correct at the revision in its header, or at the revision that it asked for;
+//  4. this order agrees with real time over all members, groups and watchers: no request sees an
+//     older revision than any client had seen before the request was sent.
 //
-// What is rare is made common. Members of some sessions (of all with -short-logs) keep
-// so little of their logs that who was away for a moment is restored by a snapshot. The
-// faults whose names begin with "in a" go through restores, starts, stops, changes of
-// members, compactions, snapshots and backups, and have something go wrong in the middle
-// of each, which is found by looking: at lines of the log, and at whether the stage was
-// over by then. The last table counts how often that was so, and a session fails that
-// has not got there. Where history is compacted, the truth of it is what a watch was told
-// before, and all watches must have been told the same.
+// The tests make rare states common. In some sessions (in all with -short-logs) members keep so little of
+// their logs that a short absence requires a snapshot. The faults whose names begin with "in a" run
+// restores, starts, stops, membership changes, compactions, snapshots and backups, and interrupt each. Log
+// lines and the end of the stage show whether the interruption came in the middle. The last table counts
+// these hits, and a session without one fails. For compacted revisions, the events that a watch received
+// earlier are the truth, and all watches must agree on them.
 //
-// A member that is killed must know the configuration again that it went by. The three faults with
-// outages change members and then have all go down: the oldest first, while the others go on. These
-// come back first too. Nothing may be answered before a majority is up, and writes must be answered
-// soon after. The load pauses during most changes: under load, each entry also brings to the disk what
-// is committed, and hides that nothing else does. A session fails if no member was killed whose state
-// on disk was older than the last change.
+// A killed member must remember the configuration that it last used. The three faults with outages change
+// the membership and then kill all members: the oldest first, while the others continue. The oldest also
+// restart first. No request may be answered before a majority is up, and writes must be answered soon
+// after. The load pauses during most changes, because each new entry also writes the commit index to disk,
+// which would hide a bug. A session fails if no killed member had a state on disk older than the last
+// change.
 //
-// The judge checks this in one pass. Porcupine, which knows nothing of how the
-// judge works, searches for an order of the same requests on a store of its
-// own. That it should not come to an end is a failure too.
+// The judge checks the history in one pass. Independently, porcupine searches for an order of the same
+// requests on its own model. A search that times out is a failure too.
 package faults

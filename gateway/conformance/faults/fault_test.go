@@ -17,34 +17,30 @@ type fault struct {
 	name string
 	// least is how many members it needs.
 	least int
-	// since is what the time to the next write is counted from; "" if it is
-	// not.
+	// since names the event from which the time to the next write is measured; "" if it is not measured.
 	since string
 	// disks gives members disks of their own.
 	disks bool
-	// calm says that nothing goes wrong: every request is answered, and
-	// revisions leave no gaps.
+	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
 	calm bool
-	// stages are those in which something goes wrong; none for a fault that comes
-	// whenever it does. Members keep little of their logs then.
+	// stages are the stages that the fault interrupts; none if it strikes at any time. With stages,
+	// members keep short logs.
 	stages []string
 	// spares are places for members that are added. At the end of each round there is a member
 	// at every place.
 	spares int
-	// outages says that members are killed whose state on disk lacks changes of members.
+	// outages is set if the fault kills members whose state on disk lacks membership changes.
 	outages bool
-	// long leaves it out where each fault is made but once.
+	// long excludes the fault from runs that make each fault only once.
 	long bool
-	// once makes it, lets it last, and ends it. n counts up, and chooses where
-	// there are variants.
+	// once starts the fault, lets it last, and ends it. n counts the calls, and selects a variant.
 	once func(ctx context.Context, s *session, n int) error
 }
 
 const (
 	// lasting is how long a fault lasts before it ends.
 	lasting = 1500 * time.Millisecond
-	// deposed is how long a leader has to be away so that it is none any more
-	// when it comes back.
+	// deposed is how long a leader must be away to lose its leadership.
 	deposed = 2500 * time.Millisecond
 
 	// floods values of floodBytes are written to a full disk, and maxFloods in
@@ -129,7 +125,7 @@ func (s *session) crash(ctx context.Context, m *member) error {
 	return s.restart(ctx, m)
 }
 
-// killMajority leaves less than what can decide anything.
+// killMajority kills so many members that the rest has no quorum.
 func killMajority(ctx context.Context, s *session, n int) error {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -149,8 +145,7 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites waits, and sees to it that nothing is answered to what members are
-// asked meanwhile: only some of all are up.
+// noWrites waits, and checks that no request is answered meanwhile. Only some of all members are up.
 func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
@@ -214,8 +209,8 @@ func partitionMinority(ctx context.Context, s *session, n int) error {
 	return s.partition(ctx, n, minority...)
 }
 
-// partitionOneWay has packets lost in one direction only: from the leader to
-// the others, from the others to the leader, or from the leader to one of them.
+// partitionOneWay drops packets in one direction only: from the leader to the others, from the others to
+// the leader, or from the leader to one of them.
 func partitionOneWay(ctx context.Context, s *session, n int) error {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -242,8 +237,7 @@ func partitionOneWay(ctx context.Context, s *session, n int) error {
 	return s.heal()
 }
 
-// flap cuts the leader off and mends that again, quickly and at random. Each
-// time it is whoever leads by then.
+// flap cuts off and reconnects the current leader at short, random intervals.
 func flap(ctx context.Context, s *session, _ int) error {
 	short := func() time.Duration { return time.Duration(30+s.random.IntN(500)) * time.Millisecond }
 	cut := func() error {
@@ -264,8 +258,8 @@ func flap(ctx context.Context, s *session, _ int) error {
 	return s.heal()
 }
 
-// stopLeader takes the leader's time away. When it wakes it does not know that
-// it leads no more, and finds requests that have waited for it.
+// stopLeader pauses the leader. When it resumes, it still believes that it leads, and finds requests
+// waiting.
 func stopLeader(ctx context.Context, s *session, _ int) error {
 	m, err := s.leader(ctx)
 	if err != nil {
@@ -291,8 +285,8 @@ func (s *session) someone(ctx context.Context, n int) (*member, error) {
 	return s.follower(ctx, n/2)
 }
 
-// slowDisk has a member's disk do a few writes a second only. Where devices can
-// not be throttled it stops and goes instead.
+// slowDisk limits a member's disk to a few writes a second. If devices cannot be throttled, it alternately
+// freezes and thaws the disk.
 func slowDisk(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -319,7 +313,7 @@ func slowDisk(ctx context.Context, s *session, n int) error {
 	return errors.Join(err, <-stopped)
 }
 
-// hangDisk has a member's disk do nothing at all for a while.
+// hangDisk freezes a member's disk for a while.
 func hangDisk(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -337,9 +331,8 @@ func hangDisk(ctx context.Context, s *session, n int) error {
 	return errors.Join(s.wait(ctx, deposed), m.disk.thaw())
 }
 
-// fullDisk leaves a member's disk no room. Whether the member ends because of
-// that, or goes on as well as it can, is up to it; when there is room again it
-// is started again if need be.
+// fullDisk fills a member's disk. The member may exit or continue. If it has exited, it is restarted when
+// there is space again.
 func fullDisk(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -359,15 +352,14 @@ func fullDisk(ctx context.Context, s *session, n int) error {
 	return s.room(ctx, m)
 }
 
-// flood writes so much that a full disk is noticed, whatever room a member has
-// laid out in advance.
+// flood writes enough to exhaust any space that a member has preallocated.
 func (s *session) flood(ctx context.Context, m *member) {
 	c := &client{name: "flood", recorder: s.recorder, library: s.all}
 	stone := strings.Repeat("stone ", floodBytes/6)
 	for n := 0; n < floods && s.flooded < maxFloods && !m.ended(); n++ {
 		s.flooded++
 		if o := c.do(ctx, request{then: []step{{verb: put, key: numbered(prefixes[n%len(prefixes)], 0), value: stone}}}); o.outcome != answered {
-			_ = s.wait(ctx, failurePause) // If ctx is done whoever comes next will see that.
+			_ = s.wait(ctx, failurePause) // The next step notices if ctx is done.
 		}
 	}
 }
@@ -378,19 +370,19 @@ func (s *session) fill(m *member) error {
 	return m.disk.fill()
 }
 
-// room gives a member room again, and starts it if it has ended for want of it.
+// room frees a member's disk, and restarts the member if it has exited.
 func (s *session) room(ctx context.Context, m *member) error {
 	if err := m.disk.empty(); err != nil {
 		return err
 	}
 	if !m.up.Load() {
-		return nil // It is to be stopped, or not started yet.
+		return nil // It is about to be stopped, or has not been started yet.
 	}
 	return s.ensure(ctx, m)
 }
 
-// moveLeader has the lead given to another member, a few times. It may fail
-// now and then: another may lead by then.
+// moveLeader transfers the leadership a few times. A transfer may fail if the leader has changed
+// meanwhile.
 func moveLeader(ctx context.Context, s *session, n int) error {
 	var failed error
 	for i := range 4 {

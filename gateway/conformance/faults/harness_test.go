@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A cut loses what goes one way, also of a connection that stands, and what
-// goes the other way arrives. What was lost comes when it is mended.
+// A cut drops packets in one direction only, also on open connections. The dropped data arrives after the
+// cut is mended.
 func TestNetwork(t *testing.T) {
 	needs(t)
 	n := newNetwork(t, 2)
@@ -129,7 +129,7 @@ func TestDisk(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// What a run leaves that was killed is cleared by the next.
+// A run cleans up after an earlier run that was killed.
 func TestClear(t *testing.T) {
 	needs(t)
 	n := newNetwork(t, 1)

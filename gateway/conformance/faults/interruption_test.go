@@ -7,13 +7,12 @@ import (
 	"time"
 )
 
-// interruption is what goes wrong in the middle of a stage.
+// interruption is a failure in the middle of a stage.
 type interruption struct {
 	name string
-	// leader says that it happens to the leader, not to who goes through the
-	// stage.
+	// leader is set if it hits the leader instead of the member that goes through the stage.
 	leader bool
-	// slow says that it takes a while to begin.
+	// slow is set if it takes a while to begin.
 	slow       bool
 	lasts      time.Duration
 	begin, end func(context.Context, *session, *member) error
@@ -22,7 +21,7 @@ type interruption struct {
 // moment is how long an interruption lasts that the others need not notice.
 const moment = 300 * time.Millisecond
 
-// interruptions are all that can go wrong in a stage.
+// interruptions lists the failures that can hit a stage.
 var interruptions = []interruption{
 	{name: "kill -9", lasts: moment, begin: killed, end: alive},
 	{name: "kill -9 leader", leader: true, lasts: moment, begin: killed, end: alive},
@@ -41,8 +40,7 @@ func awake(_ context.Context, s *session, m *member) error { return s.resume(m) 
 func full(_ context.Context, s *session, m *member) error      { return s.fill(m) }
 func emptied(ctx context.Context, s *session, m *member) error { return s.room(ctx, m) }
 
-// slow has a disk do a few writes a second, or none where devices can not be
-// throttled.
+// slow limits a disk to a few writes a second, or freezes it if devices cannot be throttled.
 func slow(_ context.Context, _ *session, m *member) error {
 	if canThrottle() {
 		return m.disk.throttle(slowWrites)

@@ -13,16 +13,16 @@ type history struct {
 	truth *truth
 	// sightings are revisions that watchers were told.
 	sightings []sighting
-	// mayLeaveGaps says that a fault excuses revisions that do not exist.
+	// mayLeaveGaps is set if the fault excuses missing revisions.
 	mayLeaveGaps bool
 }
 
-// sighting is that somebody knew at a time that the store had come to rev.
+// sighting records that a client knew at a certain time that the store had reached rev.
 type sighting struct {
 	at  time.Duration
 	rev int64
 	op  *op    // that was answered, or nil
-	by  string // who, if it is no op
+	by  string // the observer, if it is not an op
 }
 
 func (s sighting) who() string {
@@ -38,15 +38,13 @@ type counts struct {
 	late         int // changes found whose outcome was unknown
 	absent       int // changes not found whose outcome was unknown
 	refused      int
-	reads        int // answers that were true
+	reads        int // correct responses to reads
 	gaps         int // revisions that do not exist
 }
 
-// judge holds everything that clients were told against the truth, in about
-// linear time. The place of a change is its revision, and that of a read is
-// the revision in its header: so the order of all requests is known, and what
-// has to be shown is that each is right at its place, and that the order is
-// one of real time.
+// judge checks all responses against the truth, in about linear time. A change is placed at its revision,
+// and a read at the revision in its header. So the order of all requests is known. The judge checks that
+// each request is correct at its place, and that the order agrees with real time.
 //
 //  1. Each revision is what one request makes of the one before: it does all
 //     that was asked, in one revision, and answers what the state before says.
@@ -73,7 +71,7 @@ type judge struct {
 	floors    []sighting // by time; each rev is the greatest until then
 }
 
-// pass checks a history and returns what the judge has learned of it.
+// pass checks a history, and returns the judge with its results.
 func pass(v *verdict, h *history) *judge {
 	j := &judge{
 		verdict: v, history: h, model: newModel(),
@@ -87,7 +85,7 @@ func pass(v *verdict, h *history) *judge {
 	return j
 }
 
-// sort puts the requests where they can be found.
+// sort indexes the requests.
 func (j *judge) sort() {
 	var all []sighting
 	for _, o := range j.ops {
@@ -115,7 +113,7 @@ func (j *judge) sort() {
 	}
 }
 
-// floor is the greatest revision that anybody was told before a time.
+// floor returns the greatest revision that any client had seen before a time.
 func (j *judge) floor(at time.Duration) sighting {
 	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
 	if i == 0 {
@@ -182,10 +180,8 @@ func (j *judge) explain(rev int64, events []event) *op {
 	return j.explainRemoval(rev, events)
 }
 
-// explainRemoval finds the request that has just removed something. Several
-// may have; it does not matter which of them is taken, as long as each that is
-// left can still be taken for what comes later. So those that fit nothing else
-// go first.
+// explainRemoval finds the request that made a removal. If several fit, any will do, provided that the
+// others can still explain later revisions. So it prefers those that fit nothing else.
 func (j *judge) explainRemoval(rev int64, events []event) *op {
 	rank := func(o *op) int {
 		switch {
@@ -229,7 +225,7 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	return o
 }
 
-// place holds a request that made a revision against the state before.
+// place checks a request that made a revision against the previous state.
 func (j *judge) place(o *op, rev int64, events []event) {
 	if o.revoke != 0 {
 		j.revokedAt[o.revoke] = rev
@@ -248,7 +244,7 @@ func (j *judge) place(o *op, rev int64, events []event) {
 	}
 }
 
-// compare holds an answer against what it has to be.
+// compare checks a response against the expected one.
 func (j *judge) compare(o *op, x execution) {
 	if x.held != o.held {
 		j.violation("%v: the guards held: %t, want %t", o, o.held, x.held)
@@ -266,7 +262,7 @@ func (j *judge) compare(o *op, x execution) {
 	}
 }
 
-// attach sees to it that no key gets a lease that is gone.
+// attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
 		// One that was answered, and had nothing to remove.
@@ -292,7 +288,7 @@ func (j *judge) lost() {
 	}
 }
 
-// answers checks what changed nothing.
+// answers checks the requests that changed nothing.
 func (j *judge) answers() {
 	for _, o := range j.ops {
 		switch {
@@ -337,7 +333,7 @@ func (j *judge) refusal(o *op) {
 	j.violation("%v: nobody had revoked it", o)
 }
 
-// realTime checks that the order by revisions is one of real time.
+// realTime checks that the order of revisions agrees with real time.
 func (j *judge) realTime() {
 	for _, o := range j.ops {
 		at := o.rev
@@ -358,7 +354,7 @@ func (j *judge) realTime() {
 	j.future()
 }
 
-// future checks that nobody was told what had not been asked for.
+// future checks that no client saw a revision before its request was sent.
 func (j *judge) future() {
 	sent := make(map[int64]time.Duration, len(j.truth.revs))
 	for _, o := range j.ops {

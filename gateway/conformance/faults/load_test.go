@@ -10,9 +10,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The keys. Those under /registry/ are where Kubernetes has them, and live in
-// groups of their own; the last live with all that has no such place. They are
-// few, to meet again and again.
+// The keys under /registry/ are Kubernetes', and have groups of their own. The last prefix belongs to the
+// default group. The keys are few, so that workers often collide.
 var prefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "plain/"}
 
 const (
@@ -22,8 +21,8 @@ const (
 	leasedKeys = 4 // of a prefix
 	maxLeases  = 2 // of a worker
 
-	// pause is how long a worker waits between two requests, at most; it makes
-	// the load what two cores bear with three members on them.
+	// pause is the longest wait between two requests of a worker. It keeps the load within reach of three
+	// members on two cores.
 	pause = 12 * time.Millisecond
 	// failurePause is how long it waits when a request has failed.
 	failurePause = 40 * time.Millisecond
@@ -69,7 +68,7 @@ func (w *worker) run(ctx context.Context, stop <-chan struct{}) {
 	}
 }
 
-// learn takes from an answer what later requests need.
+// learn keeps the parts of a response that later requests need.
 func (w *worker) learn(o *op) {
 	w.seen = max(w.seen, o.rev)
 	if o.grant {
@@ -94,7 +93,7 @@ func (w *worker) learn(o *op) {
 	}
 }
 
-// request is what comes next.
+// request returns the next request.
 func (w *worker) request() request {
 	choices := []struct {
 		weight int
@@ -147,8 +146,8 @@ func (w *worker) remove() request {
 	return request{then: []step{{verb: remove, key: w.key(), prev: true}}}
 }
 
-// update is what kube-apiserver does: create, change or delete, if the key is
-// as it was last seen; and whoever loses is shown what there is.
+// update creates, changes or deletes a key if it is unchanged since it was last seen, and reads it
+// otherwise, as kube-apiserver does.
 func (w *worker) update() request {
 	key := w.key()
 	q := request{txn: true, guards: []guard{{key, w.mods[key]}}, otherwise: []step{{verb: get, key: key}}}

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// What may be asked for, by flag or by environment. Flags win.
+// The settings of a run. Flags override environment variables.
 var (
 	durationFlag = flag.Duration("duration", envDuration("PEBBLEDASH_FAULTS_DURATION"), "how long each fault goes on, again and again; 0 is once")
 	membersFlag  = flag.Int("members", int(envNumber("PEBBLEDASH_FAULTS_MEMBERS", 3)), "members of a cluster: 1, 3 or 5")
@@ -50,7 +50,7 @@ var rows []row
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// A server that is killed is no news here.
+	// gRPC would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	code := m.Run()
 	report(os.Stdout, rows)
@@ -83,7 +83,7 @@ func programs(t *testing.T) []*server.Binary {
 	return all
 }
 
-// TestFaults is the whole of it: see doc.go.
+// TestFaults runs each fault under load; see doc.go.
 func TestFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")
@@ -110,7 +110,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// trial is a session, and what is found in it.
+// trial runs a session and checks it.
 func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	t.Helper()
 	s := newSession(t.Context(), t, p, f, *membersFlag, seed)

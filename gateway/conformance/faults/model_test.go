@@ -11,21 +11,21 @@ import (
 
 // snapshot is the store at a revision.
 type snapshot interface {
-	// scan is what there is in a range, in the order of keys.
+	// scan returns the items of a range, sorted by key.
 	scan(key, end string) []stored
-	// attached is what a lease would take along.
+	// attached returns the keys of a lease.
 	attached(lease int64) []stored
 }
 
-// execution is what a request does and says.
+// execution is the effects and the response of a request.
 type execution struct {
 	held   bool
 	parts  []part
 	events []event // in the order of steps
 }
 
-// execute has a request done on a snapshot, as revision rev if it changes
-// anything. This is the whole of what the store has to do.
+// execute runs a request on a snapshot, as revision rev if it changes anything. It is the complete
+// specification of the store.
 func execute(s snapshot, q *request, rev int64) execution {
 	if q.revoke != 0 {
 		return execution{held: true, events: removals(s.attached(q.revoke), rev)}
@@ -39,7 +39,7 @@ func execute(s snapshot, q *request, rev int64) execution {
 	return x
 }
 
-// holds says that a request's guards let it pass.
+// holds reports whether a request's guards are satisfied.
 func holds(s snapshot, q *request) bool {
 	for _, g := range q.guards {
 		var mod int64
@@ -65,7 +65,7 @@ func removal(key string, rev int64) event {
 	return event{Item: item{Key: key, Mod: rev}, Removed: true}
 }
 
-// overlay is a snapshot and what the steps before have changed.
+// overlay is a snapshot with the changes of earlier steps.
 type overlay struct {
 	snapshot
 	events []event
@@ -98,7 +98,7 @@ func (o *overlay) step(s step, rev int64) part {
 	}
 }
 
-// found is what a get says of what there is.
+// found returns the response of a get that selects items.
 func found(items []stored, limit int64) part {
 	p := part{items: items, count: int64(len(items))}
 	if limit > 0 && p.count > limit {
@@ -117,7 +117,7 @@ func (o *overlay) scan(key, end string) []stored {
 	return items
 }
 
-// with is a sorted list after an event. The list itself is left alone.
+// with returns a sorted list with an event applied. It does not modify items.
 func with(items []stored, e event) []stored {
 	i, known := slices.BinarySearchFunc(items, e.Key, func(s stored, key string) int {
 		return strings.Compare(s.Value().Key, key)
@@ -143,7 +143,7 @@ type model struct {
 	states   map[string][]state
 }
 
-// state is a key's, from mod on.
+// state is the state of a key from revision mod on.
 type state struct {
 	mod  int64
 	item stored

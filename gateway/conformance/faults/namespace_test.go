@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// needs skips a test where there can be no network.
+// needs skips the test if network namespaces are not available.
 func needs(t *testing.T) {
 	t.Helper()
 	if why := capable(); why != "" {
@@ -34,7 +34,7 @@ func inNamespace(t *testing.T, name string, do func() error) {
 	defer there.Close()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // It ends with the goroutine if it can not go home.
+		runtime.LockOSThread() // If the thread cannot return to its namespace, it ends with the goroutine.
 		err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
 			err = do()

@@ -23,8 +23,7 @@ const (
 	// clients is the node that the test itself is.
 	clients = 254
 
-	// nowhere is an address that no node has: what is sent there is lost, and
-	// nobody is told.
+	// nowhere is an address that no node has. Packets to it are lost silently.
 	nowhere = "02:00:0a:61:ff:ff"
 )
 
@@ -39,10 +38,9 @@ const (
 //	          |             3 |-- eth0, 10.97.0.3  namespace pbf0m3
 //	          +---------------+
 //
-// Nodes do not ask for each other's hardware addresses: they are told. So one
-// direction of a connection is cut by telling the sender an address that
-// nobody has. Packets are then lost without a trace, those of connections that
-// stand as well; and when the right address is back they go on.
+// Nodes have static entries for each other's hardware addresses. To cut one direction, the sender is given
+// an address that no node has. Packets are then lost silently, also on open connections, which continue
+// when the right address is back.
 //
 // Names and addresses carry a slot, which a lock keeps for this network.
 type network struct {
@@ -51,7 +49,7 @@ type network struct {
 	size int // members
 }
 
-// capable says why there can be no network here, or "".
+// capable returns the reason why no network can be made here, or "".
 func capable() string {
 	if os.Geteuid() != 0 {
 		return "needs root, for network namespaces and mounts"
@@ -92,7 +90,7 @@ func newNetwork(t *testing.T, size int) *network {
 			t.Error(err)
 		}
 	})
-	// What an earlier run has left that was killed.
+	// Remove the remains of an earlier run that was killed.
 	if err := n.clear(); err != nil {
 		t.Fatal(err)
 	}
@@ -129,8 +127,7 @@ func (n *network) hardware(node int) string {
 	return fmt.Sprintf("02:00:0a:61:%02x:%02x", n.slot, node)
 }
 
-// scratch is a folder for what has to be found by the next run if this one is
-// killed: disks.
+// scratch returns the folder for disks. The next run finds them there if this one is killed.
 func (n *network) scratch() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d", n.slot))
 }
@@ -202,8 +199,7 @@ func (n *network) in(node int, args ...string) error {
 	return run("ip", args...)
 }
 
-// cut has all that one node sends to another lost. What comes from there still
-// arrives.
+// cut drops all packets from one node to another. The other direction still works.
 func (n *network) cut(from, to int) error { return n.tell(from, to, nowhere) }
 
 // mend ends cut.
@@ -228,8 +224,7 @@ func (n *network) split(some ...int) error { return n.around(some, false, n.cut)
 // isolate cuts both directions between some members and everybody else.
 func (n *network) isolate(some ...int) error { return n.around(some, true, n.cut) }
 
-// around does something to all that leads from some nodes to the others, and
-// back.
+// around calls do for both directions of each link between some nodes and the others.
 func (n *network) around(some []int, alsoClients bool, do func(from, to int) error) error {
 	var errs []error
 	for _, a := range n.nodes() {
@@ -243,8 +238,7 @@ func (n *network) around(some []int, alsoClients bool, do func(from, to int) err
 	return errors.Join(errs...)
 }
 
-// sever breaks the connections between a node and other members, with all that is
-// still on its way in them.
+// sever resets the connections between a node and other members, and discards the data in flight.
 func (n *network) sever(node int) error {
 	for _, other := range n.nodes() {
 		if other == node || other == clients {
@@ -272,8 +266,7 @@ func (n *network) heal() error {
 	return errors.Join(errs...)
 }
 
-// clear removes all that carries this network's slot, with the processes that
-// still live in it.
+// clear removes everything that belongs to this network's slot, including its processes.
 func (n *network) clear() error {
 	out, err := exec.Command("ip", "netns", "list").Output()
 	if err != nil {
@@ -296,7 +289,7 @@ func (n *network) clear() error {
 		errs = append(errs, run("ip", "netns", "del", name))
 	}
 	if _, err := os.Stat("/sys/class/net/" + n.name("c")); err == nil {
-		// It goes with the switch's namespace, but only soon.
+		// The link would vanish with the switch's namespace, but not at once.
 		if err := run("ip", "link", "del", n.name("c")); err != nil && !strings.Contains(err.Error(), "Cannot find device") {
 			errs = append(errs, err)
 		}
@@ -304,8 +297,7 @@ func (n *network) clear() error {
 	return errors.Join(errs...)
 }
 
-// killAll ends the members that a run which was killed itself has left in a
-// namespace of this slot.
+// killAll kills the members that an earlier, killed run has left in a namespace of this slot.
 func killAll(namespace string) error {
 	out, err := exec.Command("ip", "netns", "pids", namespace).Output()
 	if err != nil {
@@ -316,7 +308,7 @@ func killAll(namespace string) error {
 		if err != nil {
 			return err
 		}
-		if pid == os.Getpid() { // With a thread.
+		if pid == os.Getpid() { // One of our own threads is in the namespace.
 			continue
 		}
 		if err := unix.Kill(pid, unix.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {

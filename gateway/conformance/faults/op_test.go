@@ -20,8 +20,8 @@ type (
 
 const everything = keystate.Everything
 
-// stored is an item that all who have seen it share: a history holds each many
-// times. Two are equal if the items are.
+// stored is an interned item, because a history holds each item many times. Two are equal if their items
+// are.
 type stored = unique.Handle[item]
 
 func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }
@@ -34,12 +34,12 @@ func storedAll(kvs []*mvccpb.KeyValue) []stored {
 	return all
 }
 
-// told is an event that all who were told of it share.
+// told is an interned event.
 type told = unique.Handle[event]
 
 func toldOf(e *mvccpb.Event) told { return unique.Make(keystate.EventOf(e)) }
 
-// verb is what a step does.
+// verb is the kind of a step.
 type verb int
 
 const (
@@ -84,15 +84,13 @@ func (s step) String() string {
 	}
 }
 
-// guard has a request done only if a key's last change is mod; 0 if there is
-// no such key.
+// guard requires that a key was last changed at mod, or does not exist if mod is 0.
 type guard struct {
 	key string
 	mod int64
 }
 
-// request is what a client asks for. What is no transaction is treated as one
-// of a single step, which is what it means.
+// request is a client's request. A plain put, get or removal is treated as a transaction of one step.
 type request struct {
 	txn       bool // sent as a transaction
 	guards    []guard
@@ -105,7 +103,7 @@ type request struct {
 	revoke int64 // the lease that this revokes, and nothing else
 }
 
-// puts says that the request may write a value, which tells of it.
+// puts reports whether the request may write a value, which would identify it.
 func (q *request) puts() bool {
 	return slices.ContainsFunc(append(q.then[:len(q.then):len(q.then)], q.otherwise...), func(s step) bool { return s.verb == put })
 }
@@ -134,11 +132,10 @@ func (q *request) String() string {
 	return b.String()
 }
 
-// part is what an answer says of a step. A put's items are what was there
-// before; a removal's as well.
+// part is the response to one step. For a put or a removal, items are the previous values.
 type part struct {
 	items []stored
-	count int64 // of a get, or of what was removed
+	count int64 // of keys that were found or removed
 	more  bool
 }
 
@@ -158,7 +155,7 @@ func (p part) String() string {
 	return fmt.Sprintf("%s %v", s, items)
 }
 
-// answer is what the server said.
+// answer is the server's response.
 type answer struct {
 	rev   int64 // the header's
 	held  bool  // the guards held; true if there are none
@@ -166,30 +163,29 @@ type answer struct {
 	lease int64 // granted
 }
 
-// outcome is what a client knows about its request.
+// outcome is the client's knowledge of whether its request took effect.
 type outcome int
 
 const (
-	// unknown is that of a request that failed in a way that leaves it open
-	// whether it is done, or will yet be.
+	// unknown means that the request failed, but may have taken effect or may still do so.
 	unknown outcome = iota
-	// answered is that of a request that was done, as its answer says.
+	// answered means that the request was executed as its response says.
 	answered
-	// refused is that of a request that surely was not done, nor will be.
+	// refused means that the request had no effect, and never will.
 	refused
 )
 
-// op is a request and what became of it. Its id is in every value that it puts.
+// op is a request and its outcome. Its id is in every value that it puts.
 type op struct {
 	request
 	answer
 	id      int64
 	client  string
 	outcome outcome
-	failure string // of what was not answered
+	failure string // the error, if there was no answer
 
-	// call and ret are when it was sent and when the client knew its outcome,
-	// since the beginning of the session. They are of a monotonic clock.
+	// call is when the request was sent, and ret when its outcome was known. Both are monotonic times
+	// since the start of the session.
 	call, ret time.Duration
 
 	// place is the revision that it made, if the history tells; else 0.
@@ -208,8 +204,8 @@ func (o *op) String() string {
 	}
 }
 
-// changes says that an answered request has made a revision of its own, which
-// is then its header's. Of a revocation the answer does not tell.
+// changes reports whether an answered request made a revision, which is then the one in its header. A
+// revocation's response does not show it.
 func (o *op) changes() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false

@@ -18,8 +18,8 @@ const (
 	// alone is how long a minority is up without the others: long enough for an election.
 	alone = 4 * time.Second
 
-	// electing is how long a majority may take until it answers writes. It is less than a member may
-	// take to start, which is killed after that.
+	// electing is how long a majority may take to answer writes. It is below the start timeout, after
+	// which a member is killed.
 	electing = 40 * time.Second
 
 	// apart is how many requests are answered while some members are away.
@@ -29,8 +29,8 @@ const (
 	slowly = 3
 )
 
-// outageArgs have changes of members follow one another at once. Unless logs are to be short, the
-// state stays in memory, so that a member that is killed loses what it has applied.
+// outageArgs allow membership changes in quick succession. Without shortLogs the state stays in memory, so
+// a killed member loses the entries that it has applied.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
 	if !shortLogs {
@@ -39,8 +39,8 @@ func outageArgs(shortLogs bool) []string {
 	return args
 }
 
-// addMembers adds members at all vacant places, and has all members go down. Where no place is
-// vacant, it removes the oldest members before. Every other time all go down then.
+// addMembers fills all vacant places, and then kills all members. If no place is vacant, it first removes
+// the oldest members, and every other time kills all members at that point too.
 func addMembers(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	shrunk := len(s.vacant()) == 0
@@ -111,8 +111,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 	return s.outage(ctx, nil, s.rounds%2 == 1)
 }
 
-// killAfterChange makes several changes of members, and has members go down right after one was
-// answered: a promotion, a removal or an addition by turns.
+// killAfterChange makes several membership changes, and kills members right after one is answered: a
+// promotion, a removal or an addition in turn.
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
@@ -149,16 +149,15 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal those that went on would soon know all that the others have forgotten.
+	// After a removal, members that continued would soon know everything that the others have forgotten.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns as many members as there are spare places: those that were members longest, and every
-// other time not the leader. Without it, those that stay would elect another, and with a new term they
-// also write what is committed.
+// oldest returns the oldest members, one for each spare place. Every other time it spares the leader,
+// because an election makes the remaining members write their commit index to disk.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -171,7 +170,7 @@ func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	return all[:s.fault.spares], nil
 }
 
-// giveLead has a member lead all groups, unless the lead can not be moved just now.
+// giveLead makes a member lead all groups, unless the leadership cannot be moved now.
 func (s *session) giveLead(ctx context.Context, to *member) error {
 	from, err := s.leader(ctx)
 	if err != nil {
@@ -215,9 +214,9 @@ func (s *session) writeSlowly(ctx context.Context) error {
 	return nil
 }
 
-// outage has all members go down, and come back: first those that were away longest, while the
-// others stay away. Nothing may be answered while a minority is up, and writes must be answered
-// when a majority is. The leader is looked for if it is nil. For together see goDown.
+// outage kills all members and restarts them. Those that were away longest restart first, while the others
+// stay down. No request may be answered while only a minority is up, and writes must succeed with a
+// majority. If leader is nil, outage finds it. See goDown for together.
 func (s *session) outage(ctx context.Context, leader *member, together bool) (err error) {
 	if leader == nil {
 		if leader, err = s.leader(ctx); err != nil {
@@ -271,9 +270,9 @@ func (s *session) outage(ctx context.Context, leader *member, together bool) (er
 	return err
 }
 
-// goDown kills all members, and returns those that are to come back, by the time of their ends.
-// Unless all are killed together, the oldest are killed first, as far as the others can do without
-// them, and the others go on for a while.
+// goDown kills all members, and returns those to restart, in the order of their deaths. Unless together is
+// set, it first kills as many of the oldest as the cluster can spare, and lets the others continue for a
+// while.
 func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]*member, error) {
 	var first, rest []*member
 	for _, m := range s.members {
@@ -316,16 +315,16 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 	return append(first, rest...), err
 }
 
-// starting starts members, and does not wait for them: a minority may not say that it serves. The
-// channel has the outcome when all serve.
+// starting starts members without waiting, because a minority may not report that it is ready. The channel
+// receives the result when all serve.
 func (s *session) starting(ctx context.Context, members ...*member) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- s.restart(ctx, members...) }()
 	return done
 }
 
-// beginChanges has the load pause, two times of three: a member that has nothing to write learns what
-// is committed, and may not write that either.
+// beginChanges pauses the load two times out of three. An idle member learns the commit index, but may
+// fail to write it to disk.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.lull()

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// scene is a made-up session: a store that does everything right, and what its
-// clients and a watcher of all keys say of it. Tests plant faults in that.
+// scene is a made-up session: a correct store, its clients, and a watcher of all keys. Tests plant faults
+// in it.
 type scene struct {
 	history
 	model *model
@@ -33,7 +33,7 @@ func newScene() *scene {
 // tick is how long a request takes; it is done in the middle of that.
 const tick = 2 * time.Millisecond
 
-// do has a request sent, done and answered.
+// do sends, executes and answers a request.
 func (s *scene) do(q request) *op {
 	o := &op{request: q, id: int64(len(s.ops) + 1), client: "a client", call: s.now, ret: s.now + tick, outcome: answered}
 	s.now += 2 * tick
@@ -49,7 +49,7 @@ func (s *scene) do(q request) *op {
 	return o
 }
 
-// execute has the store do a request, now.
+// execute runs a request in the store.
 func (s *scene) execute(o *op) {
 	if o.grant {
 		s.lease++
@@ -108,8 +108,7 @@ func swapping(key string, mod int64) request {
 	}
 }
 
-// lose takes revisions out of the truth and the watcher's account: nobody
-// ever hears of them again.
+// lose removes revisions from the truth and from the watcher's log.
 func (s *scene) lose(rev int64) {
 	s.truth.revs = slices.DeleteFunc(s.truth.revs, func(r int64) bool { return r == rev })
 	delete(s.truth.at, rev)
@@ -121,15 +120,14 @@ func (s *scene) of(rev int64) int {
 	return slices.IndexFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// late has a request return with its outcome unknown.
+// late makes a request return with an unknown outcome.
 func late(o *op) *op {
 	o.outcome, o.failure, o.answer = unknown, "deadline exceeded", answer{}
 	return o
 }
 
-// Every fault that this package is there to find is found in a history that has
-// it, and nothing is found in those that have none. Porcupine has no part in
-// watches, nor in what is not wrong with any order of requests.
+// The checkers find each planted fault, and report nothing for correct histories. Porcupine does not check
+// watches, and finds only faults that no order of requests explains.
 func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
@@ -475,7 +473,7 @@ func TestPlanted(t *testing.T) {
 	}
 }
 
-// split has revision 2 told in two responses.
+// split delivers revision 2 in two responses.
 func (s *scene) split(fragment bool) {
 	i := s.of(2)
 	d := s.watch.deliveries[i]
@@ -523,8 +521,7 @@ func crowd(random *rand.Rand, n int) *scene {
 	return s
 }
 
-// What a right store does under many clients is found right, by both, in one
-// window or in many.
+// Both checkers accept a correct store with many clients, in one window or in many.
 func TestCrowd(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -539,8 +536,7 @@ func TestCrowd(t *testing.T) {
 	}
 }
 
-// A fault anywhere in such a crowd is found, and where it is one of order, by
-// porcupine too.
+// The judge finds a fault anywhere in a crowd. Porcupine finds it too if it is a fault of order.
 func TestPlantedInCrowd(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {
@@ -634,7 +630,7 @@ func (s *scene) someDelivery(random *rand.Rand) int {
 	}
 }
 
-// Porcupine comes to an end with as many requests as it is ever given.
+// Porcupine finishes on a window of the largest size.
 func TestWindow(t *testing.T) {
 	s := crowd(rand.New(rand.NewPCG(1, 2)), 2*windowOps)
 	var v verdict

@@ -14,12 +14,10 @@ import (
 )
 
 const (
-	// windowOps is how many requests porcupine is given at a time. It needs
-	// memory by the square of them.
+	// windowOps is the number of requests in one search. Porcupine's memory grows with its square.
 	windowOps = 10_000
 
-	// porcupineTimeout is never reached by a history of that size, and if it
-	// were that would be a failure.
+	// porcupineTimeout is ample for one window. Reaching it is a failure.
 	porcupineTimeout = time.Minute
 )
 
@@ -54,9 +52,8 @@ func (l *line) attached(lease int64) []stored {
 	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
 }
 
-// order finds the places, sorted. Those of unknown outcome that are not in the
-// history are left out: nothing can be said of them. So are reads that do not
-// claim to be linearizable.
+// order returns the requests sorted by their places. It leaves out serializable reads, and requests of
+// unknown outcome that are not in the history.
 func order(h *history) []placed {
 	var all []placed
 	changes := []int64{firstRevision - 1}
@@ -93,12 +90,10 @@ func order(h *history) []placed {
 	return all
 }
 
-// linearize has porcupine search for an order of all requests that is one of
-// real time, in which each answers what the store would. The whole store is one
-// object; revisions keep the search short: a change can be done only on the
-// revision before its own, and a read only at its header's. It is done in
-// windows of revisions, each of which begins with the state that the one
-// before must end with.
+// linearize uses porcupine to search for an order of all requests that agrees with real time and with the
+// model. The whole store is one object. Revisions keep the search short: a change applies only to the
+// revision before its own, and a read only to the one in its header. The search runs in windows of
+// revisions. Each window starts with the state in which the previous one must end.
 //
 // REQUIRES: places are known; see pass.
 func linearize(v *verdict, h *history, m *model, window int) (windows int) {
@@ -131,8 +126,7 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	}
 }
 
-// operations are a window's requests, and one behind all of them that looks at
-// what there is in the end.
+// operations returns a window's requests, and a last one that reads the final state.
 func operations(all []placed, end int64, last past) []porcupine.Operation {
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
@@ -153,9 +147,8 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 
 // storeModel is the store, from a state on.
 func storeModel(all []placed, begin past) porcupine.Model {
-	// A change comes only when all reads of the revision before have come: it
-	// would be too late for them later. That is no restriction of what can be
-	// found, and keeps the search from trying what must fail.
+	// A change must follow all reads of the previous revision, which could not succeed later. This
+	// excludes no valid order, and prunes the search.
 	reads := map[int64]int{}
 	for _, p := range all {
 		if !p.change {
@@ -189,7 +182,7 @@ func storeModel(all []placed, begin past) porcupine.Model {
 	}
 }
 
-// change has a request make its revision.
+// change applies a request that made a revision.
 func (l *line) change(p *placed) (bool, any) {
 	x := execute(l, &p.request, p.rev)
 	if len(x.events) == 0 || !p.agrees(x) {
@@ -202,7 +195,7 @@ func (l *line) change(p *placed) (bool, any) {
 	return true, next
 }
 
-// read has a request look.
+// read checks a request that changed nothing.
 func (l *line) read(p *placed) (bool, any) {
 	if p.rev != l.rev {
 		return false, nil
@@ -213,7 +206,7 @@ func (l *line) read(p *placed) (bool, any) {
 			at = at.parent
 		}
 	}
-	// What is older than the window is left to the judge.
+	// The judge checks reads of revisions before the window.
 	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
 		return false, nil
 	}
@@ -222,8 +215,7 @@ func (l *line) read(p *placed) (bool, any) {
 	return true, &next
 }
 
-// agrees says that a request's answer, if there was one, is that of an
-// execution.
+// agrees reports whether a request's response, if it has one, matches an execution.
 func (p *placed) agrees(x execution) bool {
 	if p.outcome != answered || p.revoke != 0 {
 		return true

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// recorder keeps what all clients asked for and were told, and their time.
+// recorder keeps all requests and responses, with their times.
 type recorder struct {
 	clk   clock.Clock
 	start time.Time
@@ -17,7 +17,7 @@ type recorder struct {
 
 	mu  sync.Mutex
 	ops []*op // guarded by mu; the fields of an op are its client's until it returns
-	// failures counts, by their text, what came instead of answers.
+	// failures counts errors by their text.
 	failures map[string]int // guarded by mu
 	answers  int            // guarded by mu
 	reached  chan struct{}  // closed when there are so many answers as atLeast; guarded by mu
@@ -33,7 +33,7 @@ func newRecorder(clk clock.Clock) *recorder {
 // now is the time since the session began.
 func (r *recorder) now() time.Duration { return r.clk.Since(r.start) }
 
-// lull has workers send nothing more until goOn is called.
+// lull pauses the workers until goOn is called.
 func (r *recorder) lull() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -68,7 +68,7 @@ func (r *recorder) await(stop <-chan struct{}) bool {
 	}
 }
 
-// begin notes that a request is sent. What it puts is given its id.
+// begin records that a request is sent, and adds its id to the values that it puts.
 func (r *recorder) begin(client string, q request) *op {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -83,7 +83,7 @@ func (r *recorder) begin(client string, q request) *op {
 	return o
 }
 
-// end notes that a client knows what it will ever know.
+// end records a request's final outcome.
 func (r *recorder) end(o *op) {
 	ret := r.now()
 	r.mu.Lock()

@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// row is what there is to say of one program under one fault.
+// row holds the results of one program under one fault.
 type row struct {
 	fault, program string
 	since          string
 	members        int
-	failed         bool // not for violations only
+	failed         bool // also for other reasons than violations
 	duration       time.Duration
 	faults         int
 	ops            int
@@ -89,7 +89,7 @@ func report(w io.Writer, rows []row) {
 	reportStages(w, rows)
 }
 
-// reportStages prints how often what went wrong in the middle of what.
+// reportStages prints how often each interruption hit each stage.
 func reportStages(w io.Writer, rows []row) {
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return len(r.stages) == 0 })
 	if len(rows) == 0 {

@@ -19,9 +19,8 @@ import (
 )
 
 const (
-	// patience is how long anything may take that must happen in the end: a
-	// write after a fault, a member that comes back, a watch that catches up.
-	// Beyond it lies a violation.
+	// patience bounds everything that must happen eventually: a write after a fault, a restart, a watch
+	// that catches up. Exceeding it is a violation.
 	patience = 60 * time.Second
 
 	workersPerMember = 2 // bound to it
@@ -29,8 +28,7 @@ const (
 
 	probeInterval = 10 * time.Millisecond
 
-	// hashes is at how many revisions, besides the last, the members' sums are
-	// compared.
+	// hashes is the number of revisions, besides the last, at which the members' hashes are compared.
 	hashes = 5
 )
 
@@ -69,7 +67,7 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	t.Helper()
 	var args []string
 	if f.calm {
-		args = append(args, "--election-timeout=10000") // A busy machine is no fault either.
+		args = append(args, "--election-timeout=10000") // A busy machine must not cause an election.
 	}
 	if f.outages {
 		args = append(args, outageArgs(*shortFlag)...)
@@ -89,8 +87,7 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	return s
 }
 
-// play has workers and watchers at work while faults are made for at least a
-// duration, and at least once.
+// play runs workers and watchers, and repeats the fault for at least duration, and at least once.
 func (s *session) play(ctx context.Context, duration time.Duration, seed uint64) error {
 	watching, stopWatching := context.WithCancel(ctx)
 	defer func() { stopWatching(); s.running.Wait() }()
@@ -106,9 +103,9 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 		workers.Go(func() { w.run(working, stop) })
 	}
 	err := s.await(ctx, warm)
-	// Some faults have variants; where it is made but once, it is any of them.
+	// A fault that is made only once takes a random variant.
 	first := s.random.IntN(6)
-	// A stage may be over before anything has gone wrong in it: there are more rounds then.
+	// A stage may end before its interruption begins. Then more rounds follow.
 	const most = 6
 	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < most && len(s.unreached()) > 0); n++ {
 		s.rounds++
@@ -174,7 +171,7 @@ func (s *session) add(l *watchLog) {
 	s.logs = append(s.logs, l)
 }
 
-// newest is the newest revision that a watcher was told.
+// newest returns the newest revision that a watcher has received.
 func (s *session) newest() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -253,8 +250,8 @@ func (s *session) nextWrite(ctx context.Context, since time.Duration) error {
 	return err
 }
 
-// write has a write sent every few milliseconds, to one member after another, until one is
-// answered, and returns when that was.
+// write sends a write every few milliseconds, to each member in turn, until one is answered. It returns
+// the time of that answer.
 func (s *session) write(ctx context.Context) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	began := s.recorder.now()
@@ -315,8 +312,8 @@ func (s *session) serves(ctx context.Context, m *member) (ended bool, err error)
 	return err != nil && m.ended(), err
 }
 
-// finish makes a last change, which all watchers must be told, and has
-// everybody say what there is.
+// finish makes a last change, which all watchers must receive, and reads the whole store through every
+// member.
 func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	c := &client{name: "the last client", recorder: s.recorder, library: s.all}
 	last := request{txn: true, then: []step{{verb: put, key: numbered(prefixes[0], 0)}}}
@@ -354,7 +351,7 @@ func (s *session) lookAround(ctx context.Context, c *client) error {
 		if _, err := own.must(ctx, look); err != nil {
 			return err
 		}
-		// What this member itself has, without asking the others.
+		// Read the member's own state, without asking the others.
 		local := look
 		local.serializable = true
 		if _, err := own.must(ctx, local); err != nil {
@@ -365,8 +362,8 @@ func (s *session) lookAround(ctx context.Context, c *client) error {
 	return err
 }
 
-// history collects what there is to judge. It begins again if a request whose
-// outcome was unknown has been done meanwhile.
+// history collects the history to judge. It starts over if a request of unknown outcome takes effect
+// meanwhile.
 func (s *session) history(ctx context.Context) (*history, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -414,7 +411,7 @@ func (s *session) revision(ctx context.Context) (int64, error) {
 	return r.Header.Revision, nil
 }
 
-// sameTruth holds one member's history against another's.
+// sameTruth compares two members' histories.
 func (s *session) sameTruth(m *member, want, got *truth) {
 	for _, rev := range want.revs {
 		if a, b := want.at[rev], got.at[rev]; !slices.Equal(a, b) {
@@ -427,7 +424,7 @@ func (s *session) sameTruth(m *member, want, got *truth) {
 	}
 }
 
-// sameHash compares the members' own sums over everything.
+// sameHash compares the members' HashKV.
 func (s *session) sameHash(ctx context.Context, rev int64) {
 	var first *pb.HashKVResponse
 	for _, m := range s.members {
@@ -444,8 +441,7 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth reads the history by a watch, behind what is known of it because it
-// is compacted.
+// readTruth reads the history with a watch. t holds the compacted part, and the watch starts after it.
 func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

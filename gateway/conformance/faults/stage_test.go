@@ -21,19 +21,18 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// stage is something that a cluster seldom goes through, and in the middle of
-// which something else goes wrong.
+// stage is a rare operation of a cluster, which the test interrupts.
 type stage struct {
 	name string
-	// who goes through it, or is asked for it.
+	// who is the member that goes through the stage, or is asked to run it.
 	who *member
-	// do goes through it. It is done again if it fails, and must bear that.
+	// do runs the stage. It is repeated if it fails, and must tolerate that.
 	do func(context.Context) error
-	// under returns when it is seen to be under way. nil is at once.
+	// under returns once the stage is under way. If it is nil, the stage is under way at once.
 	under func(context.Context) error
 }
 
-// spot is a stage and what went wrong in it.
+// spot is a stage and an interruption of it.
 type spot struct{ stage, interruption string }
 
 const (
@@ -43,8 +42,7 @@ const (
 	longestSpan = time.Second
 )
 
-// disturb goes through a stage and has something go wrong in the middle of it:
-// what has gone wrong there least often.
+// disturb runs a stage, and interrupts it in the way that has hit it least often.
 func (s *session) disturb(ctx context.Context, st *stage) error {
 	who, i := st.who, s.rarest(st.name)
 	if i.leader {
@@ -73,7 +71,7 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	}
 	since := s.recorder.now()
 	if err := <-over; err != nil {
-		// Who had no room may have ended since.
+		// A member with a full disk may have exited since.
 		again := func(ctx context.Context) error {
 			if err := s.ensure(ctx, st.who); err != nil {
 				return err
@@ -103,8 +101,8 @@ func (s *session) revive(ctx context.Context, m *member) {
 	}
 }
 
-// meet begins an interruption in the middle of a stage. Where that is, is found by
-// trying: sooner when the stage was over by then, later when it was not.
+// meet starts an interruption in the middle of a stage. It finds the middle by trial: it starts earlier
+// next time if the stage had ended, and later if not.
 func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.under != nil {
@@ -137,7 +135,7 @@ func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *mem
 	return nil
 }
 
-// rarest is what went wrong least often in a stage. Of several it is any.
+// rarest returns an interruption that has hit a stage least often.
 func (s *session) rarest(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
@@ -156,8 +154,8 @@ func (s *session) stages() []string {
 	})
 }
 
-// unreached are the stages of this session in which nothing went wrong; and,
-// where there was time for it, what did not go wrong in one.
+// unreached returns the stages that no interruption has hit. If the run was long enough, it also returns
+// the interruptions that missed a stage.
 func (s *session) unreached() []string {
 	var all []string
 	if s.fault.outages && s.behind == 0 && s.target == server.Pebbledash && !*shortFlag {
@@ -181,9 +179,9 @@ func (s *session) unreached() []string {
 	return all
 }
 
-// outrun keeps a member away until the others have truncated what it would need of
-// core's log, or etcd's, and returns what brings it back. It is cut off, stopped or
-// killed by turns.
+// outrun keeps a member away until the others have truncated the entries that it lacks in core's log, or
+// etcd's. It returns a function that brings the member back. The member is cut off, paused or killed, in
+// turn.
 func (s *session) outrun(ctx context.Context, m *member, n int) (back func(context.Context) error, err error) {
 	lacks, err := s.lacking(ctx, m)
 	if err != nil {
@@ -206,12 +204,12 @@ func (s *session) outrun(ctx context.Context, m *member, n int) (back func(conte
 	if err := s.repeat(waiting, lacks); err != nil {
 		return nil, errors.Join(err, back(ctx))
 	}
-	// What others have sent meanwhile would bring it up to date.
+	// Messages that others have sent meanwhile would bring it up to date.
 	return back, s.sever(m.node)
 }
 
-// stall pauses a member that is sent nothing more: its connections would keep it for
-// when it goes on, and new ones do not come about without it.
+// stall pauses a member and makes sure that it receives nothing more. Open connections would buffer
+// messages until it resumes, and new ones cannot be made while it is paused.
 func (s *session) stall(m *member) error {
 	if err := s.pause(m); err != nil {
 		return err
@@ -222,8 +220,8 @@ func (s *session) stall(m *member) error {
 // soon is how many entries a member may still be sent before it is away.
 const soon = 30
 
-// lacking returns what is an error until all others have truncated what a member
-// would need if it went away now: any of them may lead when it is back.
+// lacking returns a function that fails until all other members have truncated the entries that m would
+// need if it left now. Any of them may lead when m is back.
 func (s *session) lacking(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// It says when it truncates, and up to where it was before at the first time.
@@ -259,11 +257,11 @@ func (s *session) lacking(ctx context.Context, m *member) (func(context.Context)
 	}, nil
 }
 
-// calmRestores are how many restores go before one in which something goes wrong:
-// what is wrong with restores themselves shows only once in many.
+// calmRestores is the number of undisturbed restores before a disturbed one. Bugs of the restore itself
+// show only once in many.
 const calmRestores = 4
 
-// inRestore has a follower restored again and again.
+// inRestore repeatedly restores a follower.
 func inRestore(ctx context.Context, s *session, n int) error {
 	m, err := s.follower(ctx, n)
 	if err != nil {
@@ -312,12 +310,12 @@ func (s *session) restoring(name string, m *member, back func(context.Context) e
 	}
 }
 
-// closeClients are how many clients read what a member itself has while it is restored,
-// one key after the other, for the moment in which rows are replaced is short; and write
-// while one is away, so that this need not be long.
+// closeClients is the number of clients that keep reading a member's own state during a restore, to catch
+// the short moment in which rows are replaced. They also write while a member is away, so that the logs
+// are truncated soon.
 const closeClients = 8
 
-// closely has them send requests to some members, without a pause, until ctx ends.
+// closely keeps the close clients sending requests to some members until ctx ends.
 func (s *session) closely(ctx context.Context, members []*member, ask func(key string) request) *sync.WaitGroup {
 	clients := &sync.WaitGroup{}
 	for i := range closeClients {
@@ -365,7 +363,7 @@ func (s *session) caughtUp(ctx context.Context, m *member) error {
 	return nil
 }
 
-// inStart has a member started, and then stopped.
+// inStart starts a member and then stops it.
 func inStart(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -409,8 +407,7 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange has a member replaced: its URL is updated, it is removed, another is
-// added as a learner, started and promoted.
+// inChange replaces a member: it updates its URL, removes it, and adds, starts and promotes a learner.
 func inChange(ctx context.Context, s *session, n int) error {
 	old, err := s.someone(ctx, n+1)
 	if err != nil {
@@ -421,7 +418,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	id, urls := r.Header.MemberId, []string{s.peerURL(old)}
-	// Whoever is asked may be who is struck: the next attempt is another's.
+	// The interruption may hit the member that is asked, so each attempt asks another.
 	others, attempt := s.others(old), 0
 	change := func(name, done string, do func(context.Context, pb.ClusterClient) error) error {
 		return s.disturb(ctx, &stage{name: name, who: others[n%len(others)], do: func(ctx context.Context) error {
@@ -473,7 +470,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 	})
 }
 
-// inCopy has the history compacted, and the store copied in the ways there are.
+// inCopy compacts the history, and takes snapshots and backups.
 func inCopy(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -499,8 +496,7 @@ func inCopy(ctx context.Context, s *session, n int) error {
 	return nil
 }
 
-// compact compacts through a member, and returns when that has deleted what is
-// of no more use.
+// compact compacts through a member, and returns when that member has deleted the old versions.
 func (s *session) compact(ctx context.Context, m *member, at int64) error {
 	_, err := pb.NewKVClient(m.lib.ActiveConnection()).Compact(ctx, &pb.CompactionRequest{Revision: at, Physical: true})
 	if err != nil && strings.Contains(err.Error(), compactedText) {
@@ -561,11 +557,12 @@ func (s *session) verifyBackups(ctx context.Context) {
 	}
 }
 
-// margin is how many revisions are never compacted: who reads what is old finds it.
+// margin is the number of recent revisions that are never compacted, so that reads of old revisions
+// succeed.
 const margin = 400
 
-// dispensable waits until there is something to compact, and returns up to where
-// every watcher that lasts was told everything.
+// dispensable waits until there is something to compact. It returns the revision that all lasting watchers
+// have reached.
 func (s *session) dispensable(ctx context.Context) (int64, error) {
 	for {
 		at := s.told() - margin
@@ -578,7 +575,7 @@ func (s *session) dispensable(ctx context.Context) (int64, error) {
 	}
 }
 
-// told is up to where all watchers that last were told everything.
+// told returns the revision that all lasting watchers have reached.
 func (s *session) told() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

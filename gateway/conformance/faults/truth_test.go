@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// truth is what the whole history turned out to be: the events of every
-// revision, as a watch of everything told them when all was over.
+// truth is the final history: the events of every revision, as a watch of all keys delivered them at the
+// end.
 type truth struct {
 	revs []int64 // increasing
 	at   map[int64][]told
@@ -31,8 +31,7 @@ func (t *truth) last() int64 {
 	return t.revs[len(t.revs)-1]
 }
 
-// in is what a watch of a range must be told, of revisions from one to
-// another.
+// in returns the events that a watch of a range must receive between two revisions.
 func (t *truth) in(key, end string, from, to int64) []told {
 	var events []told
 	i, _ := slices.BinarySearch(t.revs, from)

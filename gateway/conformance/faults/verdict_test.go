@@ -31,7 +31,7 @@ func (v *verdict) violations() (int, []string) {
 
 const maxDifferences = 3
 
-// difference says where two lists part.
+// difference describes the first difference of two lists.
 func difference[T comparable](want, got []T, show func(T) string) string {
 	s := fmt.Sprintf("%d, want %d", len(got), len(want))
 	shown := 0

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// askInterval is how often watchers ask how far they are.
+	// askInterval is how often watchers request progress.
 	askInterval = 150 * time.Millisecond
 	// reopenPause is how long a watcher waits before it opens a stream again.
 	reopenPause = 30 * time.Millisecond
@@ -29,8 +29,7 @@ type stream struct {
 	logs     []*watchLog
 	// ask is whether it asks for progress.
 	ask bool
-	// leader is whether the member shall cut it off when it has no leader, as
-	// kube-apiserver wants it.
+	// leader is set if the member must end the stream when it has no leader, as kube-apiserver requests.
 	leader bool
 	// life is how long a stream is kept; 0 is for ever.
 	life time.Duration
@@ -79,8 +78,8 @@ func (s *stream) once(ctx context.Context) {
 	}
 }
 
-// tooLate checks that one of some watches, of which one was cancelled because a
-// revision is compacted, may have asked for something before that.
+// tooLate checks a cancellation for compaction: at least one of the watches must have needed a compacted
+// revision.
 func (v *verdict) tooLate(r *recorder, logs []*watchLog, compacted int64) {
 	asked := r.compacting.Load()
 	for _, l := range logs {
@@ -106,7 +105,7 @@ func (s *stream) askForProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	}
 }
 
-// take notes a response, and says whether the stream goes on.
+// take records a response, and reports whether the stream continues.
 func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	now := s.recorder.now()
 	if r.Canceled {
@@ -138,9 +137,8 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	return true
 }
 
-// watchLibrary watches by client/v3, which goes on by itself when a stream
-// breaks. It is cut off by a member that has no leader, and begins anew where
-// it was, as kube-apiserver does.
+// watchLibrary watches with client/v3, which resumes a broken stream by itself. If a member without a
+// leader ends the watch, watchLibrary starts a new one where it was, as kube-apiserver does.
 func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv3.Client, l *watchLog, leader bool) {
 	for ctx.Err() == nil {
 		once, cancel := context.WithCancel(ctx)
@@ -172,15 +170,15 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 	}
 }
 
-// roamer begins watches of old revisions again and again, and of "from now on",
-// and ends each when it has come to what was new when it began.
+// roamer keeps starting watches at old revisions and at the current one. It ends each when it reaches the
+// revision that was newest at its start.
 type roamer struct {
 	*verdict
 	name     string
 	recorder *recorder
 	conn     *grpc.ClientConn
 	random   *rand.Rand
-	newest   func() int64 // that anybody was told
+	newest   func() int64 // the newest revision that any client has seen
 	add      func(*watchLog)
 }
 

@@ -2,7 +2,7 @@ package faults
 
 import "slices"
 
-// watchJudge holds what a watcher was told against the truth:
+// watchJudge checks a watcher's deliveries against the truth:
 //
 //   - ordered: revisions come in order, and the events of one as its request
 //     made them;
@@ -28,8 +28,7 @@ type watchJudge struct {
 	begun  bool     // next is known
 }
 
-// passWatch checks a watcher, who has been waited for until it was told a
-// revision, and returns how many events it was rightly told.
+// passWatch checks a watcher that has reached revision until. It returns the number of correct events.
 func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 	j := &watchJudge{verdict: v, watchLog: w, truth: t, model: m}
 	for _, d := range w.deliveries {
@@ -43,8 +42,7 @@ func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 	return j.right
 }
 
-// delivery checks what comes next. After the first that is wrong there is no
-// use in going on.
+// delivery checks the next delivery. Checking stops at the first wrong one.
 func (j *watchJudge) delivery(d delivery) bool {
 	if d.rev > j.truth.last() && d.kind != opened {
 		j.violation("%s is told revision %d at %v; the history ends at %d", j.name, d.rev, d.at, j.truth.last())

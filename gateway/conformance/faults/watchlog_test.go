@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// kind is what a watcher was told.
+// kind is the kind of a delivery.
 type kind int
 
 const (
@@ -22,7 +22,7 @@ const (
 	progress
 )
 
-// delivery is something that a watcher was told.
+// delivery is one response to a watcher.
 type delivery struct {
 	at       time.Duration
 	kind     kind
@@ -32,7 +32,7 @@ type delivery struct {
 	prev     []stored // of each event, the zero handle for none; nil if there are none at all
 }
 
-// watchLog is what a watcher asked for and was told.
+// watchLog records a watcher's requests and deliveries.
 type watchLog struct {
 	name     string
 	key, end string
@@ -54,7 +54,7 @@ func newWatchLog(name, key, end string, start int64) *watchLog {
 	return &watchLog{name: name, key: key, end: end, next: start, advanced: make(chan struct{}, 1)}
 }
 
-// at is where a watcher has to go on.
+// at returns the revision at which the watcher must resume.
 func (w *watchLog) at() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -69,8 +69,7 @@ func (w *watchLog) open(at time.Duration) int64 {
 	return w.next
 }
 
-// take notes a response. It does what a client does to know where to go on, and
-// judges nothing.
+// take records a response. Like a client, it tracks where to resume, and it checks nothing.
 func (w *watchLog) take(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -87,7 +86,7 @@ func (w *watchLog) take(d delivery) {
 	}
 }
 
-// told is a response as a delivery.
+// deliveryOf converts a response.
 func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Event) delivery {
 	d := delivery{at: at, kind: events, rev: header, fragment: fragment}
 	if len(all) == 0 {
@@ -105,7 +104,7 @@ func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Eve
 	return d
 }
 
-// wait waits until a watcher has been told everything up to a revision.
+// wait waits until a watcher has received everything up to a revision.
 func (w *watchLog) wait(ctx context.Context, rev int64) error {
 	for w.at() <= rev {
 		select {
@@ -117,7 +116,7 @@ func (w *watchLog) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// request is what the watcher sends.
+// request returns the watcher's create request.
 func (w *watchLog) request(id, start int64) *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
 		Key: []byte(w.key), RangeEnd: []byte(w.end), StartRevision: start,
@@ -140,11 +139,10 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth is what the watcher was told up to a revision, for no member can tell
-// it any more when that is compacted. What is told twice or out of order is left
-// out here, and found by passWatch.
+// truth returns the watcher's events up to a revision, which no member has any more after a compaction. It
+// skips duplicates and events out of order; passWatch reports those.
 //
-// REQUIRES: it watches everything, not in fragments, and is told more than that.
+// REQUIRES: it watches all keys, without fragments, and has received more than upTo.
 func (w *watchLog) truth(upTo int64) *truth {
 	t := newTruth()
 	for _, d := range w.deliveries {

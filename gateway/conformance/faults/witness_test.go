@@ -18,8 +18,7 @@ import (
 	"time"
 )
 
-// What the programs log when a group, or all of an etcd, takes a snapshot of
-// another member in place of what it had, and when it has it.
+// The log lines with which the programs begin and end a restore from another member's snapshot.
 var (
 	takingLines = [][]byte{[]byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
@@ -30,7 +29,7 @@ var (
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
 )
 
-// witness knows a member by what its processes write.
+// witness follows a member's log.
 type witness struct {
 	mu        sync.Mutex
 	taking    map[string]uint64 // the groups that are being restored, and the index that they come to; guarded by mu
@@ -69,7 +68,7 @@ func indexIn(line []byte) uint64 {
 	return index
 }
 
-// line is told every line.
+// line receives each log line.
 func (w *witness) line(line []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -100,7 +99,7 @@ func (w *witness) started() {
 	clear(w.taking)
 }
 
-// await waits until something is true, which is asked with mu held.
+// await waits until is returns true. It calls is with mu held.
 func (w *witness) await(ctx context.Context, is func() bool) error {
 	for {
 		w.mu.Lock()
@@ -124,8 +123,8 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending are the groups that are being restored. Those are among them whose
-// snapshot was of no more use when it had come.
+// pending returns the groups that are being restored, including those whose snapshot was obsolete when it
+// arrived.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,7 +137,7 @@ func (w *witness) count(what func() int) int {
 	return what()
 }
 
-// The metrics of Pebbledash's groups that are looked at.
+// The metrics of Pebbledash's groups that the tests read.
 const (
 	core = "core" // a group
 
@@ -184,7 +183,7 @@ func (c *cluster) groupMetrics(ctx context.Context, m *member) (map[string]map[s
 	return all, nil
 }
 
-// positions tells where each member's groups are, for who looks for the cause of a failure.
+// positions describes the state of each member's groups, to help explain a failure.
 func (c *cluster) positions(ctx context.Context) string {
 	var b strings.Builder
 	for _, m := range c.members {
@@ -219,17 +218,16 @@ func (c *cluster) keepLogs(t *testing.T) {
 	}
 }
 
-// trims counts how often the members' logs were truncated, as far as somebody has
-// looked before they were killed.
+// trims counts the truncations of the members' logs, up to the last sample before each kill.
 type trims struct {
 	last  map[string]float64 // by member and group
 	count int
 }
 
-// sampleInterval is how often it is looked how often logs were truncated.
+// sampleInterval is how often the truncation counters are read.
 const sampleInterval = 500 * time.Millisecond
 
-// countTruncations looks now and then until ctx ends.
+// countTruncations samples the counters until ctx ends.
 func (s *session) countTruncations(ctx context.Context) {
 	s.trims.last = map[string]float64{}
 	for ctx.Err() == nil {
@@ -242,7 +240,7 @@ func (s *session) countTruncations(ctx context.Context) {
 				key := m.name + group
 				if n >= s.trims.last[key] {
 					s.trims.count += int(n - s.trims.last[key])
-				} else { // It counts anew since it was started.
+				} else { // The counter was reset by a restart.
 					s.trims.count += int(n)
 				}
 				s.trims.last[key] = n
@@ -264,7 +262,7 @@ func (s *session) truncations() int {
 	return n
 }
 
-// restores are those that have come to their end.
+// restores returns the number of completed restores.
 func (s *session) restores() (n int) {
 	for _, m := range s.members {
 		n += m.witness.count(func() int { return m.witness.restored })
