@@ -12,11 +12,9 @@ import (
 // maxDepth is deeper than any tree of a file that fits on a disk.
 const maxDepth = 40
 
-// Check looks through a file of size bytes, what is behind its pages included, and
-// returns an error if bbolt could stumble over it: a page that is not there, is of
-// another kind, or is met twice, an element that reaches out of its page, keys that
-// are not in order. bbolt's own check takes the file's word for how long a page is.
-// It holds a bit for each page.
+// Check returns an error if a file of size bytes could make bbolt fail. It detects pages that are
+// missing, of the wrong kind or referenced twice, elements that exceed their page, and unsorted
+// keys. bbolt's own check trusts the lengths in the file. Check uses one bit of memory per page.
 func Check(r io.ReaderAt, size int64) error {
 	c := checker{r: r}
 	root, err := c.meta(size)
@@ -37,8 +35,8 @@ type checker struct {
 	seen     []uint64
 }
 
-// meta finds the root and how many pages there are. That page 0 is right is enough to
-// know the size of pages, of which page 1 depends; so is page 1 for the usual sizes.
+// meta finds the root and the page count. The offset of page 1 depends on the page size, so it
+// tries all usual sizes, in case page 0 is damaged.
 func (c *checker) meta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
@@ -70,7 +68,7 @@ func (c *checker) meta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take notes that a page is met, with those that continue it, and returns its bytes.
+// take marks a page and its overflow pages as seen, and returns their bytes.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is not there", id)
@@ -90,7 +88,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 		c.seen[p/64] |= 1 << (p % 64)
 	}
 	for more > 0 {
-		// What no element reaches to need not be read: it may be a lot.
+		// Read only as far as the elements reach, because the overflow may be huge.
 		reach := min(reachOf(b), (1+more)*c.pageSize)
 		if reach <= uint64(len(b)) {
 			break
@@ -103,8 +101,8 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	return b, nil
 }
 
-// reachOf returns up to where a page's elements reach, those that b has; to the end of
-// the elements at least.
+// reachOf returns the end of the data that the elements in b refer to, and at least the end of the
+// element headers.
 func reachOf(b []byte) uint64 {
 	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
 	end := headerLen + count*elementLen
@@ -116,8 +114,8 @@ func reachOf(b []byte) uint64 {
 	return reach
 }
 
-// element says where an element has its key, from its own place, and how long it and
-// the value behind it are.
+// element returns the offset of an element's key, relative to the element, and the lengths of its
+// key and value.
 func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	if kind == kindLeaf {
 		return binary.LittleEndian.Uint32(e[4:]), binary.LittleEndian.Uint32(e[8:]), binary.LittleEndian.Uint32(e[12:])
@@ -125,8 +123,8 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	return binary.LittleEndian.Uint32(e), binary.LittleEndian.Uint32(e[4:]), 0
 }
 
-// page looks through the tree below a page. buckets says that it is that of the
-// buckets, first which key the page was named by.
+// page checks the tree below a page. buckets is set for the tree of buckets, and first is the key
+// under which the parent refers to the page.
 func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 	b, err := c.take(id)
 	if err == nil && depth > maxDepth {
@@ -138,7 +136,7 @@ func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 	return c.elements(fmt.Sprintf("page %d", id), b, depth, buckets, first)
 }
 
-// elements looks through the elements of a page, one of its own or one within a value.
+// elements checks the elements of a page, which may be inline in a value.
 func (c *checker) elements(name string, b []byte, depth int, buckets bool, first []byte) error {
 	if len(b) < headerLen {
 		return fmt.Errorf("%s: it has %d bytes", name, len(b))
@@ -176,7 +174,7 @@ func (c *checker) elements(name string, b []byte, depth int, buckets bool, first
 	return nil
 }
 
-// bucket looks through a bucket, whose page is in the value if it is small.
+// bucket checks a bucket. A small bucket's page is inline in the value.
 func (c *checker) bucket(value []byte, depth int, allowed bool) error {
 	if len(value) < 16 || !allowed {
 		return fmt.Errorf("a bucket of %d bytes", len(value))

@@ -10,7 +10,7 @@ import (
 	"math"
 )
 
-// PageSize is that of the files.
+// PageSize is the page size of the written files.
 const PageSize = 4096
 
 const (
@@ -31,32 +31,31 @@ const (
 	freelistPage = 2
 	firstPage    = 3
 
-	// maxKey and maxValue are bbolt's.
+	// maxKey and maxValue are bbolt's limits.
 	maxKey   = 32768
 	maxValue = math.MaxInt32 - 2
-	// minBranch is how many elements a branch is written with at least; a page is
-	// held back until there is one more.
+	// minBranch is the minimum number of elements of a branch. A page is held back until it has one
+	// more.
 	minBranch = 2
 
-	// maxWaste is the part of a leaf's pages that may be left empty when it is
-	// written; but for the last of a tree, which has what there is.
+	// At most 1/maxWaste of a leaf's pages is empty, except in the last leaf of a tree.
 	maxWaste = 16
 )
 
-// Layout is what Plan has found out. The tree of the names begins at page names; what
-// was planned for rows and is not needed lies before it.
+// Layout is the result of Plan. The tree of bucket names begins at page names, after any unused
+// pages.
 type Layout struct{ root, names, pages uint64 }
 
 // Size returns the length of the file.
 func (l Layout) Size() int64 { return int64(l.pages) * PageSize }
 
-// Plan finds out how a file is laid out, of which fill gives the rows.
+// Plan computes the layout of a file whose rows fill produces.
 func Plan(fill func(*Writer) error) (Layout, error) {
 	w := &Writer{next: firstPage}
 	return w.run(fill)
 }
 
-// Write writes the file to out. fill must give the same rows as to Plan.
+// Write writes the file to out. fill must produce the same rows as for Plan.
 func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
 	w := &Writer{out: out, next: firstPage, planned: l.names}
 	for i := range uint64(2) {
@@ -72,17 +71,17 @@ func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
 	return err
 }
 
-// Writer takes the rows of a file: buckets in the order of their names, in each its
-// rows in the order of their keys. It is for one goroutine.
+// Writer receives the rows of a file: the buckets sorted by name, and the rows of each sorted by
+// key. It is not safe for concurrent use.
 type Writer struct {
-	// out is nil while it is planned.
+	// out is nil during Plan.
 	out  io.Writer
 	next uint64
 	err  error
 
-	// planned is Layout.names; 0 while it is planned.
+	// planned is Layout.names, or 0 during Plan.
 	planned uint64
-	// names is the tree of the buckets, rows that of the bucket name.
+	// names is the tree of the buckets, and rows the tree of the current bucket, name.
 	names, rows tree
 	name        []byte
 	inBucket    bool
@@ -107,7 +106,7 @@ func (w *Writer) Bucket(name string) error {
 	return w.err
 }
 
-// closeBucket writes what is left of a bucket; its root takes all pages before end.
+// closeBucket finishes the current bucket. Its root absorbs all pages before end.
 func (w *Writer) closeBucket(end uint64) {
 	if !w.inBucket {
 		return
@@ -124,12 +123,11 @@ func (w *Writer) Set(key, value []byte) error {
 	return w.Put(key, len(value), func(dst []byte) []byte { return append(dst, value...) })
 }
 
-// maxBulkKey bounds the keys of Bulk: a branch has room for some.
+// maxBulkKey limits the keys of Bulk, so that a branch holds several.
 const maxBulkKey = 512
 
-// Bulk stands, in a Plan, for rows that follow in the bucket: so many at most, with so
-// many bytes of keys and values at most, in whatever order, of keys of maxKey bytes at
-// most. Pages are planned that are enough for all of them.
+// Bulk replaces the rows of a bucket during Plan. It reserves enough pages for up to rows rows,
+// with up to bytes bytes of keys and values, and keys of up to maxKey bytes.
 func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -137,14 +135,12 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	case maxKey > maxBulkKey:
 		return fmt.Errorf("bolt: keys of %d bytes in bulk", maxKey)
 	}
-	// Of each leaf but the last, which wastes less than a page, maxWaste at most is
-	// empty, and a header is in each.
+	// Each leaf has a header and wastes at most 1/maxWaste. The last wastes less than a page.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
 	w.next += leaves
-	// A branch that is written because it is full has one element less than it has
-	// room for.
+	// A full branch is written with one element fewer than fits.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -153,8 +149,8 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row whose value has size bytes, which value appends to what it is
-// given. It is only called if they are needed, before Put returns.
+// Put adds a row whose value has size bytes. The function value appends those bytes to dst. It is
+// called before Put returns, and not during Plan.
 func (w *Writer) Put(key []byte, size int, value func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: a row outside of any bucket")
@@ -179,8 +175,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// A page that is nearly full is closed. One that is not is continued: two values
-	// of three quarters of a page take two, not one each and nearly a half of nothing.
+	// Close a page that is nearly full, and extend any other with overflow pages. Otherwise two
+	// values of three quarters of a page would each waste a quarter.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -203,7 +199,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	}
 }
 
-// tree is the right edge of a tree: what of each level is not written yet.
+// tree is the unwritten right edge of a tree.
 type tree struct {
 	leaf leaf
 	// branches are from the lowest to the highest.
@@ -215,9 +211,9 @@ type tree struct {
 type leaf struct {
 	first []byte
 	count int
-	// bytes counts those of keys and values.
+	// bytes counts the bytes of keys and values.
 	bytes int
-	// elements and data are empty while it is planned.
+	// elements and data are empty during Plan.
 	elements []leafElement
 	data     []byte
 }
@@ -238,7 +234,7 @@ type branchElement struct {
 
 func (e branchElement) size() int { return elementLen + len(e.key) }
 
-// push names a page in a branch of the level.
+// push adds a child page to the branch at a level.
 func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	if level == len(t.branches) {
 		t.branches = append(t.branches, branch{size: headerLen})
@@ -246,7 +242,7 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The last stays for the next page, which so has two.
+		// Keep the last element for the next page, so that it has two.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -260,8 +256,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes what is left of a tree, empties it, and returns its root, which takes
-// all pages before end.
+// finish writes the rest of a tree, resets it, and returns its root. The root absorbs all pages
+// before end.
 func (w *Writer) finish(t *tree, end uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -285,7 +281,7 @@ func (w *Writer) writeLeaf(l *leaf, end uint64) (page uint64) {
 	size := l.size()
 	page = w.begin(kindLeaf, l.count, size, end)
 	if w.out != nil {
-		at := l.count * elementLen // from this element
+		at := l.count * elementLen // relative to the current element
 		for _, e := range l.elements {
 			for _, v := range [...]uint32{e.flags, uint32(at), e.key, e.value} {
 				w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
@@ -331,8 +327,8 @@ func (w *Writer) writeBranch(b *branch, end uint64) (page uint64) {
 	return page
 }
 
-// begin takes pages for size bytes, and all others before end, and puts the header of
-// the first into buf.
+// begin allocates pages for size bytes, and all further pages before end. It puts the first page's
+// header into buf.
 func (w *Writer) begin(kind uint16, count, size int, end uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
@@ -358,7 +354,7 @@ func (w *Writer) writeMeta(l Layout, page uint64) {
 	for _, v := range [...]uint32{magic, version, PageSize, 0} {
 		w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
 	}
-	// The last is the transaction: the greater of both is the one that counts.
+	// The last field is the transaction ID. The meta page with the greater one counts.
 	for _, v := range [...]uint64{l.root, 0, freelistPage, l.pages, page} {
 		w.buf = binary.LittleEndian.AppendUint64(w.buf, v)
 	}
@@ -377,7 +373,7 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad writes what is left of the pages from page to next, of which there are size bytes.
+// pad fills the pages from page to w.next with zeros, after the size bytes already written.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

@@ -21,35 +21,35 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// cacheBytes bounds what of each database is kept in memory.
+// cacheBytes is the block cache of each database.
 const cacheBytes = 32 << 20
 
-// advice is what can be done about damage.
+// advice tells the operator what to do about damage.
 const advice = "don't start a member from it; in a cluster whose other members are sound remove this one and let an empty one join in its place (etcdctl member remove, member add), otherwise restore a snapshot (pebbledash snapshot restore)"
 
-// Advice says what can be done about a data directory that is damaged.
+// Advice returns the remedy for a damaged data directory.
 func Advice() string { return advice }
 
-// Config says what to look into.
+// Config names the directory to inspect.
 type Config struct {
 	// Dir is the data directory of a member. Required.
 	Dir string
-	// FS is the file system; nil is the operating system's.
+	// FS defaults to the operating system's file system.
 	FS engine.FS
 }
 
-// Dir is a data directory that is looked into. It must be closed.
+// Dir is a data directory that is open for inspection. It must be closed.
 type Dir struct {
 	path   string
 	dir    *member.DataDir
 	id     member.Identity
 	routes *route.Table
-	// logs is nil if logsErr says why they can't be read.
+	// logs is nil if the logs cannot be read; logsErr is then the reason.
 	logs    logs
 	logsErr error
 	state   *engine.DB
 	guarded *engine.Guard
-	// history is nil if there is none, or if historyErr says why it can't be read.
+	// history is nil if there is none, or if historyErr is set.
 	history    *history.Store
 	historyErr error
 }
@@ -89,15 +89,16 @@ func (d *Dir) open(from engine.FS, path string) (*engine.DB, error) {
 	})
 }
 
-// guard calls fn, which may meet damage.
+// guard calls fn, and converts Pebble's panics on damage to errors.
 func (d *Dir) guard(fn func() error) error { return d.guarded.Do(fn) }
 
-// Close gives the directory back.
+// Close closes the databases and unlocks the directory.
 func (d *Dir) Close() error {
 	if d.history != nil {
 		_ = d.history.Close() // as below
 	}
-	// Nothing was written. What Pebble has left open when it met damage it complains about here.
+	// Nothing was written, so errors do not matter. After damage Pebble reports leaked iterators
+	// here.
 	if d.state != nil {
 		_ = d.guard(d.state.Close)
 	}
@@ -107,25 +108,25 @@ func (d *Dir) Close() error {
 	return d.dir.Close()
 }
 
-// Identity returns whose the directory is.
+// Identity returns the identity of the directory's member.
 func (d *Dir) Identity() member.Identity { return d.id }
 
-// CreatedBy returns the version of Pebbledash that has made the directory.
+// CreatedBy returns the version of Pebbledash that created the directory.
 func (d *Dir) CreatedBy() string { return d.dir.CreatedBy() }
 
-// Group is what the directory has of one group.
+// Group describes one group in the directory.
 type Group struct {
 	ID   mvcc.GroupID
 	Name string
-	// Applied says how far the state is; Revision and Compacted are those that reads
-	// may ask for.
+	// Applied is the state's position in the log. Reads may ask for the revisions from Compacted to
+	// Revision.
 	Applied             mvcc.Applied
 	Revision, Compacted int64
-	// Begun says that the log was ever written; First and Last are its entries, none
-	// if First is behind Last. Term, Vote and Commit are raft's.
+	// Begun is set if the log was ever written. It holds the entries [First, Last], which may be
+	// none. Term, Vote and Commit are raft's hard state.
 	Begun                           bool
 	First, Last, Term, Vote, Commit uint64
-	// Bytes is what the versions take that are kept, Disk what all rows take on disk.
+	// Bytes is the size of the stored versions, and Disk the size of all rows on disk.
 	Bytes int64
 	Disk  uint64
 	// Replicas is raft's configuration.
@@ -133,8 +134,8 @@ type Group struct {
 	Records  []mvcc.RecordTable
 }
 
-// Unapplied returns how many entries of the log the state does not have. Whether they
-// are committed shows when the member starts.
+// Unapplied returns the number of log entries that the state lacks. Only a start of the member
+// reveals whether they are committed.
 func (g *Group) Unapplied() uint64 {
 	if !g.Begun || g.Last < g.Applied.Index {
 		return 0
@@ -142,7 +143,7 @@ func (g *Group) Unapplied() uint64 {
 	return g.Last - g.Applied.Index
 }
 
-// Groups returns what the directory has of each group, core first.
+// Groups describes all groups, core first.
 func (d *Dir) Groups() (all []Group, err error) {
 	err = d.guard(func() error {
 		for _, g := range d.routes.Groups() {
@@ -208,8 +209,7 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Members returns who is in the cluster as core's state has it, and the ids of those
-// that were removed.
+// Members returns the members in core's state, and the IDs of the removed ones.
 func (d *Dir) Members() (members []member.Info, removed []uint64, err error) {
 	err = d.guard(func() error {
 		core, err := mvcc.Open(d.state, mvcc.CoreGroup)
@@ -280,8 +280,8 @@ func prefixSpan(prefix []byte) mvcc.Span {
 	return mvcc.Span{Key: prefix, End: end}
 }
 
-// History calls fn for every version of a key that is kept, from the oldest to the
-// newest: those that a compaction has freed, too. What fn is given is valid only within it.
+// History calls fn for every stored version of a key, oldest first, including compacted ones. The
+// Version is valid only during the call.
 func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) error) error {
 	if d.historyErr != nil {
 		return fmt.Errorf("the history can't be read: %w", d.historyErr)

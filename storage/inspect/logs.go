@@ -15,7 +15,7 @@ type logs interface {
 	Close() error
 	// check reads everything.
 	check() error
-	// strangers calls report for what is of no group that is known.
+	// strangers reports the data of unknown groups.
 	strangers(known map[mvcc.GroupID]bool, report func(Damage)) error
 }
 

@@ -12,27 +12,27 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Damage is something in a data directory that is not as it must be.
+// Damage is an inconsistency in a data directory.
 type Damage struct {
-	// Group is the name of the group that it is in, "" if it is in none alone.
+	// Group is the name of the damaged group, or empty if the damage is not specific to one.
 	Group, What string
 }
 
-// Error says what is damaged, and what to do.
+// Error describes the damage and the remedy.
 func (d *Damage) Error() string {
 	return fmt.Sprintf("the data directory is damaged: %s: %s", d.What, advice)
 }
 
-// Verified is what Verify has found of one group.
+// Verified is the result of Verify for one group.
 type Verified struct {
 	Group
 	Rows mvcc.Rows
-	// Damaged says how much was reported of it.
+	// Damaged counts the reports for the group.
 	Damaged int
 }
 
-// Verify reads everything, and calls report with all that is damaged, and group with
-// each group when it is through with it. It returns an error only if ctx is done.
+// Verify reads everything. It calls report for each damage, and group after each group. It returns
+// an error only if ctx is done.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verified)) error {
 	for _, part := range []struct {
 		name  string
@@ -73,8 +73,8 @@ func (d *Dir) checkLogs() error {
 	return d.logs.check()
 }
 
-// VerifyHistory is Verify for the versions that compactions have freed. there says whether there
-// are any.
+// VerifyHistory is like Verify for the history of compacted versions. there reports whether the
+// directory has one.
 func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, there bool, err error) {
 	switch {
 	case d.historyErr != nil:
@@ -91,7 +91,7 @@ func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v 
 }
 
 func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, tell func(string, ...any)) error {
-	// The log may be damaged where the state is not, and the other way round.
+	// The log and the state may be damaged independently.
 	info, infoErr := d.group(g)
 	v.Group = info
 	v.ID, v.Name = g.ID, g.Name
@@ -131,7 +131,7 @@ func verifyLog(store *mvcc.Store, g *Group, tell func(string, ...any)) error {
 	return nil
 }
 
-// strangers looks for what is of groups that there are not.
+// strangers reports the data of unknown groups.
 func (d *Dir) strangers(report func(Damage)) error {
 	known := map[mvcc.GroupID]bool{}
 	for _, g := range d.routes.Groups() {
@@ -145,7 +145,7 @@ func (d *Dir) strangers(report func(Damage)) error {
 	return strangeRows(d.state, "the state has", known, report)
 }
 
-// strangeRows looks for rows of groups that are not known. NB: it steps over those that are.
+// strangeRows reports the rows of unknown groups. It seeks past the rows of each group.
 func strangeRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report func(Damage)) (err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {

@@ -1,15 +1,14 @@
-// Package route says which group owns a key.
+// Package route determines which group owns a key.
 //
-// A route gives the keys of one Kubernetes resource to a group; core owns every
-// key that no route names. A [Table] is made from the flags once, when a cluster
-// is bootstrapped ([Parse]). It is kept in the data directory as text, and read
-// from there ever after ([Decode]); the routes of a cluster never change.
+// A route assigns the keys of one Kubernetes resource to a group; core owns all other keys. A
+// [Table] is built from the flags once, when a cluster is bootstrapped ([Parse]). It is stored in
+// the data directory as text, and later starts read it from there ([Decode]). The routes of a
+// cluster never change.
 //
 // # Keys
 //
-// The route of /registry/pods owns every key that begins with /registry/pods/
-// and the one key /registry/pods. A group therefore owns several spans that do not
-// touch, for the order of keys is that of bytes:
+// The route of /registry/pods owns every key that begins with /registry/pods/ and the one key
+// /registry/pods. A group therefore owns several separate spans, because keys sort by bytes:
 //
 //	/registry/podr                 core
 //	/registry/pods                 pods, this one key
@@ -25,26 +24,21 @@
 // kube-apiserver keeps a resource at <prefix>/<path>/, where <prefix> is
 // --etcd-prefix. A resource is written as in its --etcd-servers-overrides:
 //
-//  1. group/resource, where the group is one of Kubernetes' own (the table
-//     builtinGroups; /resource means the group without a name): the path is the
-//     resource, but for a few that have another one for historical reasons (the
-//     table builtinPaths). coordination.k8s.io/leases is at leases, /nodes at
-//     minions, and events.k8s.io/events and /events are both at events.
-//  2. group/resource, where the group is any other with a dot: the path is
-//     group/resource. That is where custom resources are, and also Kubernetes'
-//     apiextensions.k8s.io/customresourcedefinitions and
-//     apiregistration.k8s.io/apiservices. NB: a name that ends in k8s.io does not
-//     make a group Kubernetes' own; those of gateway.networking.k8s.io are custom
-//     resources.
-//  3. resource alone: a resource of Kubernetes, whatever its group. leases is at
-//     leases, nodes at minions, ingresses at ingress. This form also reaches the
-//     resources of groups that are newer than the table.
+//  1. group/resource, where the group is built into Kubernetes (builtinGroups; /resource means the
+//     unnamed group). The path is the resource, with a few historical exceptions (builtinPaths).
+//     coordination.k8s.io/leases is at leases, /nodes at minions, and both events.k8s.io/events and
+//     /events at events.
+//  2. group/resource, where the group is any other name with a dot. The path is group/resource.
+//     That covers custom resources, and also apiextensions.k8s.io/customresourcedefinitions and
+//     apiregistration.k8s.io/apiservices. NB: a name that ends in k8s.io need not be built in;
+//     gateway.networking.k8s.io has custom resources.
+//  3. resource alone: a built-in resource of any group. leases is at leases, nodes at minions,
+//     ingresses at ingress. This form also works for groups that are newer than builtinGroups.
 //
 // # Invariants
 //
-//  1. Every key has just one owner.
-//  2. A Table does not change, and may be used concurrently.
-//  3. What a table's text says does not depend on the tables of resources here:
-//     it holds the keys themselves. A later version of Kubernetes, or of this
-//     package, moves no key.
+//  1. Every key has exactly one owner.
+//  2. A Table is immutable, and may be used concurrently.
+//  3. A table's text holds the keys themselves, not resource names. So a later version of
+//     Kubernetes, or of this package, moves no key.
 package route

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Prefix is kube-apiserver's --etcd-prefix, below which the keys of all resources
-// are, whatever groups they are in. ParsePrefix makes one.
+// Prefix is kube-apiserver's --etcd-prefix, the common prefix of all resources' keys. ParsePrefix
+// returns one.
 type Prefix string
 
 // ParsePrefix reads the value of --etcd-prefix.
@@ -23,9 +23,8 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join returns the key at a path below the prefix.
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
-// ResourceOf returns where the resource that a key belongs to is, below the prefix
-// and without slashes around it, as PathOf does; nil if the key is not below the
-// prefix. isObject says that the key is below that path, and not the path itself. It
+// ResourceOf returns the path of a key's resource in the form of PathOf, or nil if the key is not
+// below the prefix. isObject is set if the key is below that path, rather than the path itself. It
 // does not allocate.
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
@@ -37,8 +36,7 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	}
 	path = key[n:]
 	i := bytes.IndexByte(path, '/')
-	// Custom resources, and a few of Kubernetes' own, lie below a name of a group,
-	// which has a dot.
+	// Custom resources, and a few built-in ones, are below their API group, whose name has a dot.
 	if i >= 0 && (bytes.IndexByte(path[:i], '.') >= 0 || string(path[:i]) == "services") {
 		j := bytes.IndexByte(path[i+1:], '/')
 		if j < 0 {
@@ -52,10 +50,9 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	return path[:i], true
 }
 
-// ResourcePath returns the first bytes of key, up to and with the slash, that are
-// the path of the resource that it belongs to: those of all its objects, and of
-// nothing else. It returns nil for a key that is no object of a resource, such as
-// the bare path of one. It does not allocate.
+// ResourcePath returns the prefix of key, including the slash, that exactly the objects of its
+// resource share. It returns nil if key is not an object, such as the bare path of a resource. It
+// does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
 	below, isObject := p.ResourceOf(key)
 	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {
@@ -65,8 +62,7 @@ func (p Prefix) ResourcePath(key []byte) []byte {
 	return key[:n:n]
 }
 
-// ResourceName returns a path of ResourcePath as operators know it: what PathOf
-// takes.
+// ResourceName converts a result of ResourcePath to the resource's name, as PathOf accepts it.
 func (p Prefix) ResourceName(path string) string {
 	below := strings.Trim(strings.TrimPrefix(path, string(p)), "/")
 	for _, b := range builtinPaths {

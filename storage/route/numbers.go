@@ -9,26 +9,26 @@ import (
 
 // Number is a number for one resource, as in --watch-cache-sizes=pods#5000.
 type Number struct {
-	// Resource is what was written: resource, or group/resource.
+	// Resource is the name as written: resource, or group/resource.
 	Resource string
-	// Path is where its keys are: below the prefix, slash included.
+	// Path is the path of its keys below the prefix, with a trailing slash.
 	Path string
 	N    int
 }
 
-// String writes it as on the command line.
+// String returns the command-line form.
 func (n Number) String() string { return n.Resource + "#" + strconv.Itoa(n.N) }
 
-// Numbers are for one resource each, and sorted by it.
+// Numbers holds one Number per resource, sorted by resource.
 type Numbers []Number
 
-// ParseNumbers reads resource#n,group/resource#n with numbers from least to most.
+// ParseNumbers parses resource#n,group/resource#n. Each n must be in [least, most].
 func ParseNumbers(text string, least, most int) (Numbers, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil
 	}
 	var numbers Numbers
-	seen := map[string]string{} // path to the text that has it
+	seen := map[string]string{} // the entry that names each path
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
 		resource, number, ok := strings.Cut(s, "#")
@@ -53,7 +53,7 @@ func ParseNumbers(text string, least, most int) (Numbers, error) {
 	return numbers, nil
 }
 
-// String writes them as on the command line.
+// String returns the command-line form.
 func (numbers Numbers) String() string {
 	texts := make([]string, 0, len(numbers))
 	for _, n := range numbers {

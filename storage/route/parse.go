@@ -22,10 +22,10 @@ const (
 	maxDomainBytes = 253
 )
 
-// Parse reads the values of --resource-groups and --etcd-prefix. The first is a
-// list of resource#group with semicolons between (see the package's doc for how
-// resources are written); an empty one gives everything to core. A resource that
-// is given to core by name has no route.
+// Parse parses the values of --resource-groups and --etcd-prefix. The first is a
+// semicolon-separated list of resource#group; the package's doc describes the names of resources.
+// An empty list gives all keys to core. A resource that is explicitly assigned to core has no
+// route.
 //
 // Groups are numbered from 2 on in the order of their names.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
@@ -65,8 +65,7 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 // entry is one resource#group.
 type entry struct{ resource, group string }
 
-// parseEntries returns the entries by the key without a slash behind it that
-// their resource is kept under.
+// parseEntries returns the entries by the full path of their resource, without a trailing slash.
 func parseEntries(value, prefix string) (map[string]entry, error) {
 	owners := map[string]entry{}
 	if strings.TrimSpace(value) == "" {
@@ -103,8 +102,8 @@ func parseEntry(s string) (entry, error) {
 	return entry{resource, group}, nil
 }
 
-// normalizePrefix writes a prefix as kube-apiserver does: with a slash before it,
-// and no slash too many. "/" is the only one with a slash at its end.
+// normalizePrefix cleans a prefix as kube-apiserver does: it has a leading slash and no redundant
+// ones. Only "/" ends with a slash.
 func normalizePrefix(s string) (string, error) {
 	if !isPlain(s) {
 		return "", fmt.Errorf("%q has characters that can't be used; use letters, digits and any of ._-~:@+/", s)
@@ -112,8 +111,7 @@ func normalizePrefix(s string) (string, error) {
 	return path.Join("/", s), nil
 }
 
-// isPlain says whether s has no characters with a meaning in a table's text, and
-// none that it would hide.
+// isPlain reports whether s has only characters that are safe in a table's text.
 func isPlain(s string) bool {
 	return strings.IndexFunc(s, func(r rune) bool {
 		return !isLowerAlnum(r) && (r < 'A' || r > 'Z') && !strings.ContainsRune("._-~:@+/", r)
@@ -122,7 +120,7 @@ func isPlain(s string) bool {
 
 func isLowerAlnum(r rune) bool { return '0' <= r && r <= '9' || 'a' <= r && r <= 'z' }
 
-// checkLabel returns an error if s is no DNS label in lower case.
+// checkLabel returns an error unless s is a lower-case DNS label.
 func checkLabel(s string) error {
 	odd := func(r rune) bool { return !isLowerAlnum(r) && r != '-' }
 	if s == "" || len(s) > maxLabelBytes || strings.IndexFunc(s, odd) >= 0 || s[0] == '-' || s[len(s)-1] == '-' {
@@ -131,7 +129,7 @@ func checkLabel(s string) error {
 	return nil
 }
 
-// checkDomain returns an error if s is not labels with dots between.
+// checkDomain returns an error unless s is a dot-separated sequence of labels.
 func checkDomain(s string) error {
 	if len(s) > maxDomainBytes {
 		return errors.New("it is too long")

@@ -32,8 +32,7 @@ var builtinGroups = []string{
 	"storagemigration.k8s.io",
 }
 
-// builtinPaths are the resources that Kubernetes keeps elsewhere than at their
-// name, with the groups that they belong to.
+// builtinPaths lists the built-in resources whose path is not their name, with their API groups.
 var builtinPaths = []struct {
 	groups   []string
 	resource string
@@ -48,8 +47,8 @@ var builtinPaths = []struct {
 	{[]string{"apiregistration.k8s.io"}, "apiservices", "apiregistration.k8s.io/apiservices"},
 }
 
-// PathOf returns where kube-apiserver keeps a resource below its prefix, by the
-// rule of the package's doc, without slashes around it.
+// PathOf returns the path of a resource below kube-apiserver's prefix, without surrounding slashes.
+// The package's doc has the rules.
 func PathOf(resource string) (string, error) {
 	group, name, grouped := strings.Cut(resource, "/")
 	if !grouped {
@@ -78,6 +77,6 @@ func PathOf(resource string) (string, error) {
 	}
 }
 
-// Heartbeats returns the resources whose versions say little: that somebody is alive, or what goes by
-// itself soon.
+// Heartbeats returns the resources whose history is of little value, because they are liveness
+// signals or expire soon.
 func Heartbeats() []string { return []string{"events", "leases", "masterleases", "peerserverleases"} }

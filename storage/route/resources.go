@@ -7,30 +7,29 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers the resources that have routes: there are few of them, whatever
-// keys clients choose. It does not change; all methods may be called concurrently.
+// Resources numbers the resources that have routes. Their number is small, whatever keys clients
+// choose. It is immutable, and may be used concurrently.
 type Resources struct {
 	table *Table
 	names []string
-	// numbers has the number of the resource whose keys lie at each of the table's
-	// borders.
+	// numbers holds the resource number for each of the table's borders.
 	numbers []int
 }
 
-// Other is the number, and OtherName the name, of what has no route.
+// Other and OtherName stand for the keys without a route.
 const (
 	Other     = 0
 	OtherName = "other"
 )
 
-// Resources returns the table's.
+// Resources returns the table's resources.
 func (t *Table) Resources() *Resources {
 	r := &Resources{table: t, names: []string{OtherName}, numbers: make([]int, len(t.borders))}
 	for i, border := range t.borders {
 		if t.owners[i] == mvcc.CoreGroup {
 			continue
 		}
-		// The bare path of a resource is its own, too.
+		// The bare path belongs to its resource too.
 		name := Prefix(t.prefix).ResourceName(strings.TrimSuffix(string(border), "/") + "/")
 		n := slices.Index(r.names, name)
 		if n < 0 {
@@ -42,7 +41,7 @@ func (t *Table) Resources() *Resources {
 	return r
 }
 
-// Names returns the resources' names at the places of their numbers.
+// Names returns the resources' names, indexed by number.
 func (r *Resources) Names() []string { return slices.Clone(r.names) }
 
 // Of returns the number of the resource that a key belongs to. It does not

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// MaxGroups bounds the groups of a table, core included, and so their numbers.
+// MaxGroups limits the number of groups, including core, and their IDs.
 const MaxGroups = 15
 
 // CoreName is the name of core.
@@ -27,16 +27,14 @@ type Segment struct {
 	Span  mvcc.Span
 }
 
-// Table says which group owns which keys. It does not change; all methods may be
-// called concurrently.
+// Table maps keys to groups. It is immutable, and may be used concurrently.
 type Table struct {
 	prefix string
 	groups []Group
 	text   string
 
-	// owners[i] owns the keys from borders[i] on, below borders[i+1] if there is
-	// one. Invariant: borders begin with the empty key, and increase; neighbours
-	// differ in owners.
+	// owners[i] owns the keys in [borders[i], borders[i+1]). Invariant: borders starts with the
+	// empty key and increases, and adjacent owners differ.
 	borders [][]byte
 	owners  []mvcc.GroupID
 }
@@ -94,9 +92,9 @@ func build(prefix string, groups []routed) (*Table, error) {
 	return t, nil
 }
 
-// extend gives the keys from border on to owner.
+// extend assigns the keys from border on to owner.
 //
-// REQUIRES: border is not below any before it.
+// REQUIRES: border is not below any earlier one.
 func (t *Table) extend(border string, owner mvcc.GroupID) {
 	n := len(t.owners)
 	if n > 0 && string(t.borders[n-1]) == border {
@@ -106,7 +104,7 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Borders end up in segments: nobody may append to one and so change another.
+	// Clip the border, because segments alias it and callers may append to them.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }
@@ -124,12 +122,11 @@ func (t *Table) Lookup(name string) (Group, bool) {
 	return Group{}, false
 }
 
-// EtcdPrefix returns the prefix of the keys that the routes are about, as
-// kube-apiserver's --etcd-prefix, with a slash before and none behind. It is
-// empty if there are no routes.
+// EtcdPrefix returns kube-apiserver's --etcd-prefix for the routes, with a leading slash and no
+// trailing one. It is empty if there are no routes.
 func (t *Table) EtcdPrefix() string { return t.prefix }
 
-// Equal says whether two tables have the same groups with the same keys.
+// Equal reports whether two tables have the same groups with the same keys.
 func (t *Table) Equal(other *Table) bool { return t.text == other.text }
 
 // find returns the greatest i whose border is not above key.
@@ -148,9 +145,9 @@ func (t *Table) find(key []byte) int {
 // Of returns the owner of a key. It does not allocate.
 func (t *Table) Of(key []byte) mvcc.GroupID { return t.owners[t.find(key)] }
 
-// Segments appends to dst the span cut where its owner changes, in the order of
-// keys. Neighbours differ in owners, and none is empty. The segments share the
-// memory of the span and of the table, and must not be written to.
+// Segments splits a span by owner and appends the parts to dst, in key order. No part is empty, and
+// adjacent parts have different owners. They alias the span and the table, and must not be
+// modified.
 func (t *Table) Segments(span mvcc.Span, dst []Segment) []Segment {
 	if span.Empty() {
 		return dst
@@ -179,8 +176,7 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns where the part of span ends that lies at borders[i], and whether
-// there is more behind it.
+// cut returns the end of the part of span at borders[i], and whether the span continues after it.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

@@ -12,18 +12,17 @@ import (
 // maxTextBytes bounds a table's text; the data directory's VERSION has to hold it.
 const maxTextBytes = 32 << 10
 
-// The text of a table is one line, of fields with a space between:
+// The text of a table is one line of space-separated fields:
 //
 //	etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/
 //	|                     |      |      | |                |
-//	|                     |      |      | one key          all keys that begin so
+//	|                     |      |      | one key          all keys with this prefix
 //	|                     |      name   number, from 2 on, increasing
 //	|                     core, always
-//	only for people: no key depends on it
+//	informational: no key depends on it
 //
-// Keys are in the order of bytes. A table without routes is "core=1". There is one
-// text for a table, and one table for a text. It is part of the file format, and
-// should not be changed.
+// Keys are sorted by bytes. A table without routes is "core=1". Each table has exactly one text. It
+// is part of the file format, and should not be changed.
 const (
 	prefixField = "etcd-prefix="
 	coreField   = CoreName + "=1"
@@ -44,8 +43,8 @@ func encode(prefix string, groups []routed) string {
 	return b.String()
 }
 
-// Decode reads what [Table.String] has written. The empty text, of what was made
-// before there were routes, is the table without any.
+// Decode parses the result of [Table.String]. The empty text, from data directories that predate
+// routes, is the table without routes.
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {

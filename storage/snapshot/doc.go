@@ -1,5 +1,5 @@
-// Package snapshot writes and reads copies of the store in etcd's own file format, which
-// "etcdctl snapshot save" stores and "etcdutl snapshot restore" takes. So data can move from etcd to
+// Package snapshot writes and reads copies of the store in etcd's own file format, which "etcdctl
+// snapshot save" writes and "etcdutl snapshot restore" reads. So data can move from etcd to
 // Pebbledash and back.
 //
 // A file is a bbolt database (storage/bolt), followed by the SHA-256 of all bytes before it. NB: in
@@ -30,10 +30,9 @@
 //  1. A written file contains the store at one revision, with its history from the compacted
 //     revision on.
 //  2. If a file is restored and written again, both have the same rows in the buckets key and lease.
-//  3. Writing and reading need memory for a few pages, whatever the size, and for the IDs of the
-//     leases.
+//  3. Writing and reading need memory only for a few pages and for the IDs of the leases.
 //
 // The members in a file are ignored when it is restored.
 //
-// A File and a Backup are for one goroutine each.
+// A File and a Writer are not safe for concurrent use.
 package snapshot

@@ -103,14 +103,13 @@ func appendNum(dst []byte, field protowire.Number, n int64) []byte {
 	return protowire.AppendVarint(protowire.AppendTag(dst, field, protowire.VarintType), uint64(n))
 }
 
-// versionSize returns the length of appendVersion's.
+// versionSize returns the number of bytes that appendVersion appends.
 func versionSize(v *mvcc.Version) int {
 	return bytesSize(fieldKey, v.Key) + numSize(fieldCreate, v.Head.Create) + numSize(fieldMod, v.Head.Mod) +
 		numSize(fieldVersion, v.Head.Version) + bytesSize(fieldValue, v.Value) + numSize(fieldLease, v.Head.Lease)
 }
 
-// appendVersion encodes v as a mvccpb.KeyValue. A value is not copied more than
-// here.
+// appendVersion encodes v as an mvccpb.KeyValue, without an intermediate copy.
 func appendVersion(dst []byte, v *mvcc.Version) []byte {
 	dst = appendBytes(dst, fieldKey, v.Key)
 	dst = appendNum(dst, fieldCreate, v.Head.Create)
@@ -171,7 +170,7 @@ func decodeLease(b []byte) (l Lease, err error) {
 			l.TTL = int64(v)
 		case fieldRemaining:
 			l.Remaining = int64(v)
-		default: // of a newer etcd
+		default: // a field of a newer etcd
 		}
 	}
 	return l, nil

@@ -12,13 +12,13 @@ import (
 	"strings"
 )
 
-// maxUnpackedBytes bounds what is unpacked: eight times the greatest store that etcd is
-// recommended for.
+// maxUnpackedBytes limits an unpacked snapshot to eight times the largest store that etcd
+// recommends.
 const maxUnpackedBytes = 64 << 30
 
-// Unpack returns the name of the snapshot that is in a file: the file itself, or, if that is
-// a .zip or .gz by its content, what was in it, in a temporary file. Call done when it is not
-// needed any more.
+// Unpack returns the path of the plain snapshot in a file. If the content is zip or gzip, it
+// unpacks it to a temporary file; otherwise it returns path itself. The caller must call done
+// afterwards.
 func Unpack(ctx context.Context, path string) (plain string, done func(), err error) {
 	return unpack(ctx, path, maxUnpackedBytes)
 }
@@ -57,7 +57,7 @@ func wrap(path string, err error) error {
 	return nil
 }
 
-// packedIn returns what is packed in a file, nil if it is none that is packed.
+// packedIn returns a reader of a compressed file's content, or nil if the file is not compressed.
 func packedIn(in *os.File) (io.Reader, error) {
 	magic := make([]byte, 4)
 	if _, err := in.ReadAt(magic, 0); err != nil {

@@ -18,21 +18,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDamaged says that a file is no backup, or is not whole.
+// ErrDamaged means that a file is not a snapshot, or is incomplete.
 var ErrDamaged = errors.New("the file is damaged, or is no snapshot of etcd")
 
-// File is a backup that is read. It is for one goroutine.
+// File is a snapshot that is open for reading. It is not safe for concurrent use.
 type File struct {
 	path string
 	db   *bbolt.DB
 }
 
-// hasHash says whether a file of n bytes ends with a checksum: pages are multiples of
-// 512 bytes.
+// hasHash reports whether a file of n bytes ends with a checksum. Pages are multiples of 512 bytes.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
-// Open opens a backup. The file has to end with its checksum, which is compared; with
-// skipHash neither is asked for, and instead the pages are looked through.
+// Open opens a snapshot and verifies the checksum at its end. With skipHash it needs no checksum, and checks the
+// structure of the pages instead.
 func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 	size, hashed, err := checkHash(ctx, path, skipHash)
 	if err != nil {
@@ -49,7 +48,7 @@ func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 	return openPages(path, size)
 }
 
-// checkPages looks through all pages.
+// checkPages checks the structure of all pages.
 func checkPages(path string, size int64) error {
 	in, err := os.Open(path)
 	if err != nil {
@@ -62,7 +61,7 @@ func checkPages(path string, size int64) error {
 	return nil
 }
 
-// checkHash returns the length of a file, and whether its checksum is behind it.
+// checkHash returns a file's size and whether it ends with a checksum. Unless skip is set, it verifies that.
 func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed bool, err error) {
 	in, err := os.Open(path)
 	if err != nil {
@@ -134,8 +133,8 @@ func openPages(path string, size int64) (f *File, err error) {
 	return f, nil
 }
 
-// guard calls fn, which reads the mapped file: what a damaged one makes bbolt do
-// becomes an error.
+// guard calls fn, which reads the mapped file. It converts bbolt's panics and memory faults on a damaged file to
+// errors.
 func guard(path string, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -151,8 +150,7 @@ func guard(path string, fn func() error) (err error) {
 
 func (f *File) view(fn func(*bbolt.Tx) error) error { return f.db.View(fn) }
 
-// Compacted returns the compacted revision, and up to where rows that a compaction
-// has freed are gone; 0 is none.
+// Compacted returns the compacted revision, and the revision up to which the freed rows are deleted. Either may be 0.
 func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 	err = guard(f.path, func() error {
 		return f.view(func(tx *bbolt.Tx) error {
@@ -177,7 +175,7 @@ func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 	return compacted, scrubbed, err
 }
 
-// StorageVersion is what the file says of itself; an etcd before 3.6 says nothing.
+// StorageVersion returns the file's storage version, which is empty before etcd 3.6.
 func (f *File) StorageVersion() (version string, err error) {
 	err = guard(f.path, func() error {
 		return f.view(func(tx *bbolt.Tx) error {
@@ -230,9 +228,8 @@ func rowOf(tx *bbolt.Tx, bucket, row string) []byte {
 	return b.Get([]byte(row))
 }
 
-// Versions calls fn for every version of a key, in the order of revisions; what fn is
-// given is valid within it. last is the greatest revision there is, also of rows that
-// are no version.
+// Versions calls fn for every version, in revision order. The Version is valid only during the call. last is the
+// greatest revision, including revisions without changes.
 func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (last int64, err error) {
 	var v mvcc.Version
 	err = f.each(ctx, bucketKey, func(key, value []byte) error {
@@ -241,7 +238,7 @@ func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (last
 		}
 		last = max(last, v.Rev.Main)
 		if len(v.Key) == 0 {
-			return nil // it has only a revision
+			return nil // a revision without changes
 		}
 		return fn(&v)
 	})
@@ -262,11 +259,10 @@ func (f *File) Leases(ctx context.Context, fn func(Lease) error) error {
 	})
 }
 
-// rowsPerCheck is how many rows are read between two looks at the context.
+// rowsPerCheck is the number of rows between two checks of the context.
 const rowsPerCheck = 1024
 
-// each calls fn for every row of a bucket; none if it is not there. An error of fn
-// says that the file is damaged.
+// each calls fn for every row of a bucket, if it exists. An error from fn is reported as damage.
 func (f *File) each(ctx context.Context, bucket string, fn func(key, value []byte) error) error {
 	var stopped error
 	err := guard(f.path, func() error {

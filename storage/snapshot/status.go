@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Status is what `etcdutl snapshot status` says of a file. Its JSON is etcd's.
+// Status is the output of `etcdutl snapshot status`, with etcd's JSON names.
 type Status struct {
 	// Hash is a CRC-32C of all rows with the names of their buckets.
 	Hash      uint32 `json:"hash"`
@@ -20,8 +20,8 @@ type Status struct {
 	Version   string `json:"version"`
 }
 
-// ReadStatus reads a whole file, which need not end with a checksum. It holds the keys
-// in memory that are there in the end.
+// ReadStatus reads a whole file, which need not end with a checksum. It holds all live keys in
+// memory.
 func ReadStatus(ctx context.Context, path string) (Status, error) {
 	size, _, err := checkHash(ctx, path, false)
 	if err != nil {

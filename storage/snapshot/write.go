@@ -16,11 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Source is what a Backup is made of.
+// Source is the content of a snapshot.
 type Source struct {
-	// View has the keys, the leases, and how far core's log was applied.
+	// View provides the keys, the leases, and core's applied position.
 	View *mvcc.View
-	// Voters, Learners, Members and Removed say who is in the cluster, and who was.
+	// Voters, Learners, Members and Removed describe the current and the former members.
 	Voters, Learners []uint64
 	Members          []Member
 	Removed          []uint64
@@ -30,7 +30,7 @@ type Source struct {
 	Tables Tables
 }
 
-// Tables are the rows of buckets that are small, by bucket and key. They are etcd's:
+// Tables holds the rows of etcd's small buckets, by bucket and key:
 //
 //	alarm       etcdserverpb.AlarmMember -> (empty)
 //	auth        authEnabled -> 1 byte; authRevision -> 8 bytes
@@ -47,30 +47,30 @@ type Member struct {
 	ClientURLs []string `json:"clientURLs,omitempty"`
 }
 
-// confState is raft's, as etcd writes it.
+// confState is raft's configuration in etcd's JSON.
 type confState struct {
 	Voters    []uint64 `json:"voters,omitempty"`
 	Learners  []uint64 `json:"learners,omitempty"`
 	AutoLeave bool     `json:"auto_leave"`
 }
 
-// pageBuffer holds what is written before it is hashed and handed on.
+// pageBuffer is the size of the write buffer.
 const pageBuffer = 64 << 10
 
-// Writer writes a snapshot. It is for one goroutine.
+// Writer writes a snapshot. It is not safe for concurrent use.
 type Writer struct {
 	src    Source
 	layout bolt.Layout
 	leases []Lease
-	// known are the ids in leases.
+	// known holds the IDs in leases.
 	known map[int64]bool
-	// rows and bytes count the bucket of keys.
+	// rows and bytes measure the key bucket.
 	rows, bytes int64
 	key         []byte
 }
 
-// New finds out how a backup of src is laid out. The View is src's still, and must
-// stay open until the backup has been written.
+// New plans the layout of a snapshot of src. The caller keeps ownership of the View, which must
+// stay open until the snapshot is written.
 func New(ctx context.Context, src Source) (*Writer, error) {
 	wr := &Writer{src: src, known: map[int64]bool{}}
 	err := src.View.Leases(func(id, ttl, remaining int64) {
@@ -114,10 +114,10 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// revokedTTL is the time to live of a lease of which it is not known any more.
+// revokedTTL is the TTL for a revoked lease, whose real TTL is unknown.
 const revokedTTL = 1
 
-// count counts a version, in no order of revisions.
+// count counts a version. Versions arrive in key order.
 func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	wr.rows++
 	wr.bytes += revisionLen + int64(versionSize(v))
@@ -130,9 +130,8 @@ func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	return nil
 }
 
-// noteLease takes in the leases of keys that had been revoked already when the view
-// was fixed, after its revision: the keys are there, and so must the leases be, or
-// the keys would stay for ever.
+// noteLease adds the lease of a live key if the view lacks it, because it was revoked after the
+// view's revision. Without the lease the key would never expire.
 func (wr *Writer) noteLease(id int64) {
 	if wr.known[id] {
 		return
@@ -144,7 +143,7 @@ func (wr *Writer) noteLease(id int64) {
 	wr.leases = slices.Insert(wr.leases, at, Lease{ID: id, TTL: revokedTTL})
 }
 
-// fill gives all rows, those of the bucket of keys by keys.
+// fill writes all buckets. It calls keys for the rows of the key bucket.
 func (wr *Writer) fill(w *bolt.Writer, keys func() error) error {
 	for _, bucket := range []string{bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
 		if err := fillRows(w, bucket, wr.src.Tables[bucket]); err != nil {
@@ -189,7 +188,7 @@ func (wr *Writer) fillKeys(ctx context.Context, w *bolt.Writer) error {
 	return err
 }
 
-// fillCluster gives the rows about the cluster, and how far the store is.
+// fillCluster writes the buckets of members and metadata.
 func (wr *Writer) fillCluster(w *bolt.Writer) error {
 	members, removed := map[string][]byte{}, map[string][]byte{}
 	for _, m := range wr.src.Members {
