@@ -257,6 +257,7 @@ operations: build
 .PHONY: kube
 kube: build
 	benchmarks/peers/build.sh etcd-all kube-all
+	gateway/conformance/kube138.sh
 	PEBBLEDASH_KUBE=1 go test ./gateway/conformance/kube -count=1 -v -timeout 30m
 
 .PHONY: kube-storm

@@ -36,5 +36,5 @@ func command(args []string) string {
 	return about.Command("benchmarks/kubemark/run.sh", args, map[string]string{"bin": "", "commit": "", "dir": "", "save": "-save"})
 }
 
-// kubeVersion is behind the last dash of a binary's name, as peers/build.sh names them.
-func kubeVersion(binary string) string { return binary[strings.LastIndexByte(binary, '-')+1:] }
+// kubeVersion returns the version at the end of a binary's name, as peers/build.sh names them.
+func kubeVersion(binary string) string { return binary[strings.LastIndex(binary, "-v")+1:] }

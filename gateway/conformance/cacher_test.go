@@ -29,8 +29,7 @@ import (
 type cacherOptions struct {
 	storageOptions
 
-	clusterScoped bool
-	indexed       bool
+	indexed bool
 }
 
 func cacherDefaults(t *testing.T) cacherOptions {
@@ -235,6 +234,7 @@ func ignoreCalls(*testing.T, uint64, uint64)        {}
 // TestCacher runs Kubernetes' suites over its watch cache, each on a server of
 // its own, set up as in k8s.io/apiserver's cacher/cacher_test.go.
 func TestCacher(t *testing.T) {
+	runCacherOfVersion(t)
 	t.Run("Create", func(t *testing.T) {
 		storagetesting.RunTestCreate(t.Context(), t, testCacher(t), ignoreKey)
 	})
@@ -243,9 +243,6 @@ func TestCacher(t *testing.T) {
 	})
 	t.Run("CreateWithKeyExist", func(t *testing.T) {
 		storagetesting.RunTestCreateWithKeyExist(t.Context(), t, testCacher(t))
-	})
-	t.Run("Get", func(t *testing.T) {
-		storagetesting.RunTestGet(t.Context(), t, testCacher(t))
 	})
 	t.Run("UnconditionalDelete", func(t *testing.T) {
 		storagetesting.RunTestUnconditionalDelete(t.Context(), t, testCacher(t))
@@ -367,9 +364,6 @@ func TestCacher(t *testing.T) {
 	})
 	t.Run("WatcherTimeout", func(t *testing.T) {
 		storagetesting.RunTestWatcherTimeout(t.Context(), t, testCacher(t))
-	})
-	t.Run("WatchDeleteEventObjectHaveLatestRV", func(t *testing.T) {
-		storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, testCacher(t))
 	})
 	t.Run("WatchInitializationSignal", func(t *testing.T) {
 		storagetesting.RunTestWatchInitializationSignal(t.Context(), t, testCacher(t))

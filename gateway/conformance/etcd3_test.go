@@ -77,6 +77,7 @@ func (s *etcd3Store) checkCalls(t *testing.T, pageSize, objects uint64) {
 // its own, set up as in k8s.io/apiserver's etcd3/store_test.go and
 // watcher_test.go.
 func TestEtcd3(t *testing.T) {
+	runEtcd3OfVersion(t)
 	t.Run("Create", func(t *testing.T) {
 		s := testEtcd3(t)
 		storagetesting.RunTestCreate(t.Context(), t, s, s.storedObjectIsClean)
@@ -86,9 +87,6 @@ func TestEtcd3(t *testing.T) {
 	})
 	t.Run("CreateWithKeyExist", func(t *testing.T) {
 		storagetesting.RunTestCreateWithKeyExist(t.Context(), t, testEtcd3(t))
-	})
-	t.Run("Get", func(t *testing.T) {
-		storagetesting.RunTestGet(t.Context(), t, testEtcd3(t))
 	})
 	t.Run("UnconditionalDelete", func(t *testing.T) {
 		storagetesting.RunTestUnconditionalDelete(t.Context(), t, testEtcd3(t))
@@ -260,9 +258,6 @@ func TestEtcd3(t *testing.T) {
 	})
 	t.Run("WatcherTimeout", func(t *testing.T) {
 		storagetesting.RunTestWatcherTimeout(t.Context(), t, testEtcd3(t))
-	})
-	t.Run("WatchDeleteEventObjectHaveLatestRV", func(t *testing.T) {
-		storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, testEtcd3(t))
 	})
 	t.Run("WatchInitializationSignal", func(t *testing.T) {
 		storagetesting.RunTestWatchInitializationSignal(t.Context(), t, testEtcd3(t))

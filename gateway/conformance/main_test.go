@@ -143,7 +143,7 @@ func long(t *testing.T) {
 // kind of thing that kube-apiserver does.
 var shortSuites = []string{
 	"Create", "ConditionalDelete", "GuaranteedUpdate", "ListContinuation", "CompactRevision",
-	"List", "ConsistentList", "NamespaceScopedWatch", "WatchFromZero", "WatchSemantics",
+	"List", "ConsistentList", "NamespaceScopedWatch", "WatchFromZero", "WatchSemantics", "Correctness",
 }
 
 // longUnlessChosen is long for all suites but those.

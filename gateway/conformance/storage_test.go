@@ -74,6 +74,12 @@ type storageOptions struct {
 	transformer value.Transformer
 	leases      etcd3.LeaseManagerConfig
 	serverArgs  []string
+
+	clusterScoped bool
+	// keyError, if set, is the result of parsing any key. Kubernetes parses keys from 1.38 on.
+	keyError error
+	// wrapWatcher, if set, wraps the client's Watcher.
+	wrapWatcher func(clientv3.Watcher) clientv3.Watcher
 }
 
 // etcd3Store is Kubernetes' etcd3 store over a server of its own.
@@ -113,15 +119,13 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	s.recorder = storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	s.kv = storagetesting.NewKVRecorder(client.KV, s.recorder)
 	client.KV, client.Kubernetes = s.kv, s.recorder
+	if opts.wrapWatcher != nil {
+		client.Watcher = opts.wrapWatcher(client.Watcher)
+	}
 
-	versioner := storage.APIObjectVersioner{}
 	compactor := etcd3.NewCompactor(client.Client, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
-	store, err := etcd3.New(client, compactor, opts.codec, newPod, newPodList, opts.pathPrefix, resourcePrefix, pods,
-		s.transformer, opts.leases, etcd3.NewDefaultDecoder(opts.codec, versioner), versioner)
-	require.NoError(t, err)
-	t.Cleanup(store.Close)
-	s.Interface = store
+	s.open(t, compactor, opts)
 	return s
 }
 

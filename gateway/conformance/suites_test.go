@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -40,6 +39,9 @@ var notRun = map[string]map[string]string{
 	},
 }
 
+// ofVersion names the function in versionFile that runs the remaining suites of a layer.
+var ofVersion = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
+
 // Every suite that Kubernetes exports is run over each layer, or has a row in
 // notRun. So an upgrade of k8s.io/apiserver cannot bring one that is left out
 // in silence.
@@ -50,7 +52,16 @@ func TestNoSuiteIsForgotten(t *testing.T) {
 	for file, exceptions := range notRun {
 		t.Run(file, func(t *testing.T) {
 			once(t)
-			called := suitesCalled(t, file)
+			called := suitesCalled(t, parse(t, file))
+			versioned := parse(t, versionFile).Decls
+			i := slices.IndexFunc(versioned, func(d ast.Decl) bool {
+				f, ok := d.(*ast.FuncDecl)
+				return ok && f.Name.Name == ofVersion[file]
+			})
+			require.GreaterOrEqual(t, i, 0)
+			maps.Copy(called, suitesCalled(t, versioned[i]))
+			exceptions = maps.Clone(exceptions)
+			maps.Copy(exceptions, notRunOfVersion[file])
 			for name, reason := range exceptions {
 				require.Contains(t, suites, name, "notRun names a suite that there is not")
 				require.NotContains(t, called, name, "it is run, so notRun should not name it")
@@ -77,7 +88,7 @@ func TestReadmeNamesWhatIsSkipped(t *testing.T) {
 	for _, s := range skips {
 		require.Contains(t, page, "`"+s.name+"` | "+s.reason)
 	}
-	for _, exceptions := range notRun {
+	for _, exceptions := range slices.AppendSeq(slices.Collect(maps.Values(notRun)), maps.Values(notRunOfVersion)) {
 		for name, reason := range exceptions {
 			require.Contains(t, page, "`"+name+"`")
 			require.Contains(t, page, "| "+reason+" |")
@@ -124,15 +135,9 @@ func takesTest(f *ast.FuncDecl) bool {
 	})
 }
 
-// suitesCalled finds the calls of storagetesting.Run... in a file of ours.
-func suitesCalled(t *testing.T, file string) map[string]bool {
+// suitesCalled finds the calls of storagetesting.Run... in our code.
+func suitesCalled(t *testing.T, parsed ast.Node) map[string]bool {
 	t.Helper()
-	parsed := parse(t, file)
-	imported := slices.ContainsFunc(parsed.Imports, func(i *ast.ImportSpec) bool {
-		path, err := strconv.Unquote(i.Path.Value)
-		return err == nil && path == suitesPackage && i.Name != nil && i.Name.Name == "storagetesting"
-	})
-	require.True(t, imported)
 	called := map[string]bool{}
 	ast.Inspect(parsed, func(n ast.Node) bool {
 		call, ok := n.(*ast.CallExpr)
@@ -146,6 +151,7 @@ func suitesCalled(t *testing.T, file string) map[string]bool {
 		}
 		return true
 	})
+	require.NotEmpty(t, called)
 	return called
 }
 

@@ -46,13 +46,13 @@ type manifest struct {
 
 type argument struct{ name, value string }
 
-// readManifest finds the arguments and the probes in kubeadm's source, of the version
-// that the other tests with Kubernetes have.
+// readManifest finds the arguments and the probes in kubeadm's source, of the newest version
+// that this Go can download. Kubernetes 1.38 has the same manifest.
 func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../benchmarks/peers/build.sh")
 	require.NoError(t, err)
-	version := regexp.MustCompile(`(?m)^readonly kube_version=(\S+)$`).FindSubmatch(script)
+	version := regexp.MustCompile(`(?m)^readonly hollow_version=(\S+)$`).FindSubmatch(script)
 	require.NotNil(t, version)
 	out, err := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "k8s.io/kubernetes@"+string(version[1])).Output()
 	require.NoError(t, err)
