@@ -514,6 +514,7 @@ func (m *Member) startWorkers() {
 	}
 	m.run(m.publish)
 	m.run(m.scrub.run)
+	m.workers.Go(func() { fitCache(m.stopCtx, m.cache, m.cfg.MemTableBytes, m.Bytes) })
 	if m.archive != nil {
 		m.run(m.archive.Run)
 	}

@@ -93,6 +93,11 @@ func (s *scrubber) run(ctx context.Context) {
 
 // scrub deletes all that there is to delete now.
 func (s *scrubber) scrub(ctx context.Context) error {
+	if !s.pending() {
+		return nil
+	}
+	// The hash and the history read every freed version once.
+	defer s.cache.Hold()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compacted()
 		// It goes by the tombstones.
@@ -137,8 +142,6 @@ func (s *scrubber) remember(ctx context.Context, rev int64) error {
 
 // scrubTo deletes what compactions up to rev have freed.
 func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
-	// The values that the history is given would fill it.
-	defer s.cache.Hold()()
 	began, worked := s.clock.Now(), false
 	s.log.Debug("deleting what compactions have freed", "up_to_revision", rev)
 	defer s.log.Debug("deleted what compactions have freed", "up_to_revision", rev)

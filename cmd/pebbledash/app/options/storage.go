@@ -63,7 +63,7 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.CompactionRetention, "auto-compaction-retention", o.CompactionRetention,
 		"History that automatic compaction keeps: hours or a duration, or a number of revisions; 0 disables it.")
 	fs.IntVar(&o.BlockCacheMiB, "block-cache-mib", o.BlockCacheMiB,
-		"Maximum memory for blocks that were read from disk, in MiB. The default is at most an eighth of a container's memory limit.")
+		"Maximum memory for blocks that were read from disk, in MiB. The cache grows only while reads often miss it. The default is at most an eighth of a container's memory limit.")
 	fs.IntVar(&o.MemTableMiB, "memtable-mib", o.MemTableMiB,
 		"Size of a memtable, which collects changes before they are written to the store's tables, in MiB. Up to two are in memory, "+
 			"and a restart replays up to twice as much of the log. The default is at most a 64th of a container's memory limit.")

@@ -1,0 +1,58 @@
+package engine_test
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// TestCacheFollowsMisses reads a database of 24 MiB through a cache that may have 64.
+func TestCacheFollowsMisses(t *testing.T) {
+	const least, rows, rowBytes = 4 << 20, 3000, 8 << 10
+	cache := engine.NewCache(64 << 20)
+	defer cache.Unref()
+	db, err := engine.Open(engine.Config{
+		Dir: "db", FS: engine.NewMem(), Cache: cache, MemTableBytes: 256 << 10,
+		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
+	})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, db.Close()) }()
+	cache.Fit(0, least)
+	for i := 0; i < rows; i += 10 {
+		set(t, db, 'a', i, 10, fmt.Sprintf("%0*d", rowBytes, i))
+	}
+	require.NoError(t, db.Flush())
+	walk := func() (cached int64) {
+		it, err := db.NewIter(nil)
+		require.NoError(t, err)
+		for it.First(); it.Valid(); it.Next() {
+			require.Len(t, it.Value(), rowBytes)
+		}
+		require.NoError(t, it.Close())
+		return db.Metrics().BlockCache.Size
+	}
+	// walks has each of several walks take so long.
+	walks := func(each time.Duration) int64 {
+		for range 5 {
+			walk()
+			cache.Fit(each, least)
+		}
+		return walk()
+	}
+
+	require.LessOrEqual(t, walks(time.Minute), int64(least), "rare misses")
+	release := cache.Hold()
+	require.LessOrEqual(t, walks(time.Millisecond), int64(least), "frequent misses of a walk that holds the cache")
+	release()
+	require.GreaterOrEqual(t, walks(time.Millisecond), int64(rows*rowBytes), "frequent misses")
+
+	for range 20 {
+		cache.Fit(time.Minute, least)
+	}
+	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
+}

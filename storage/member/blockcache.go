@@ -1,0 +1,45 @@
+package member
+
+import (
+	"context"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+const (
+	// The block cache may always take leastCacheBytes, beside two memtables, and one byte in
+	// cachedShare of the store, for its indexes and filters.
+	leastCacheBytes = 16 << 20
+	cachedShare     = 16
+
+	fitInterval = 250 * time.Millisecond
+	// returnInterval is the least time between two returns of freed blocks to the operating system.
+	returnInterval = 5 * time.Second
+)
+
+// fitCache adapts the size of the state's block cache until ctx ends. stored returns the store's size.
+func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, stored func() int64) {
+	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + stored()/cachedShare }
+	cache.Fit(0, least())
+	// Not the member's clock: misses cost real time, and tests count the timers of theirs.
+	c := clock.Real{}
+	ticker := c.NewTicker(fitInterval)
+	defer ticker.Stop()
+	fitted, returned, freed := c.Now(), c.Now(), false
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C():
+		}
+		now := c.Now()
+		freed = cache.Fit(max(now.Sub(fitted), fitInterval), least()) || freed
+		fitted = now
+		if freed && now.Sub(returned) >= returnInterval {
+			engine.ReturnMemory()
+			returned, freed = now, false
+		}
+	}
+}
