@@ -25,7 +25,7 @@ import (
 	"k8s.io/utils/clock"
 )
 
-// cacherOptions is what one case's cache differs in.
+// cacherOptions configures the cache of one case.
 type cacherOptions struct {
 	storageOptions
 
@@ -157,13 +157,11 @@ func podIndexes() (map[string]storage.IndexerFunc, *cache.Indexers) {
 	}
 }
 
-// compactionPeriod is how often the cache asks its store for the compact
-// revision (compactorPollPeriod in the cacher). Nothing else in it waits for
-// just as long.
+// compactionPeriod is how often the cache asks its store for the compact revision (compactorPollPeriod in
+// the cacher). No other wait in the cacher has this duration.
 const compactionPeriod = 15 * time.Second
 
-// compactionClock is the real clock but for that period: what waits for it is
-// woken by tick.
+// compactionClock is the real clock, except that tick ends waits of compactionPeriod.
 type compactionClock struct {
 	clock.RealClock
 
@@ -198,9 +196,8 @@ func (s *cachedStore) compact(ctx context.Context, t *testing.T, resourceVersion
 	}
 }
 
-// compactAndRestart compacts the store below and begins the cache anew, as
-// when kube-apiserver restarts: what it had in memory cannot stand in any more
-// for what the server has forgotten.
+// compactAndRestart compacts the store and restarts the cache, as a restart of kube-apiserver would. The
+// cache can then no longer serve compacted revisions from memory.
 func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	s.under.compact(ctx, t, resourceVersion)
@@ -226,8 +223,8 @@ func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Objec
 	})
 }
 
-// ignoreKey and ignoreCalls stand where a suite wants to look past the store:
-// the cache hands writes and pages through, and TestEtcd3 has looked.
+// ignoreKey and ignoreCalls replace a suite's checks of the underlying store. The cache passes writes and
+// pages through, and TestEtcd3 checks those.
 func ignoreKey(context.Context, *testing.T, string) {}
 func ignoreCalls(*testing.T, uint64, uint64)        {}
 

@@ -132,7 +132,7 @@ func TestHTTP(t *testing.T) {
 	})
 }
 
-// alertMetrics are what the rules and the dashboard of etcd's mixin read.
+// alertMetrics are the metrics that the rules and the dashboard of etcd's mixin use.
 var alertMetrics = []string{
 	"etcd_server_has_leader 1",
 	"etcd_server_is_leader 1",

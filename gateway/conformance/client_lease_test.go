@@ -15,8 +15,8 @@ func renderGrant(r *pb.LeaseGrantResponse) string {
 	return fmt.Sprintf("lease=%d ttl=%d", r.ID, r.TTL)
 }
 
-// renderTimeToLive says whether the lease is alive, for the time it has left
-// depends on how fast the test is; it must lie between nothing and all.
+// renderTimeToLive shows only whether the lease is alive, because its remaining time depends on the test's
+// speed. That time must be between zero and the TTL.
 func renderTimeToLive(r *pb.LeaseTimeToLiveResponse) string {
 	left := fmt.Sprintf("left=%d", r.TTL)
 	if r.TTL >= 0 && r.TTL <= r.GrantedTTL {
@@ -125,7 +125,7 @@ func TestLeaseKeepAlive(t *testing.T) {
 	}{
 		{7, "rev=2 lease=7 ttl=100"},
 		{7, "rev=2 lease=7 ttl=100"},
-		{77, "rev=2 lease=77 ttl=0"}, // One that does not exist does not end the stream.
+		{77, "rev=2 lease=77 ttl=0"}, // An unknown lease does not end the stream.
 		{7, "rev=2 lease=7 ttl=100"},
 	} {
 		require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: c.id}))

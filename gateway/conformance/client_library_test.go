@@ -83,8 +83,7 @@ func TestClientWatch(t *testing.T) {
 	require.Equal(t, int64(4), w.Header.Revision)
 }
 
-// A watch of the client library begins again where it was when the server
-// comes back.
+// A watch of the client library resumes when the server comes back.
 func TestClientWatchResumes(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -129,8 +128,7 @@ func TestClientKeepAlive(t *testing.T) {
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 }
 
-// The library's lock, election and software transactional memory stand on
-// transactions, leases and watches as they are here.
+// The library's lock, election and software transactional memory work on this server.
 func TestClientConcurrency(t *testing.T) {
 	t.Parallel()
 	client := start(t).client(t)

@@ -64,7 +64,7 @@ func TestRange(t *testing.T) {
 		none, ascend, descend = pb.RangeRequest_NONE, pb.RangeRequest_ASCEND, pb.RangeRequest_DESCEND
 	)
 	tell(t, m, []step{
-		// Which keys.
+		// Key ranges.
 		{"one key", get("b"), "rev=13 count=1 [" + keyB + "]"},
 		{"a key that is not there", get("bb"), "rev=13 count=0 []"},
 		{"a key that was deleted", get("e"), "rev=13 count=0 []"},
@@ -78,7 +78,7 @@ func TestRange(t *testing.T) {
 		{"the prefix b", list("b", "c"), "rev=13 count=1 [" + keyB + "]"},
 		{"without a key", &pb.RangeRequest{RangeEnd: b("z")}, "InvalidArgument: etcdserver: key is not provided"},
 
-		// How many.
+		// Limits and counts.
 		{"limit", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), Limit: 2}, "rev=13 count=4 more [" + keyA + " " + keyB + "]"},
 		{"a limit of exactly all", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), Limit: 4}, "rev=13 count=4 " + allKeys},
 		{"a limit of more than all", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), Limit: 5}, "rev=13 count=4 " + allKeys},
@@ -92,7 +92,7 @@ func TestRange(t *testing.T) {
 		{"keys only of nothing", &pb.RangeRequest{Key: b("x"), RangeEnd: b("z"), KeysOnly: true}, "rev=13 count=0 []"},
 		{"count only wins over keys only", &pb.RangeRequest{Key: b("a"), RangeEnd: b("c"), KeysOnly: true, CountOnly: true}, "rev=13 count=2 []"},
 
-		// When.
+		// Revisions.
 		{"a past revision, under the current one's header", at(4, list("a", "z")), "rev=13 count=2 [b=1@3/4/2 c=7@2/2/1]"},
 		{"a key before its first write", at(9, get("a")), "rev=13 count=0 []"},
 		{"a key before its deletion", at(12, get("e")), "rev=13 count=1 [e=0@12/12/1]"},
@@ -106,7 +106,7 @@ func TestRange(t *testing.T) {
 		{"a serializable read", &pb.RangeRequest{Key: b("b"), Serializable: true}, "rev=13 count=1 [" + keyB + "]"},
 		{"a serializable future revision", at(14, &pb.RangeRequest{Key: b("b"), Serializable: true}), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
 
-		// In which order.
+		// Sort orders.
 		{"by key, ascending", sorted(key, ascend, 0), "rev=13 count=4 " + allKeys},
 		{"by key, descending", sorted(key, descend, 0), "rev=13 count=4 [" + keyD + " " + keyC + " " + keyB + " " + keyA + "]"},
 		{"by version, ascending", sorted(version, ascend, 0), "rev=13 count=4 [" + keyA + " " + keyC + " " + keyB + " " + keyD + "]"},
@@ -149,8 +149,7 @@ func TestRange(t *testing.T) {
 	})
 }
 
-// stream reads a RangeStream to its end and renders it like a Range, once it
-// has checked what the chunks must look like.
+// stream reads a RangeStream to its end, checks the form of its chunks, and renders it like a Range.
 func (m *member) stream(t *testing.T, req *pb.RangeRequest) string {
 	t.Helper()
 	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), req)
@@ -158,7 +157,7 @@ func (m *member) stream(t *testing.T, req *pb.RangeRequest) string {
 	return m.drain(t, rs, &pb.RangeResponse{})
 }
 
-// drain reads the rest of a stream behind what came before.
+// drain reads the rest of a stream, and appends it to the chunks already read.
 func (m *member) drain(t *testing.T, rs pb.KV_RangeStreamClient, whole *pb.RangeResponse) string {
 	t.Helper()
 	for {
@@ -246,7 +245,7 @@ func TestRangeStreamLarge(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// So many bytes are sent while they are read, also in one answer.
+	// A response of this size is streamed while the store reads it, even as one message.
 	const keys = 3000
 	rev := m.manyKeys(t, keys, 1000)
 	kv := pb.NewKVClient(m.conn)
@@ -295,7 +294,7 @@ func TestRangeStreamTargetWithoutOrder(t *testing.T) {
 	m := start(t)
 	const keys = 50
 	m.manyKeys(t, keys, 1)
-	for i := range keys { // The younger, the smaller the key.
+	for i := range keys { // Newer keys sort first.
 		m.must(t, put(fmt.Sprintf("k%04d", keys-1-i), "y"), fmt.Sprintf("rev=%d", 3+i))
 	}
 	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), sorted(pb.RangeRequest_MOD, pb.RangeRequest_NONE, 0))

@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// What has been acknowledged outlives the process, however it ends.
+// Acknowledged writes survive the process, however it ends.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *member){
@@ -58,7 +58,7 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// A server that was stopped for a while goes on as if nothing had been.
+// A server that was paused for a while continues normally.
 func TestPause(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -71,14 +71,13 @@ func TestPause(t *testing.T) {
 	require.Equal(t, "rev=3", <-answer)
 }
 
-// Many kills, each in the midst of writes: what was acknowledged is there, and
-// no revision has been given out twice or left out.
+// After many kills amid writes, all acknowledged writes exist, and no revision is repeated or skipped.
 func TestKillWhileWriting(t *testing.T) {
 	t.Parallel()
 	long(t)
 	once(t)
 	m := start(t)
-	acknowledged := int64(1) // The last revision that a put was told.
+	acknowledged := int64(1) // The revision of the last acknowledged put.
 	const kills, writesBetween = 5, 200
 	for range kills {
 		for range writesBetween {

@@ -35,8 +35,8 @@ const (
 type member struct {
 	*server.Server
 
-	// conn speaks the API without a client library, so that a test sees what
-	// the server says and nothing is repeated.
+	// conn is a plain gRPC connection, so that a test sees the server's own responses and nothing is
+	// retried.
 	conn *grpc.ClientConn
 
 	clusterID, memberID uint64
@@ -180,12 +180,11 @@ func (m *member) answer(ctx context.Context, req proto.Message) string {
 	}
 }
 
-// response is what all etcd's responses have.
+// response is the common interface of etcd's responses.
 type response interface{ GetHeader() *pb.ResponseHeader }
 
-// render makes a function that takes a call's results: "rev=N" of the header
-// and what body says; or the error, as "Code: text". A header that misses
-// something is shown whole.
+// render returns a function that formats a call's results: the header as "rev=N" and the text from body,
+// or the error as "Code: text". It shows an incomplete header in full.
 func render[R response](m *member, body func(R) string) func(R, error) string {
 	return func(r R, err error) string {
 		if err != nil {

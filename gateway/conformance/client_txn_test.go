@@ -70,7 +70,7 @@ func over(end string, c *pb.Compare) *pb.Compare {
 	return c
 }
 
-// Every target with every relation, below, at and above what is compared with.
+// Every target with every relation, compared with a smaller, an equal and a greater value.
 func TestTxnCompare(t *testing.T) {
 	t.Parallel()
 	m := start(t)
@@ -92,7 +92,7 @@ func TestTxnCompare(t *testing.T) {
 	for _, c := range []struct {
 		key              string
 		what             string
-		below, at, above any // of what the key has
+		below, at, above any // relative to the key's value
 	}{
 		{"b", "version", 2, 3, 4},
 		{"b", "create", 2, 3, 4},
@@ -214,7 +214,7 @@ func TestTxn(t *testing.T) {
 			"rev=11 then {rev=11 put} {rev=11 put} {rev=11 put} {rev=11 count=3 more [r=3@11/11/1 q=2@11/11/1]} {rev=11 count=3 []}",
 		},
 
-		// A transaction that cannot be done whole is not done at all.
+		// A transaction that cannot complete has no effect.
 		{"a value that cannot stay", txn(nil, ops(put("w", "1"), missing), nil), notFound},
 		{"in the branch that is not taken", txn(nil, ops(put("w", "1")), ops(missing)), "rev=12 then {rev=12 put}"},
 		{"a lease that does not exist", txn(nil, ops(put("w", "2"), &pb.PutRequest{Key: b("v"), Lease: 9}), nil), "NotFound: etcdserver: requested lease not found"},

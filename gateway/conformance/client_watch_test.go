@@ -86,9 +86,8 @@ func (w *watchStream) expect(t *testing.T, want ...string) {
 	}
 }
 
-// events takes responses until it has n events of watch id, and renders them.
-// Where events may come in one response or in several, which is so for those
-// that lie in the past, this is what may be compared.
+// events reads responses until it has n events of watch id, and renders them. Use it for past events,
+// which may arrive in one response or in several.
 func (w *watchStream) events(t *testing.T, id int64, n int) string {
 	t.Helper()
 	var all []*mvccpb.Event
@@ -188,7 +187,7 @@ func TestWatchLive(t *testing.T) {
 	w.expect(t, "#0 rev=7 put k=3@7/7/1")
 }
 
-// What one transaction changes comes in one response, in its order.
+// The events of one transaction arrive in one response, in order.
 func TestWatchTransaction(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -329,7 +328,7 @@ func TestWatchIDs(t *testing.T) {
 	m.must(t, put("d", "1"), "rev=3")
 	w.expect(t, "#1099511627776 rev=3 put d=1@3/3/1")
 
-	// An id that nobody has is not answered; the next answer is the next's.
+	// An unknown id gets no response, so the next response belongs to the next request.
 	w.cancel(t, 77)
 	w.cancel(t, 1)
 	w.expect(t, "#1 canceled rev=3")
@@ -374,7 +373,7 @@ func TestWatchMany(t *testing.T) {
 	}
 	require.Equal(t, want, got)
 
-	// The same event goes to all who watch it.
+	// All watches of a key get the same event.
 	w = m.watch(t)
 	for i := range watches {
 		w.create(t, on("all"))
@@ -488,11 +487,11 @@ func TestWatchProgressNotify(t *testing.T) {
 	w := m.watch(t)
 	w.create(t, &pb.WatchCreateRequest{Key: b("k"), ProgressNotify: true})
 	w.expect(t, "#0 created rev=1")
-	w.create(t, on("k")) // Did not ask, and will not be told.
+	w.create(t, on("k")) // This watch does not ask for progress, and gets none.
 	w.expect(t, "#1 created rev=1")
 	w.expect(t, "#0 rev=1 progress", "#0 rev=1 progress")
 
-	// It tells of writes that the watch does not see.
+	// Progress includes writes that the watch does not see.
 	m.must(t, put("other", "1"), "rev=2")
 	for m.renderWatch(w.next(t)) == "#0 rev=1 progress" { // It may have been on its way.
 	}
@@ -516,7 +515,7 @@ func TestWatchRequestProgress(t *testing.T) {
 	w.requestProgress(t)
 	w.expect(t, "#0 rev=3 put a=1@3/3/1", "#-1 rev=3 progress")
 
-	// Once events of the past have come, it is as for any other.
+	// After its past events, the watch gets progress like any other.
 	w.create(t, from(2, on("other")))
 	w.expect(t, "#2 created rev=3", "#2 rev=3 put other=1@2/2/1")
 	w.requestProgress(t)

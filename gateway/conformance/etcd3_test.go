@@ -38,8 +38,8 @@ func progressNotified(t *testing.T) *etcd3Store {
 	return newEtcd3Store(t, opts)
 }
 
-// storedObjectIsClean reads a key past the store and checks that what the
-// server fills in is not kept.
+// storedObjectIsClean reads a key directly, and checks that fields which the server fills in are not
+// stored.
 func (s *etcd3Store) storedObjectIsClean(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	r, err := s.client.KV.Get(ctx, key)

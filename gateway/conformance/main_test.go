@@ -26,7 +26,7 @@ var cases tally
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// A server that is killed is no news here.
+	// gRPC would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	klog.SetLogger(logr.Discard())
 	code := server.RunTests(m, &target)
@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// everythingRan says that no flag left cases out of this run.
+// everythingRan reports whether no flag excluded cases from this run.
 func everythingRan() bool {
 	for _, name := range []string{"test.run", "test.skip", "test.list"} {
 		if f := flag.Lookup(name); f != nil && f.Value.String() != "" {
@@ -76,7 +76,7 @@ func (c *tally) add(t *testing.T, reason string) {
 	}
 }
 
-// watch sees to it that a test that fails outside its cases is in the summary.
+// watch adds a test to the summary if it fails outside its cases.
 func (c *tally) watch(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {

@@ -13,11 +13,10 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 )
 
-// Some suites are made for a machine that does nothing else. With these stores what they assert
-// holds on others too.
+// Some suites assume an idle machine. These stores make their assertions hold on a busy one.
 
-// prompt has Create return once the new object has come to all who watch it. The suites about the
-// semantics of watches give it 0.15 seconds from then on.
+// prompt makes Create wait until all watches have received the new object. The suites about the semantics
+// of watches allow only 0.15 seconds after Create.
 type prompt struct {
 	storage.Interface
 
@@ -57,7 +56,7 @@ func (s *prompt) Create(ctx context.Context, key string, obj, out runtime.Object
 	})
 }
 
-// promptWatch takes what comes before anybody asks for it.
+// promptWatch reads events before its caller asks for them.
 type promptWatch struct {
 	watch.Interface
 
@@ -111,8 +110,8 @@ func versionOf(obj runtime.Object) string {
 	return ""
 }
 
-// unhurried lets Create end although its caller has no time left. The suite about bookmarks has three
-// seconds for a hundred of them, and fails if one does not come about.
+// unhurried lets Create finish after its caller's deadline. The suite about bookmarks allows three seconds
+// for a hundred creations, and fails if one does not finish.
 type unhurried struct{ storage.Interface }
 
 // Create implements storage.Interface.

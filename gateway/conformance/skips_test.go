@@ -25,7 +25,7 @@ var (
 	skipsUsed = map[string]bool{}
 )
 
-// skipReason says whether and why the case is skipped on this run's target.
+// skipReason reports whether and why a case is skipped on this run's target.
 func skipReason(name string) (string, bool) {
 	i := slices.IndexFunc(skips, func(s skip) bool { return s.on == target.Target && s.name == name })
 	if i < 0 {

@@ -33,8 +33,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// This file sets up what Kubernetes' storage suites run on: its etcd3 store, as
-// its own tests do it, but over a server process instead of an embedded etcd.
+// This file sets up Kubernetes' etcd3 store for its storage suites, as Kubernetes' own tests do, but over
+// a server process instead of an embedded etcd.
 
 // codecsOf makes the scheme of the example API that the suites store.
 func codecsOf(t *testing.T) (*runtime.Scheme, serializer.CodecFactory) {
@@ -67,7 +67,7 @@ const resourcePrefix = "/pods/"
 
 var pods = schema.GroupResource{Resource: "pods"}
 
-// storageOptions is what one case's store differs in.
+// storageOptions configures the store of one case.
 type storageOptions struct {
 	pathPrefix  string
 	codec       runtime.Codec
@@ -155,14 +155,13 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// The first try may lose the race for compact_rev_key's version, and says
-	// what it is.
+	// The first try may lose the race for compact_rev_key. It returns the key's current version.
 	version, _, _, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
 	if err != nil {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
 	}
 	require.NoError(t, err)
-	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) { // Else it is not told.
+	if utilfeature.DefaultFeatureGate.Enabled(features.ListFromCacheSnapshot) { // Without this feature the store does not learn of compactions.
 		eventually(ctx, t, func() bool { return s.CompactRevision() == int64(rv) })
 	}
 }
@@ -170,8 +169,7 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 // pollPeriod is how often eventually asks.
 const pollPeriod = 10 * time.Millisecond
 
-// eventually waits for a change that Kubernetes makes in the background and
-// tells nobody about.
+// eventually polls for a change that Kubernetes makes in the background.
 func eventually(ctx context.Context, t *testing.T, done func() bool) {
 	t.Helper()
 	require.NoError(t, wait.PollUntilContextTimeout(ctx, pollPeriod, wait.ForeverTestTimeout, true,
@@ -196,7 +194,7 @@ func swap(t value.Transformer) *swappable {
 	return s
 }
 
-// set exchanges the transformer and returns what undoes it.
+// set replaces the transformer, and returns a function that restores it.
 func (s *swappable) set(t value.Transformer) func() {
 	old := s.inside.Swap(&t)
 	return func() { s.inside.Store(old) }
@@ -212,16 +210,15 @@ func (s *swappable) TransformToStorage(ctx context.Context, data []byte, dataCtx
 	return s.get().TransformToStorage(ctx, data, dataCtx)
 }
 
-// testPrefix is what newPrefixTransformer's puts before each value.
+// testPrefix is the prefix that newPrefixTransformer adds to each value.
 const testPrefix = "test!"
 
 func newPrefixTransformer() *storagetesting.PrefixTransformer {
 	return storagetesting.NewPrefixTransformer([]byte(testPrefix), false)
 }
 
-// withPrefixTransformer is what some suites ask for: a store whose
-// PrefixTransformer they may change. It must have newPrefixTransformer's; the
-// one in use cannot be copied while a cache reads in the background.
+// withPrefixTransformer is a store whose PrefixTransformer a suite may change. It must have
+// newPrefixTransformer's; the one in use cannot be copied while a cache reads in the background.
 type withPrefixTransformer struct {
 	storage.Interface
 

@@ -118,8 +118,8 @@ func exportedSuites(t *testing.T) map[string]bool {
 	return suites
 }
 
-// takesTest says whether a function has a parameter of type *testing.T or
-// testing.TB; benchmarks have none.
+// takesTest reports whether a function has a parameter of type *testing.T or testing.TB; benchmarks have
+// none.
 func takesTest(f *ast.FuncDecl) bool {
 	return slices.ContainsFunc(f.Type.Params.List, func(p *ast.Field) bool {
 		typ := p.Type

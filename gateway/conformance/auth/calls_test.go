@@ -26,8 +26,7 @@ type call struct {
 	do     func(ctx context.Context, conn *grpc.ClientConn) string
 }
 
-// unary is a call of one answer, of which everything is shown that does not differ
-// from run to run.
+// unary is a call with one response. It shows all fields that are the same in every run.
 func unary[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -41,7 +40,7 @@ func unary[Resp any, P interface {
 	}}
 }
 
-// quiet is unary of which only the success is shown.
+// quiet is like unary, but shows only whether the call succeeded.
 func quiet[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -54,8 +53,7 @@ func quiet[Resp any, P interface {
 	}}
 }
 
-// streaming is a call whose requests are sent, and of which the first answer is
-// shown.
+// streaming is a call that sends its requests and shows the first response.
 func streaming[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -389,8 +387,7 @@ func keeping(lease int64) call {
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers is a call that those leave out for whom it would succeed, because it
-// could not be undone.
+// forOthers marks a call that cannot be undone. Callers for whom it would succeed skip it.
 func forOthers(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// withToken is a context for calls of whom a token is.
+// withToken returns a context whose calls carry a token.
 func withToken(t *testing.T, token string) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -49,9 +49,8 @@ func write(t *testing.T, conn *grpc.ClientConn, token, key string) error {
 	return err
 }
 
-// TestCluster has three members: a token of one is taken by all, and what is revoked
-// through one is refused by all at once, also when one was killed meanwhile, and
-// after all of them were.
+// TestCluster checks three members. All accept a token that one has issued, and all refuse at once a right
+// that one has revoked. This also holds after one member, or all, were killed.
 func TestCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three servers")
@@ -64,7 +63,7 @@ func TestCluster(t *testing.T) {
 	for i, m := range members {
 		conns[i] = dial(t, m, nil)
 	}
-	// Nobody has asked the others before: they learn of users by this alone.
+	// The other members have had no request yet, so they learn of the users only through the log.
 	fill(t, conns[0])
 	for i, conn := range conns {
 		requireIs(t, rpctypes.ErrGRPCUserEmpty, write(t, conn, "", "k"))

@@ -1,12 +1,10 @@
-// Package auth holds the server to what etcd answers once authentication is on: who
-// may call what, and what is said to those who may not.
+// Package auth compares the server with etcd when authentication is on: which caller may call which
+// method, and which error the others get.
 //
-// testdata/matrix.txt has every RPC, called by everybody: without a token, with one
-// that is none, as users with other roles than it takes, with the right one, as root,
-// and with certificates instead of tokens. testdata/jwt.txt is about tokens that are
-// signed elsewhere, testdata/session.txt a session with the real etcdctl. They were
-// written by etcd 3.7.4, and are compared with the server that package server
-// resolves:
+// testdata/matrix.txt has every RPC with every kind of caller: without a token, with an invalid one, with
+// the wrong roles, with the right role, as root, and with certificates. testdata/jwt.txt covers tokens
+// that are signed elsewhere, and testdata/session.txt is a session with the real etcdctl. etcd 3.7.4 wrote
+// these files. The tests compare them with the server that package server resolves:
 //
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./gateway/conformance/auth -rewrite
 //	go test ./gateway/conformance/auth

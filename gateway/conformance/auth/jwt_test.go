@@ -69,7 +69,7 @@ func TestJWT(t *testing.T) {
 		good("root as he will be", claims("root", now+100)),
 	}
 
-	// Who only knows the public key lets nobody log in.
+	// A server that has only the public key cannot log anybody in.
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	der, err := x509.MarshalPKIXPublicKey(key.Public())

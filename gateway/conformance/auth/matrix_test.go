@@ -25,7 +25,7 @@ import (
 // patience bounds every call.
 const patience = 10 * time.Second
 
-// caller is somebody who calls.
+// caller is the identity of a client.
 type caller struct {
 	name string
 	conn *grpc.ClientConn
@@ -35,7 +35,7 @@ type caller struct {
 
 type rootKey struct{}
 
-// isRoot says whether a call is root's, however root is recognised.
+// isRoot reports whether a call is made as root, by token or by certificate.
 func isRoot(ctx context.Context) bool { return ctx.Value(rootKey{}) != nil }
 
 func (c *caller) call(t *testing.T, what call) string {
@@ -51,7 +51,7 @@ func (c *caller) call(t *testing.T, what call) string {
 	return what.do(ctx, c.conn)
 }
 
-// target is what is tested.
+// target returns the program under test.
 func target(t *testing.T) string {
 	t.Helper()
 	binary, err := server.Resolve(t.Context())
@@ -93,7 +93,7 @@ func fill(t *testing.T, conn *grpc.ClientConn) {
 	for _, p := range []*pb.AuthRoleGrantPermissionRequest{
 		permission("reader", "a", "d", authpb.Permission_READ), permission("reader", "x", "", authpb.Permission_READ),
 		permission("writer", "b", fromKey, authpb.Permission_WRITE),
-		// Two that meet are one.
+		// Adjacent ranges merge.
 		permission("owner", "k", "l", authpb.Permission_READWRITE), permission("owner", "l", "m", authpb.Permission_READWRITE),
 	} {
 		if r, _ := auth.RoleGet(ctx, &pb.AuthRoleGetRequest{Role: p.Name}); r == nil {
@@ -205,7 +205,7 @@ func TestMatrix(t *testing.T) {
 	}
 }
 
-// TestMatrixIsComplete wants every RPC to be called.
+// TestMatrixIsComplete checks that the matrix calls every RPC.
 func TestMatrixIsComplete(t *testing.T) {
 	var called []string
 	for _, c := range calls {

@@ -71,7 +71,7 @@ func TestSession(t *testing.T) {
 	})
 }
 
-// masks are what differs from run to run.
+// masks hide the output that differs from run to run.
 var masks = []struct {
 	what *regexp.Regexp
 	with string

@@ -31,8 +31,8 @@ const (
 	puts   = 20
 )
 
-// TestPut looks whether docs/architecture.md lists calls of one put that are made, in that order.
-// With -v it shows all functions of ours that a put enters.
+// TestPut checks that a put makes the calls that docs/architecture.md lists, in that order. With -v it
+// shows all functions of this module that a put enters.
 func TestPut(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the program anew")
@@ -62,7 +62,7 @@ func TestPut(t *testing.T) {
 	for length() == 0 {
 		put()
 	}
-	// What a member does of itself is left out, and so is what follows on the last put.
+	// Leave out the member's background work, and calls that follow the previous put.
 	rest(100 * time.Millisecond)
 	marks := []int64{length()}
 	rest(time.Second)

@@ -63,7 +63,7 @@ func (a *Authority) Issue(file, commonName string, addresses ...string) error {
 	return a.write(file+".key", "EC PRIVATE KEY", private)
 }
 
-// Client is how to connect as commonName to who has a certificate of the authority.
+// Client returns the TLS configuration of a client with a certificate for commonName.
 func (a *Authority) Client(commonName string) (*tls.Config, error) {
 	der, key, err := a.sign(commonName)
 	if err != nil {
@@ -74,7 +74,7 @@ func (a *Authority) Client(commonName string) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// Anonymous is how to connect without a certificate.
+// Anonymous returns the TLS configuration of a client without a certificate.
 func (a *Authority) Anonymous() *tls.Config {
 	roots := x509.NewCertPool()
 	roots.AddCert(a.cert)

@@ -19,12 +19,12 @@ func TestMutex(t *testing.T) {
 	require.NoError(t, mine.Lock(within(t)))
 	require.ErrorIs(t, yours.TryLock(within(t)), concurrency.ErrLocked)
 
-	// The owner can make its writes depend on that it still is.
+	// The owner can make its writes conditional on holding the lock.
 	r, err := c.Txn(within(t)).If(mine.IsOwner()).Then(clientv3.OpPut("/inside", "mine")).Commit()
 	require.NoError(t, err)
 	require.True(t, r.Succeeded)
 
-	// Who leaves gives its place up.
+	// A waiter that gives up leaves the queue.
 	queue := watch(t, c, "/door/")
 	impatient, cancel := context.WithCancel(within(t))
 	left := make(chan error, 1)
@@ -32,11 +32,11 @@ func TestMutex(t *testing.T) {
 	require.True(t, queue().IsCreate())
 	cancel()
 	require.ErrorIs(t, <-left, context.Canceled)
-	// But not if it leaves before it has the answer that it has a place.
+	// It stays in the queue if it gives up before its key is acknowledged.
 	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 
-	// Who waits gets it when the owner's lease is gone.
+	// A waiter gets the lock when the owner's lease ends.
 	locked := make(chan error, 1)
 	go func() { locked <- theirs.Lock(within(t)) }()
 	require.NoError(t, first.Close())
@@ -70,7 +70,7 @@ func TestElection(t *testing.T) {
 
 	won := make(chan error, 1)
 	go func() { won <- second.Campaign(within(t), "oats") }()
-	// Who comes back with what it was given is the leader again.
+	// A leader can resume with its key and revision.
 	again := concurrency.ResumeElection(one, "/bread", first.Key(), first.Rev())
 	require.NoError(t, again.Proclaim(within(t), "spelt"))
 	require.Equal(t, "spelt", next())
@@ -83,7 +83,7 @@ func TestElection(t *testing.T) {
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 }
 
-// between runs a transaction, and something else after its first reads, once.
+// between runs a transaction, and calls a function once after its first reads.
 func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads []string, meanwhile func(), writes func(stm concurrency.STM)) (attempts int, saw []string, err error) {
 	t.Helper()
 	_, err = concurrency.NewSTM(c, func(stm concurrency.STM) error {
@@ -101,7 +101,7 @@ func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, read
 	return attempts, saw, err
 }
 
-// What another transaction may do to one, by how isolated it is.
+// Each isolation level allows certain interference from another transaction.
 func TestIsolation(t *testing.T) {
 	t.Parallel()
 	c := one(t)

@@ -27,15 +27,13 @@ import (
 const (
 	// enough is how many rounds each client does between two acts of the play.
 	enough = 5
-	// attempt bounds one try of something that is tried again; again is how long
-	// there is between two.
+	// attempt bounds one try, and again is the pause before the next.
 	attempt = 5 * time.Second
 	again   = 10 * time.Millisecond
 )
 
-// play is a cluster whose leader is killed and comes back, twice, while clients do
-// what they do. Each goes round and round; the next act begins when all have done
-// enough rounds since the last.
+// play is a cluster whose leader is killed and restarted twice while clients work in rounds. The next act
+// begins when every client has done enough rounds since the last.
 type play struct {
 	members   []*server.Server
 	endpoints []string
@@ -43,8 +41,7 @@ type play struct {
 	over      chan struct{}
 }
 
-// A part is a client: it goes on until round says no, and returns what it finds
-// wrong.
+// A part is a client. It runs until round returns false, and returns the first problem that it finds.
 type part func(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error
 
 var parts = map[string]part{
@@ -81,12 +78,12 @@ func TestFailover(t *testing.T) {
 	}
 	err := p.direct(ctx, dial(t, p.endpoints...))
 	close(p.over)
-	// The clients know better what was wrong.
+	// The clients' errors are more precise.
 	require.NoError(t, clients.Wait())
 	require.NoError(t, err)
 }
 
-// round tells of a round, and says whether there shall be another.
+// round reports a finished round, and returns whether to run another.
 func (p *play) round(ctx context.Context, name string) bool {
 	select {
 	case p.rounds <- name:
@@ -119,8 +116,7 @@ func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
 	return p.until(ctx, nil)
 }
 
-// until takes rounds until acted, or, if that is nil, until there were enough of
-// everyone.
+// until counts rounds until acted receives. If acted is nil, it counts until every client has done enough.
 func (p *play) until(ctx context.Context, acted <-chan error) error {
 	counts := map[string]int{}
 	for done := 0; acted != nil || done < len(parts); {
@@ -180,7 +176,7 @@ func patient(ctx context.Context, c *clientv3.Client) (s *concurrency.Session, e
 	return s, err
 }
 
-// mutexPart has several owners of a lock change what only it guards.
+// mutexPart runs several owners of a lock, which change data that only the lock guards.
 func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	var inside atomic.Int32
 	var owners errgroup.Group
@@ -241,7 +237,7 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 				more := round()
 				leading.Add(-1)
 				key := e.Key()
-				// What comes of resigning is not always told.
+				// The outcome of a resignation may be unknown.
 				err = persist(ctx, func(ctx context.Context) error {
 					_, err := c.Delete(ctx, key)
 					return err
@@ -313,7 +309,7 @@ func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool
 	return tellers.Wait()
 }
 
-// mirrorPart writes, and compares a copy that follows with what there is at the end.
+// mirrorPart writes keys while a mirror follows them, and compares both at the end.
 func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
 	writer, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
 	if err != nil {
@@ -360,7 +356,7 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 	}
 	var all *clientv3.GetResponse
 	if err := persist(ctx, func(ctx context.Context) (err error) {
-		// The copy is there when it has seen this.
+		// The mirror is complete when it has seen this key.
 		if _, err = writer.Put(ctx, "/mirror/end", ""); err == nil {
 			all, err = writer.Get(ctx, "/mirror/", clientv3.WithPrefix())
 		}
@@ -388,7 +384,7 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 	return nil
 }
 
-// modified is the last revision that changed what was read.
+// modified returns the newest revision of the keys in a response.
 func modified(r *clientv3.GetResponse) (rev int64) {
 	for _, kv := range r.Kvs {
 		rev = max(rev, kv.ModRevision)
@@ -396,7 +392,7 @@ func modified(r *clientv3.GetResponse) (rev int64) {
 	return rev
 }
 
-// namingPart changes an endpoint, and waits until who watches has been told.
+// namingPart changes an endpoint, and waits until the watcher sees it.
 func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	m, err := endpoints.NewManager(c, "naming")
 	if err != nil {
@@ -431,8 +427,7 @@ func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() b
 	return nil
 }
 
-// leasingPart has one client write, and another that keeps keys in memory read what
-// was written.
+// leasingPart writes with one client, and reads the writes with another that caches keys.
 func leasingPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
 	other, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
 	if err != nil {
@@ -470,8 +465,7 @@ func leasingPart(ctx context.Context, p *play, c *clientv3.Client, round func() 
 	return nil
 }
 
-// orderingPart reads whatever the members have, which may be old, but not older than
-// what it has read before.
+// orderingPart makes serializable reads, which may be stale but must never go back.
 func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
 	members, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
 	if err != nil {
@@ -538,7 +532,7 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 	return owners.Wait()
 }
 
-// electionServicePart leads again and again, and says so.
+// electionServicePart repeatedly wins the election and proclaims a value.
 func electionServicePart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	elections := electionpb.NewElectionClient(c.ActiveConnection())
 	name := []byte("/service")

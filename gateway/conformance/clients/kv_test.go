@@ -46,8 +46,8 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, [][]byte{[]byte("leased")}, ttl.Keys)
 }
 
-// A key that a leasing client has read is served from its memory, until somebody
-// else writes it, who waits for the first to let go.
+// A leasing client serves a key that it has read from memory. Another leasing client that writes the key
+// waits until the first has released it.
 func TestLeasing(t *testing.T) {
 	t.Parallel()
 	s := server.Run(t, server.Config{Binary: target.Path})
@@ -64,7 +64,7 @@ func TestLeasing(t *testing.T) {
 	owned, err := plain.Get(within(t), "leases/k")
 	require.NoError(t, err)
 	require.Len(t, owned.Kvs, 1)
-	// Who does without leases is not seen: it comes from memory.
+	// A write without leasing is not seen, because the read comes from memory.
 	put(t, plain, "k", "behind its back")
 	require.Equal(t, "1", get(t, reader, "k"))
 
@@ -131,7 +131,7 @@ func TestMirror(t *testing.T) {
 	require.Len(t, copied, n) // one is gone, and the end has come
 }
 
-// base is what a syncer begins with.
+// base returns the initial keys of a syncer.
 func base(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string {
 	t.Helper()
 	copied := map[string]string{}
@@ -145,7 +145,7 @@ func base(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string 
 	return copied
 }
 
-// apply has a copy follow events, and says whether k-end was among them.
+// apply applies events to a copy, and reports whether k-end was among them.
 func apply(copied map[string]string, events []*clientv3.Event) (end bool) {
 	for _, e := range events {
 		if e.Type == clientv3.EventTypeDelete {

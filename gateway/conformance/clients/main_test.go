@@ -25,7 +25,7 @@ var target *server.Binary
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// A server that is killed is no news here.
+	// gRPC would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(server.RunTests(m, &target))
 }
@@ -44,7 +44,7 @@ func dial(t *testing.T, endpoints ...string) *clientv3.Client {
 	return c
 }
 
-// within is a context that ends before the test's patience.
+// within returns a context that ends after patience.
 func within(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -30,7 +30,7 @@ func service(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// ask says which server a client has asked.
+// ask sends a request, and returns which server has answered.
 func ask(ctx context.Context, cc *grpc.ClientConn) (string, error) {
 	var p peer.Peer
 	_, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Peer(&p), grpc.WaitForReady(true))

@@ -42,7 +42,7 @@ func TestLockService(t *testing.T) {
 	require.Equal(t, held.Header.Revision, again.Header.Revision)
 
 	queue := watch(t, c, "door/")
-	// Who leaves gives its place up.
+	// A waiter that gives up leaves the queue.
 	ctx, cancel := context.WithCancel(within(t))
 	left := make(chan error, 1)
 	go func() {
@@ -127,8 +127,8 @@ func TestElectionService(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(err))
 }
 
-// Who has to say who it is gives its place up as well. etcd 3.7.4 gives it up in
-// nobody's name, which is refused, and keeps the place until the lease ends.
+// An authenticated waiter that gives up also leaves the queue. etcd 3.7.4 tries to delete its key without
+// a user, is refused, and keeps the key until the lease ends.
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {

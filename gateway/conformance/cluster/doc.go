@@ -18,5 +18,5 @@
 //	go test ./gateway/conformance/cluster -count=1 -run 'TestScripts/learner' -v
 //	go test ./gateway/conformance/cluster -count=1 -run 'TestScripts/learner' -args -rewrite
 //
-// Scripts whose name begins with pebbledash are about what etcd does not have.
+// Scripts whose names begin with pebbledash cover features that etcd does not have.
 package cluster

@@ -31,8 +31,7 @@ func (s *session) expand(line string) string {
 
 var variable = regexp.MustCompile(`\$(m\d|leader|follower)(\.peer|\.client)?\b`)
 
-// etcdctl runs one command line. If it is one for the leader, or a follower, its
-// output calls them so.
+// etcdctl runs one command line. If it addresses the leader or a follower, the output calls them so.
 func (s *session) etcdctl(line, at, retry string) string {
 	s.t.Helper()
 	members := s.running()
@@ -83,8 +82,7 @@ var masks = []struct {
 	{regexp.MustCompile(" {1,5}" + server.ID.String()), " <id>"},
 }
 
-// mask replaces what differs from run to run, and puts in order what comes in
-// the order of ids.
+// mask replaces output that differs from run to run, and sorts lines that are ordered by id.
 func (s *session) mask(out string) string {
 	known := func(id string) bool {
 		return slices.ContainsFunc(s.members, func(m *member) bool { return fmt.Sprintf("%x", m.id) == id })

@@ -36,8 +36,8 @@ func (s *session) handover() string {
 	return "a new leader at a greater term, and the old one gone, within half of an election timeout\n"
 }
 
-// handOver stops a leader, and returns when all others named another, and when
-// it was gone.
+// handOver stops a leader. It returns the times when all other members named a new leader, and when the old one
+// exited.
 func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	s.t.Helper()
 	before, err := s.status(old)

@@ -89,7 +89,8 @@ func ownAddress(t *testing.T) string {
 	return ""
 }
 
-// TestSetMemberLocalAddr listens in the place of a second member, and looks where connections come from.
+// TestSetMemberLocalAddr listens in place of a second member, and checks the source address of
+// connections.
 func TestSetMemberLocalAddr(t *testing.T) {
 	binary, own := program(t), ownAddress(t)
 	for on, want := range map[bool]string{true: own, false: "127.0.0.1"} {

@@ -23,15 +23,15 @@ import (
 )
 
 const (
-	// most is how many members a session may have, one after another.
+	// most bounds the number of members over a whole session.
 	most = 9
 	// patience bounds every wait of a script.
 	patience = 30 * time.Second
-	// pause is between two questions that wait for something.
+	// pause is the interval of polling.
 	pause = 20 * time.Millisecond
 )
 
-// session is a cluster and what is known of it.
+// session is a cluster and the script's knowledge of it.
 type session struct {
 	t       *testing.T // of the current command
 	clk     clock.Clock
@@ -41,14 +41,13 @@ type session struct {
 	flags   []string
 	members []*member // m1 first, also those that do not run
 	certs   *authority
-	// known are the members as they were when one was asked last, as
-	// --initial-cluster has them.
+	// known is the last member list, in the form of --initial-cluster.
 	known []string
 	// seen are the ids that were learnt.
 	seen map[uint64]bool
 	// filled are the keys of the last fill.
 	filled []string
-	// leading and following are what the last command `leader` has found.
+	// leading and following are the results of the last `leader` command.
 	leading, following *member
 }
 
@@ -178,7 +177,7 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	return list(s.running()) + " serve\n"
 }
 
-// start starts members that are in the cluster, or so they think.
+// start starts members that belong to the cluster, or believe that they do.
 func (s *session) start(names []string, state string, flags []string, says string) string {
 	s.t.Helper()
 	if len(s.running()) > 0 {
@@ -209,7 +208,7 @@ func (s *session) start(names []string, state string, flags []string, says strin
 	})
 }
 
-// startInVain starts a member that is to say why it does not serve.
+// startInVain starts a member that must refuse to serve, and returns its reason.
 func (s *session) startInVain(m *member, initial, state string, flags []string, says string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
@@ -290,8 +289,8 @@ func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
 	return r, err
 }
 
-// memberLists asks every member that runs: who is on its way out may not answer, but
-// somebody must.
+// memberLists asks every running member for its list. A member that is being removed may fail, but at
+// least one must answer.
 func (s *session) memberLists() (lists [][]*pb.Member) {
 	s.t.Helper()
 	var errs error
@@ -310,8 +309,7 @@ func (s *session) memberLists() (lists [][]*pb.Member) {
 	return lists
 }
 
-// learnIDs notes which id is whose. One member may not have heard of a change that
-// another has acknowledged.
+// learnIDs maps ids to members. One member may not know a change that another has acknowledged.
 func (s *session) learnIDs() {
 	s.t.Helper()
 	for _, info := range slices.Concat(s.memberLists()...) {
@@ -371,7 +369,7 @@ func values(m map[uint64]*member) func(func(*member) bool) {
 	}
 }
 
-// hashes compares what the members have, at the revision of the last.
+// hashes compares the members' hashes at one revision.
 func (s *session) hashes() string {
 	s.t.Helper()
 	var revision int64
@@ -405,7 +403,7 @@ func (s *session) hashes() string {
 	return fmt.Sprintf("%s have the same hash at revision %d\n", list(s.running()), revision)
 }
 
-// families are where keys are put: one of each group that there is by default.
+// families are key prefixes, one for each default group.
 var families = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/"}
 
 // put puts keys of all groups, by all members, several at a time.
@@ -449,7 +447,7 @@ func (s *session) fill(key string, size int) string {
 		}
 		return nil
 	}))
-	// Whatever was acknowledged is there.
+	// All acknowledged keys exist.
 	require.NoError(s.t, s.ask(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
 		r, err := c.Get(ctx, key+"filled-", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		require.EqualValues(s.t, len(s.filled), r.Count)

@@ -35,7 +35,7 @@ type kube struct {
 	client *http.Client
 }
 
-// findCached returns a file in the cache, which what makes.
+// findCached returns a file in the cache. what names the command that creates it.
 func findCached(t *testing.T, pattern, what string) string {
 	t.Helper()
 	cache := os.Getenv("PEBBLEDASH_CACHE")
@@ -109,7 +109,7 @@ func startKube(t *testing.T, binary, store string) *kube {
 	return k
 }
 
-// wait polls what no event tells.
+// wait polls a condition.
 func wait(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	require.Eventually(t, is, time.Minute, 100*time.Millisecond, what)
@@ -157,7 +157,7 @@ func (k *kube) change(t *testing.T, path, patch string) {
 	k.do(t, http.MethodPatch, path+"?fieldManager=bob", "application/merge-patch+json", patch)
 }
 
-// put writes a key past kube-apiserver.
+// put writes a key directly to the store.
 func put(t *testing.T, store, key, value string) {
 	t.Helper()
 	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }

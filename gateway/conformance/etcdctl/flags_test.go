@@ -13,8 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestFlagsOfEtcd holds the list of etcd's flags, which Pebbledash's are held to, to
-// what etcd says itself.
+// TestFlagsOfEtcd compares our list of etcd's flags with etcd's own help.
 func TestFlagsOfEtcd(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcd where it is not cached")

@@ -21,8 +21,8 @@ import (
 //	watch     lines=n: the input is a command line that does not end by
 //	          itself; it is ended after n lines of output
 //
-// What differs from run to run (ids, sizes, addresses, times) is printed as its
-// kind in angle brackets.
+// Output that differs from run to run (ids, sizes, addresses, times) is printed as its kind in angle
+// brackets.
 func TestSession(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcdctl where it is not cached")

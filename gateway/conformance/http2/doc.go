@@ -1,4 +1,3 @@
-// Package http2 holds gateway/transport to HTTP/2 and gRPC by what others have written for
-// that: h2spec, and gRPC's interoperability tests. It is a module of its own, so that none of
-// that is needed to build the server.
+// Package http2 checks gateway/transport with h2spec and with gRPC's interoperability tests. It is a
+// separate module, so that the server does not depend on them.
 package http2

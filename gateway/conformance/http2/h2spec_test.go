@@ -35,8 +35,8 @@ func serve(t *testing.T) *net.TCPAddr {
 	return l.Addr().(*net.TCPAddr)
 }
 
-// allowed are the cases that end a connection where gRPC's core in C needs it to go on: it resets
-// calls that it gives up before it has sent them.
+// allowed lists cases that expect the connection to end. gRPC's C core needs it to continue, because it
+// resets calls that it gives up before sending them.
 var allowed = []string{"idle: Sends a RST_STREAM frame", "Sends a RST_STREAM frame on a idle stream"}
 
 // TestH2Spec runs h2spec, whole and strictly.

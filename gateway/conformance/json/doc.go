@@ -1,5 +1,4 @@
-// Package json holds sessions with the API as JSON over HTTP, as curl has them, in
-// testdata: requests, and what is answered. They run against the server that package
-// server resolves, so that PEBBLEDASH_CONFORMANCE_TARGET=etcd shows that etcd answers
-// the same; -rewrite is for that.
+// Package json runs the scripts in testdata, which have requests to the JSON API and their responses. They
+// run against the server that package server resolves. With PEBBLEDASH_CONFORMANCE_TARGET=etcd they check
+// etcd, and -rewrite records its responses.
 package json

@@ -46,9 +46,8 @@ const patience = 30 * time.Second
 //	finish     prints the answer to x.
 //	abandon    leaves x, which was not answered.
 //
-// JSON is printed without spaces. What differs from run to run is printed as its kind
-// in angle brackets; the last lease that was seen is <lease>, also in a request, and
-// so is the last token.
+// JSON is printed without spaces. Output that differs from run to run is printed as its kind in angle
+// brackets; the last lease that was seen is <lease>, also in a request, and so is the last token.
 func TestSessions(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
@@ -67,7 +66,7 @@ func TestSessions(t *testing.T) {
 	}
 }
 
-// session is a server and what is under way with it.
+// session is a server and its open requests.
 type session struct {
 	binary  string
 	server  *server.Server
@@ -253,7 +252,7 @@ func (s *session) ask(ctx context.Context, method, path string, header http.Head
 	}
 	text := strings.TrimSpace(string(answer))
 	if resp.StatusCode == http.StatusMisdirectedRequest {
-		text = "" // Each server says it in its own words.
+		text = "" // The text differs between servers.
 	}
 	for line := range strings.SplitSeq(text, "\n") {
 		if line != "" {

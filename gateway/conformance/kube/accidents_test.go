@@ -76,7 +76,7 @@ func startUndoCluster(t *testing.T) *cluster {
 	return startCluster(t, layout{members: 1}, workFolder(t), b, &report{})
 }
 
-// TestAccidents undoes mistakes in a cluster whose life goes on between the good moment and the undo.
+// TestAccidents undoes mistakes in a cluster that keeps changing between the good moment and the undo.
 // Afterwards every object in the store must be as it was just before the mistake.
 func TestAccidents(t *testing.T) {
 	c := startUndoCluster(t)
@@ -193,10 +193,11 @@ func (c *cluster) settle(t *testing.T) {
 	c.run(t, "wait secret/web-token -n store --for=jsonpath={.data.token} --timeout=90s")
 }
 
-// derived matches the keys of objects that follow from others, under names or with contents of their own.
+// derived matches the keys of objects that controllers create, with generated names or contents.
 var derived = regexp.MustCompile(`^/registry/(pods|replicasets|controllerrevisions|events|\w*leases|ranges|ipaddresses|endpointslices|services/endpoints)/`)
 
-// contents returns the objects in the store by their keys, without the fields that a new object gets anew.
+// contents returns the objects in the store by their keys, without the fields that change when an object
+// is created again.
 func (c *cluster) contents(t *testing.T) map[string]string {
 	t.Helper()
 	all, err := c.storeClient(t).Get(t.Context(), "/registry/", clientv3.WithPrefix())

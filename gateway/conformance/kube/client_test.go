@@ -17,7 +17,7 @@ import (
 	"testing"
 )
 
-// object is as much of any API object or list as the session looks at.
+// object has the fields of an API object or list that the session needs.
 type object struct {
 	APIVersion string          `json:"apiVersion,omitempty"`
 	Kind       string          `json:"kind,omitempty"`
@@ -96,8 +96,8 @@ func refused(err error, code int) bool {
 	return errors.As(err, &refusal) && refusal.code == code
 }
 
-// api talks to kube-apiserver without a client library, so that exactly what is
-// written here is sent, and once.
+// api talks to kube-apiserver without a client library, so that each request is sent exactly as written,
+// and once.
 type api struct {
 	base, token string
 	client      *http.Client
@@ -190,7 +190,7 @@ func (a *api) delete(ctx context.Context, path string, body any) (*object, error
 	return a.do(ctx, http.MethodDelete, path, nil, "application/json", body)
 }
 
-// status answers only the code, for health endpoints; 0 is no answer at all.
+// status returns only the status code, for health endpoints; 0 if there is no answer.
 func (a *api) status(ctx context.Context, path string) int {
 	resp, err := a.open(ctx, http.MethodGet, path, nil, "", nil)
 	if err != nil {

@@ -21,18 +21,17 @@ import (
 	"time"
 )
 
-// Where things listen (the store: see store_test.go). The namespace is the test's
-// own, so ports are fixed.
+// The addresses of the control plane; the store's are in store_test.go. The test has its own network
+// namespace, so the ports are fixed.
 const (
 	apiURL = "https://127.0.0.1:6443"
 
 	// eventTTL is kube-apiserver's --event-ttl.
 	eventTTL = 10 * time.Second
-	// compactionInterval is kube-apiserver's --etcd-compaction-interval; it
-	// compacts what is one to two intervals old. A paged list has to end within.
+	// compactionInterval is kube-apiserver's --etcd-compaction-interval. It compacts revisions that are
+	// one to two intervals old, so a paged list must end within one.
 	compactionInterval = 20 * time.Second
-	// slow is how long anything may take that takes a second on a machine that
-	// has nothing else to do.
+	// slow bounds steps that take a second on an idle machine.
 	slow = 90 * time.Second
 )
 
@@ -58,10 +57,10 @@ type cluster struct {
 
 	report *report
 
-	// firstPage is what testPaging's first page said of itself.
+	// firstPage is the metadata of testPaging's first page.
 	firstPage metadata
-	// outages are the pieces of kube-apiserver's log in which the store was
-	// away, or its absence was still felt; logged is where its stop begins.
+	// outages are the parts of kube-apiserver's log that an absence of the store affects. logged is the
+	// offset at which kube-apiserver's stop begins.
 	outages []span
 	logged  int64
 }
@@ -129,13 +128,13 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 
 func (c *cluster) apiserverArgs() []string {
 	return append(slices.Concat(c.storeFlags(), c.creds.files.APIServerFlags()),
-		// How it proves to other API servers that it asks for its users.
+		// With these, kube-apiserver proves to other API servers that it acts for its users.
 		"--requestheader-client-ca-file="+c.creds.path("ca.crt"), "--requestheader-allowed-names="+frontProxy,
 		"--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group",
 		"--requestheader-extra-headers-prefix=X-Remote-Extra-",
 		"--proxy-client-cert-file="+c.creds.path("proxy.crt"), "--proxy-client-key-file="+c.creds.path("proxy.key"),
 		"--event-ttl="+cmp.Or(c.layout.eventTTL, eventTTL).String(),
-		// What happens every few minutes by default shall happen in this run.
+		// Shorten intervals of minutes, so that this run reaches them.
 		"--etcd-compaction-interval="+compactionInterval.String(),
 		"--etcd-count-metric-poll-period=10s",
 		"--etcd-db-metric-poll-interval=10s")
@@ -161,7 +160,7 @@ func (c *cluster) check(t *testing.T) {
 	}
 }
 
-// stop ends everything in the order that leaves nobody without its server.
+// stop stops the clients before their servers.
 func (c *cluster) stop(t *testing.T) {
 	t.Helper()
 	for i := len(c.others) - 1; i >= 0; i-- {
@@ -191,7 +190,7 @@ func (c *cluster) kubectlIn(t *testing.T, stdin string, args ...string) string {
 	return out
 }
 
-// tryKubectl returns what kubectl says on standard error within the error.
+// tryKubectl includes kubectl's standard error in the error.
 func (c *cluster) tryKubectl(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
 	cmd := c.kubectlCommand(t.Context(), args...)
@@ -210,7 +209,7 @@ func (c *cluster) kubectlCommand(ctx context.Context, args ...string) *exec.Cmd 
 	return cmd
 }
 
-// refuseKubectl wants kubectl to fail and to say text.
+// refuseKubectl requires that kubectl fails and prints text.
 func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string) {
 	t.Helper()
 	out, err := c.tryKubectl(t, stdin, args...)
@@ -224,9 +223,8 @@ func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string
 
 var hollowNodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes what hollow nodes leave in /tmp, wherever TMPDIR points: their
-// folders, which their logs name, and their runtimes' sockets. Nothing names
-// those, but nobody listens behind them any more.
+// tidyNodes removes the files that hollow nodes leave in /tmp, regardless of TMPDIR. Their logs name their
+// folders. Their runtimes' sockets are recognised by having no listener.
 func (c *cluster) tidyNodes(t *testing.T) {
 	t.Helper()
 	for _, p := range c.others {

@@ -53,7 +53,7 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	ctx := t.Context()
 	c.kubectlIn(t, stoneDefinition, "apply", "-f", "-")
 	c.kubectl(t, "wait", "--for=condition=Established", "crd/stones.example.invalid", "--timeout=90s")
-	// Established is said shortly before the handler serves.
+	// The condition Established is set shortly before the handler serves.
 	var empty *object
 	waitFor(t, "the custom resource to be served", func() bool {
 		var err error

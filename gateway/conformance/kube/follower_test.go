@@ -14,9 +14,8 @@ import (
 // errStop ends a follower from within.
 var errStop = errors.New("seen enough")
 
-// follower watches as a client library does: when kube-apiserver ends a watch,
-// it opens another from the last revision that it has seen. That it may not go
-// on from there is an error, since then events could be lost.
+// follower watches as a client library does: when kube-apiserver ends a watch, it resumes from the last
+// revision that it has seen. A refusal to resume is an error, because events could be lost.
 type follower struct {
 	api   *api
 	path  string
@@ -26,8 +25,8 @@ type follower struct {
 	reopened int
 }
 
-// run hands every event but bookmarks to see, in order, until ctx ends or see
-// returns an error; errStop is none of run's.
+// run passes every event except bookmarks to see, in order, until ctx ends or see fails. It returns nil
+// for errStop.
 func (f *follower) run(ctx context.Context, revision string, see func(event) error) error {
 	for first := true; ; first = false {
 		if !first {
@@ -57,7 +56,7 @@ func (f *follower) run(ctx context.Context, revision string, see func(event) err
 	}
 }
 
-// away says that kube-apiserver refuses because its store is away.
+// away reports whether kube-apiserver refused a request because its store is unavailable.
 func away(err error) bool {
 	return refused(err, http.StatusInternalServerError) || refused(err, http.StatusServiceUnavailable) ||
 		refused(err, http.StatusGatewayTimeout) || refused(err, http.StatusTooManyRequests)
@@ -98,8 +97,7 @@ func goesBack(last, next string) (bool, error) {
 	return n < l, err
 }
 
-// ledger is what clients were told about objects of one collection: by the
-// answers to their writes, or by a watch.
+// ledger records the objects of one collection, from the responses to writes or from a watch.
 type ledger struct {
 	mu      sync.Mutex
 	changed *sync.Cond        // of mu
@@ -130,7 +128,7 @@ func (l *ledger) len() int {
 	return len(l.noted)
 }
 
-// snapshot is a copy of what has been noted so far.
+// snapshot returns a copy of the records.
 func (l *ledger) snapshot() map[string]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -141,7 +139,7 @@ func (l *ledger) snapshot() map[string]string {
 	return copied
 }
 
-// wait waits until enough says so, or the context ends.
+// wait waits until enough returns true, or ctx ends.
 func (l *ledger) wait(ctx context.Context, enough func(noted map[string]string) bool) error {
 	stop := context.AfterFunc(ctx, func() {
 		l.mu.Lock()

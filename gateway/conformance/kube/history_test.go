@@ -23,9 +23,8 @@ const (
 	viewer = "viewer"
 )
 
-// testHistory is what somebody on call does: objects are changed, and then deleted with their
-// namespace; kube-apiserver compacts; and the commands of the README tell what was, and bring it
-// back.
+// testHistory follows an incident: objects are changed and then deleted with their namespace,
+// kube-apiserver compacts, and the README's commands show and restore them.
 func testHistory(t *testing.T, dir string, b binaries) {
 	t.Helper()
 	c := startCluster(t, layout{members: 1}, dir, b, &report{})
@@ -41,7 +40,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.wantShop(t)
 	good := "--at=" + format(c.revisionNow(t))
 
-	// Somebody changes something, and it goes back where it stands.
+	// A change is undone in place.
 	change := func() {
 		in("scale", "deployment", "web", "--replicas=5")
 		in("set", "image", "deployment/web", "web="+image+":2")
@@ -61,7 +60,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 		t.Errorf("it is not what it was:\n%s", got)
 	}
 
-	// Then all is gone. Whoever brings it back does not wait until it is.
+	// Then everything is deleted. The undo starts before the deletion has finished.
 	changed := format(c.revisionNow(t))
 	change()
 	c.kubectl(t, "delete", "namespace", nsShop, "--wait=false")
@@ -108,8 +107,8 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.check(t)
 }
 
-// testHistoryByKubeconfig asks kube-apiserver, as the administrator and as somebody who may view
-// the shop, but none of its Secrets.
+// testHistoryByKubeconfig asks kube-apiserver, as the administrator and as a user who may view the shop,
+// but none of its Secrets.
 func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	t.Helper()
 	c.installOperators(t)
@@ -139,7 +138,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 		t.Errorf("the administrator does not see the secret:\n%s", out)
 	}
 
-	// Without the store's address too it becomes what it was.
+	// The undo also works without the store's address.
 	c.kubectl(t, "-n", nsShop, "delete", "deployment,configmap", "--all")
 	if out, err := c.runHistory(t, "", "apply", "-n", nsShop, good, "--yes", "--kubeconfig="+c.kubeconfig); err != nil {
 		t.Errorf("%v:\n%s", err, out)
@@ -183,7 +182,7 @@ func (c *cluster) history(t *testing.T, args ...string) string {
 	return out
 }
 
-// tryHistory returns what the command says on standard error within the error.
+// tryHistory includes the command's standard error in the error.
 func (c *cluster) tryHistory(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
 	args = append(args, "--endpoints="+c.endpoints(clientPort)[0])

@@ -29,9 +29,9 @@ const (
 // span is a piece of kube-apiserver's log.
 type span struct{ from, to int64 }
 
-// testKill kills the store, of several members the leader, twice while config maps
-// are created: once it comes back at once, once only when kube-apiserver has said
-// that it is not ready or, where others go on, when they have for a while.
+// testKill kills the store, or its leader, twice while config maps are created. The first time it restarts
+// at once. The second time it stays down until kube-apiserver reports that it is not ready, or until the
+// other members have worked for a while.
 func (c *cluster) testKill(t *testing.T) {
 	c.begin(t)
 	before := c.takeCensus(t)
@@ -77,7 +77,7 @@ func (c *cluster) testKill(t *testing.T) {
 				waitFor(t, "writes without the leader", func() bool { return acked.len() >= target })
 			})
 		}
-		// Nobody is cut off: what is under way gets its answer.
+		// Requests in flight still get their responses.
 		close(enough)
 		for range killWriters {
 			if err := <-ended; err != nil {
@@ -153,14 +153,14 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	c.touchEverything(t)
 	c.report.measure(what+": every resource again, from store ready", now().Sub(up))
 	if len(c.store) > 1 {
-		// Another member answers in the end what it had handed to the leader.
+		// Another member eventually answers the requests that it had forwarded to the leader.
 		waitFor(t, "requests to time out", func() bool { return now().Sub(began) > storeTimeout })
 	}
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 }
 
-// touchEverything lists one object of every resource: kube-apiserver has a
-// connection to the store for each, and each finds back when it tries again.
+// touchEverything lists one object of every resource. kube-apiserver has a connection to the store for
+// each, and each reconnects at its next attempt.
 func (c *cluster) touchEverything(t *testing.T) {
 	t.Helper()
 	for _, path := range c.resources(t) {
@@ -254,9 +254,8 @@ func (c *cluster) createWithin(ctx context.Context, limit time.Duration, o objec
 	return c.api.create(ctx, configMaps(nsCrash), o)
 }
 
-// verifyWritten compares what clients were told with what is there, asked for
-// in each way that kube-apiserver has: from its cache, at once and in pages, and
-// one by one, which goes to the store.
+// verifyWritten compares the acknowledged objects with kube-apiserver's. It reads them in every way: from
+// the cache, whole and in pages, and one by one from the store.
 func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 	t.Helper()
 	ctx, path := t.Context(), configMaps(nsCrash)
@@ -357,8 +356,8 @@ func (c *cluster) compareRevisions(t *testing.T, what string, want, got map[stri
 	}
 }
 
-// censusPaths are the collections that a census counts. In the still ones
-// nobody writes between two censuses.
+// censusPaths are the collections that a census counts. The still ones are not written between two
+// censuses.
 var censusPaths = []struct {
 	path  string
 	still bool
@@ -398,8 +397,8 @@ func (c *cluster) takeCensus(t *testing.T) []map[string]object {
 	return census
 }
 
-// verifyCensus wants all objects of an earlier census still to be there, except
-// those that were on their way out, and none to have gone back.
+// verifyCensus checks that all objects of an earlier census still exist, except terminating ones, and that
+// none has an older version.
 func (c *cluster) verifyCensus(t *testing.T, before []map[string]object) {
 	t.Helper()
 	after := c.takeCensus(t)

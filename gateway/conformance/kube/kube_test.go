@@ -42,12 +42,12 @@ func TestKube(t *testing.T) {
 	}
 }
 
-// session is a whole session with a store of one layout. A brief one leaves out
-// what any layout would show.
+// session runs a whole session on one layout of the store. A brief session skips the parts that do not
+// depend on the layout.
 func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	t.Helper()
 	r := &report{}
-	// Registered first, hence said last.
+	// Registered first, so it runs last.
 	t.Cleanup(func() { t.Logf("on %s, %s:\n%s", filepath.Base(b.store), l.name, r) })
 	began := now()
 	c := startCluster(t, l, dir, b, r)
@@ -56,7 +56,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	expiry := c.createExpiringEvent(t, "early")
 	t.Run("config maps", c.testConfigMaps)
 	t.Run("optimistic updates", c.testOptimisticUpdates)
-	// Early, because what it reads has to be old enough for "compaction".
+	// Early, because its revision must be old enough for "compaction".
 	t.Run("paging", c.testPaging)
 	if !brief {
 		t.Run("secrets", c.testSecrets)
@@ -103,7 +103,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	r.measure("whole session", now().Sub(began))
 }
 
-// workFolder holds what the processes write. It is kept if the test fails.
+// workFolder holds the processes' files. It is kept if the test fails.
 func workFolder(t *testing.T) string {
 	t.Helper()
 	if keep := os.Getenv(envKeep); keep != "" {
@@ -111,7 +111,7 @@ func workFolder(t *testing.T) string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Data of an earlier run would be this run's beginning.
+		// Do not start from the data of an earlier run.
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			t.Fatalf("%s names a folder that must not exist yet: %v", envKeep, err)
 		}

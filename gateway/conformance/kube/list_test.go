@@ -88,7 +88,7 @@ func (c *cluster) testPaging(t *testing.T) {
 	}
 }
 
-// wantPage checks what a page says about itself.
+// wantPage checks a page's metadata.
 func (c *cluster) wantPage(t *testing.T, page, first *object, left int) {
 	t.Helper()
 	if page.Metadata.ResourceVersion != first.Metadata.ResourceVersion {
@@ -153,7 +153,7 @@ func names(list *object) []string {
 	return all
 }
 
-// difference names some of what is missing and what is too much.
+// difference names some missing and some unexpected items.
 func difference(want, got []string) string {
 	var missing, extra []string
 	for _, name := range want {
@@ -170,8 +170,8 @@ func difference(want, got []string) string {
 		missing[:min(5, len(missing))], extra[:min(5, len(extra))])
 }
 
-// testCompaction waits until kube-apiserver has compacted the first page's
-// revision, and wants it to say so to whoever still asks for it.
+// testCompaction waits until kube-apiserver has compacted the first page's revision, and checks that
+// requests for it are refused as expired.
 func (c *cluster) testCompaction(t *testing.T) {
 	c.begin(t)
 	ctx, path := t.Context(), configMaps(nsPages)

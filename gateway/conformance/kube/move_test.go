@@ -157,7 +157,7 @@ func (s *movedStore) revision(t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-// addExpiringKeys has a lease expire each second for ten minutes, as those of an hour's events do.
+// addExpiringKeys makes one lease expire each second for ten minutes, as the leases of events do.
 func (s *movedStore) addExpiringKeys(t *testing.T) {
 	t.Helper()
 	var all errgroup.Group

@@ -57,9 +57,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// runInside runs this test binary with the same arguments in a new network
-// namespace, and returns its exit code. Binaries are looked for, and built if
-// need be, before: inside there is no network.
+// runInside runs this test binary with the same arguments in a new network namespace, and returns its exit
+// code. It first finds or builds the binaries, because there is no network inside.
 func runInside() (int, error) {
 	b, err := findBinaries()
 	if err != nil {
@@ -83,7 +82,7 @@ func moduleRoot() (string, error) {
 // targetIsEtcd reports whether the session runs against etcd instead.
 func targetIsEtcd() bool { return os.Getenv(envTarget) == "etcd" }
 
-// findBinaries has missing peers built, which takes long the first time.
+// findBinaries builds missing peers, which takes long the first time.
 func findBinaries() (binaries, error) {
 	root, err := moduleRoot()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 
 // The namespaces of the session.
 const (
-	nsSession = "session" // what kubectl does
+	nsSession = "session" // for kubectl
 	nsPages   = "pages"   // several hundred config maps, left alone
 	nsCrash   = "crash"   // what is written while the store is killed
 )
@@ -52,7 +52,7 @@ func (c *cluster) wantData(t *testing.T, o *object, want dict) {
 	}
 }
 
-// wantRefused wants kube-apiserver to answer with that code.
+// wantRefused requires that kube-apiserver answers with code.
 func (c *cluster) wantRefused(t *testing.T, err error, code int) {
 	t.Helper()
 	c.report.verified.Add(1)
@@ -90,7 +90,7 @@ func (c *cluster) testConfigMaps(t *testing.T) {
 	created := get()
 	c.wantData(t, created, dict{"a": "1"})
 
-	// Update, and an update of what is no longer the latest.
+	// An update, and an update of a stale version.
 	changed := *created
 	changed.Data = dict{"a": "2"}
 	raw, err := json.Marshal(changed)
@@ -123,7 +123,7 @@ func (c *cluster) testConfigMaps(t *testing.T) {
 		t.Fatalf("an empty patch took the resourceVersion from %d to %d", patched.revision(t), same.revision(t))
 	}
 
-	// Deletion of what is no longer the latest, then of what is.
+	// A deletion of a stale version, then of the current one.
 	_, err = c.api.delete(ctx, path+"/settings", deleteOptions(updated.Metadata.ResourceVersion))
 	c.wantRefused(t, err, http.StatusConflict)
 	if _, err = c.api.delete(ctx, path+"/settings", deleteOptions(patched.Metadata.ResourceVersion)); err != nil {
@@ -138,8 +138,8 @@ func deleteOptions(revision string) string {
 	return fmt.Sprintf(`{"kind":"DeleteOptions","apiVersion":"v1","preconditions":{"resourceVersion":%q}}`, revision)
 }
 
-// testOptimisticUpdates has several clients count in one object: an update that
-// was acknowledged beside another one would be missing in the sum.
+// testOptimisticUpdates lets several clients increment a counter in one object. If two conflicting updates
+// were both acknowledged, the sum would be too low.
 func (c *cluster) testOptimisticUpdates(t *testing.T) {
 	c.begin(t)
 	const clients, each = 4, 10
@@ -285,7 +285,7 @@ func (c *cluster) testServerSideApply(t *testing.T) {
 	c.kubectlIn(t, apply(`{colour: red, size: small}`), as("bob", "--force-conflicts")...)
 	c.wantData(t, get(), dict{"colour": "red", "size": "small"})
 
-	// What nobody applies any more goes.
+	// A field that no manager applies any more is removed.
 	c.kubectlIn(t, apply(`{size: small}`), as("bob")...)
 	c.kubectlIn(t, apply(`{}`), as("alice")...)
 	c.wantData(t, get(), dict{"size": "small"})
@@ -311,7 +311,7 @@ func (c *cluster) testFinalizers(t *testing.T) {
 	if marked.Metadata.DeletionTimestamp == "" {
 		t.Fatal("the object was changed by its deletion, but has no deletionTimestamp")
 	}
-	// Marked, it still takes changes, but no new finalizers.
+	// An object that is marked for deletion accepts changes, but no new finalizers.
 	if _, err := c.api.patch(ctx, path+"/kept", `{"data":{"still":"here"}}`); err != nil {
 		t.Fatal(err)
 	}

@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// storeUser is who the store is to kube-apiserver, and frontProxy the common name of
-	// kube-apiserver's certificate where it asks for others.
+	// storeUser is the store's user name at kube-apiserver. frontProxy is the common name with which
+	// kube-apiserver acts for its users.
 	storeUser, frontProxy = "pebbledash", "front-proxy"
 
 	operatorsPort = "2383"
 	operatorsPath = "/apis/pebbledash.github.io/v1alpha1/"
 )
 
-// serveOperators has the first member serve the operators' API, for users of kube-apiserver.
+// serveOperators makes the first member serve the operators' API for users of kube-apiserver.
 func (c *cluster) serveOperators(t *testing.T, token string) {
 	t.Helper()
 	m := c.store[0]
@@ -36,8 +36,8 @@ func (c *cluster) serveOperators(t *testing.T, token string) {
 	}
 }
 
-// installOperators has kube-apiserver ask the store for its own objects, by the manifest that there
-// is for that.
+// installOperators applies the shipped manifest that makes kube-apiserver forward the operators' API to
+// the store.
 func (c *cluster) installOperators(t *testing.T) {
 	t.Helper()
 	manifest, err := os.ReadFile("../../../manifests/operators/apiservice.yaml")
@@ -57,7 +57,7 @@ func (c *cluster) installOperators(t *testing.T) {
 	c.kubectl(t, "wait", "--for=condition=Available", "apiservice/v1alpha1.pebbledash.github.io", "--timeout=90s")
 }
 
-// testOperators asks for these objects as somebody who may and as somebody who may not.
+// testOperators requests these objects as users with and without permission.
 func (c *cluster) testOperators(t *testing.T) {
 	c.installOperators(t)
 	c.kubectl(t, "create", "clusterrolebinding", "viewer", "--clusterrole=pebbledash-operators-view", "--user=viewer")

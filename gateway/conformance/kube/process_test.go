@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// process is one running part of the cluster. Its output goes straight into a
-// file, so that nothing it says is lost with a buffer or with this test.
+// process is one running part of the cluster. Its output goes straight to a file, so none is lost in a
+// buffer or when this test dies.
 type process struct {
 	name string
 	log  string // path of the file with its stdout and stderr; a restart appends
@@ -105,7 +105,7 @@ func (p *process) logSize(t *testing.T) int64 {
 	return info.Size()
 }
 
-// waitLog waits until text stands in the log behind from.
+// waitLog waits until text appears in the log after offset from.
 func (p *process) waitLog(t *testing.T, from int64, text string, within time.Duration) {
 	t.Helper()
 	poll(t, within, fmt.Sprintf("%s to log %q", p.name, text), func(context.Context) bool {
@@ -128,8 +128,8 @@ func (p *process) tail(n int) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// poll asks ready every few milliseconds until it says yes; what is named in
-// the failure when the time is over. It is for states that nobody announces.
+// poll calls ready every few milliseconds until it returns true. After within it fails the test, and names
+// what. Use it for states that no event announces.
 func poll(t *testing.T, within time.Duration, what string, ready func(context.Context) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), within)
@@ -145,7 +145,7 @@ func poll(t *testing.T, within time.Duration, what string, ready func(context.Co
 	}
 }
 
-// waitFor is poll for what takes moments and gets slow's time.
+// waitFor is poll with the timeout slow.
 func waitFor(t *testing.T, what string, ready func() bool) {
 	t.Helper()
 	poll(t, slow, what, func(context.Context) bool { return ready() })

@@ -19,13 +19,13 @@ import (
 	"time"
 )
 
-// report collects what the closing table says.
+// report collects the rows of the closing table.
 type report struct {
 	mu   sync.Mutex
 	rows []row // guarded by mu
 
-	// verified counts API objects whose content, revision or absence was
-	// compared with what a client had been told.
+	// verified counts API objects whose content, revision or absence was compared with an earlier
+	// response.
 	verified atomic.Int64
 }
 
@@ -41,8 +41,8 @@ func (r *report) add(what, figure string) {
 	r.rows = append(r.rows, row{what, figure})
 }
 
-// begin is the first call of each part of the session: it wants everything to
-// be running, and has the part's time and outcome noted at its end.
+// begin is the first call of each part of the session. It checks that all processes run, and records the
+// part's duration and outcome at its end.
 func (c *cluster) begin(t *testing.T) {
 	t.Helper()
 	began := now()
@@ -57,9 +57,8 @@ func (c *cluster) begin(t *testing.T) {
 	c.check(t)
 }
 
-// storeRequests is what kube-apiserver counts of its requests to the store, by
-// operation: all of them, and those that failed. Some failures it works around
-// without a word in its log.
+// storeRequests are kube-apiserver's counts of all and of failed requests to the store, by operation. It
+// works around some failures without logging them.
 type storeRequests struct{ all, failed map[string]float64 }
 
 // countStoreRequests reads them from kube-apiserver's metrics. A watch that kube-apiserver cancels itself counts

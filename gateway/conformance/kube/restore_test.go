@@ -22,11 +22,9 @@ import (
 // restoreRounds is how often a member is restored, at least.
 const restoreRounds = 20
 
-// testRestores has a member of the store, which others lead, restored by snapshots
-// again and again while config maps are created: it is stopped until the others
-// have truncated what it lacks, which they do at once because the test writes to them.
-// kube-apiserver watches and reads through it all the while, and may not notice more
-// than that it is slow.
+// testRestores repeatedly restores a follower from snapshots while config maps are created. The follower
+// is paused until the others have truncated the entries that it lacks; the test's writes make that quick.
+// kube-apiserver keeps watching and reading through it, and may notice only delays.
 func (c *cluster) testRestores(t *testing.T) {
 	c.begin(t)
 	victim := (c.place(c.leader(t)) + 1) % len(c.store)
@@ -59,7 +57,7 @@ func (c *cluster) testRestores(t *testing.T) {
 	wg.Wait()
 	c.waitReady(t, slow)
 	c.touchEverything(t)
-	// What the member had handed to others when it was stopped gets its answer in the end.
+	// Requests that the member had forwarded before its pause are answered eventually.
 	waitFor(t, "requests to time out", func() bool { return now().Sub(resumed) > storeTimeout })
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 	c.report.add("a member restored", fmt.Sprintf("%d times in %d rounds, %d config maps created, %d not",
@@ -78,8 +76,7 @@ func (c *cluster) place(m *storeMember) int {
 // soon is how many entries of a group a member may still be sent before it stands still.
 const soon = 30
 
-// restoreOnce stops a member, has the others write through filler until it needs a
-// snapshot, and has it go on.
+// restoreOnce pauses a member, writes through filler until the member needs a snapshot, and resumes it.
 func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client) {
 	t.Helper()
 	p := c.store[victim].process
@@ -89,8 +86,8 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		t.Fatal(err)
 	}
 	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // If the test fails amid it.
-	// Its connections with other members would keep what they send for when it goes
-	// on; new ones do not come about without it.
+	// Open connections to other members would buffer their messages until it resumes. New ones cannot be
+	// made while it is paused.
 	port := strconv.Itoa(peerPort + victim*portStep)
 	if out, err := exec.CommandContext(t.Context(), "ss", "--kill", "sport", "=", port, "or", "dport", "=", port).CombinedOutput(); err != nil {
 		t.Fatalf("ss: %v: %s", err, out)
@@ -164,9 +161,8 @@ func (c *cluster) groupMetric(t *testing.T, i int, name string) map[string]float
 	return all
 }
 
-// testCaches compares what kube-apiserver has in its caches with the store: of every
-// resource the list that it gives from there as it is, and the one that it first
-// makes sure of, each with the keys at the revision that it claims.
+// testCaches compares kube-apiserver's caches with the store. For each resource it takes a cached list and
+// a consistent list, and compares each with the keys at the list's revision.
 func (c *cluster) testCaches(t *testing.T) {
 	c.begin(t)
 	client := c.storeClient(t)
@@ -178,7 +174,7 @@ func (c *cluster) testCaches(t *testing.T) {
 				continue
 			}
 			if len(list.Items) == 0 || list.Items[0].Metadata.ResourceVersion == "" {
-				continue // Nothing tells where it is stored, or it is not.
+				continue // The resource is not stored, or its key is unknown.
 			}
 			c.compareCache(t, client, fmt.Sprintf("%s with %q", path, query), list)
 		}

@@ -16,9 +16,8 @@ import (
 	"testing"
 )
 
-// baselinePath holds what kube-apiserver complains of when this session runs
-// against etcd. PEBBLEDASH_KUBE_REWRITE=1 adds the run's lines to it; delete
-// the file first to begin anew.
+// baselinePath holds kube-apiserver's complaints from this session on etcd. PEBBLEDASH_KUBE_REWRITE=1 adds
+// the run's lines to it. Delete the file first to start over.
 const baselinePath = "testdata/etcd-log-baseline.txt"
 
 const baselineHead = `# What kube-apiserver says about its storage, at levels W and E, when the session
@@ -37,8 +36,7 @@ var (
 	// klogLine is a line of kube-apiserver's own; its etcd client writes JSON.
 	klogLine = regexp.MustCompile(`^([IWEF])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ ([^ ]+\.go):\d+\] (.*)$`)
 
-	// aboutStorage picks the lines that are of interest, by their source file
-	// or their text; beside picks out what only looks like it.
+	// aboutStorage selects relevant lines by their source file or text. beside excludes false matches.
 	aboutStorage = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
 	// "Use of closed" and "canceled" say that kube-apiserver itself gave up what it was still
@@ -49,17 +47,16 @@ var (
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
 		`apiservices\.apiregistration\.k8s\.io \\"v1alpha1\.pebbledash\.github\.io\\": the object has been modified`)
 
-	// connectionLost is what may be said, in one way or another, while nobody
-	// listens where the store was, or the leader is gone. Who is not told that its lease was renewed
-	// tries again, and finds that it was modified.
+	// connectionLost matches messages that are allowed while the store or its leader is down. A client
+	// that misses the response to a lease renewal retries, and finds the lease modified.
 	connectionLost = regexp.MustCompile(`(?i)connection refused|connection reset|connection error|error reading from server|` +
 		`transport is closing|\bEOF\b|code = Unavailable|context deadline exceeded|context canceled|DeadlineExceeded|timed out|` +
 		`broken pipe|use of closed network connection|no leader|leader changed|timeout|` +
 		`Failed to update lease.*the object has been modified`)
 )
 
-// normalise strips from a message what differs from run to run. The order
-// counts: the longer pattern comes first.
+// normalise removes the parts of a message that differ from run to run. The order matters: longer patterns
+// come first.
 var normalise = []struct {
 	pattern *regexp.Regexp
 	with    string
@@ -243,8 +240,8 @@ func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaint
 	return always, away
 }
 
-// explain shows, when the session has failed, what kube-apiserver said that it
-// does not say with etcd: the cause is often among it.
+// explain shows, after a failure, the messages of kube-apiserver that do not occur with etcd. They often
+// include the cause.
 func (c *cluster) explain(t *testing.T) {
 	t.Helper()
 	if !t.Failed() || c.apiserver == nil || c.logged != 0 {

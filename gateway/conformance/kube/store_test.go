@@ -21,18 +21,17 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// layout is what the store is made of, and where kube-apiserver looks for it.
+// layout describes the store's members, and how kube-apiserver reaches them.
 type layout struct {
 	name    string
 	members int
 	// overrides gives the resources of overridden sockets of their own.
 	overrides bool
-	// flags are further ones of the members; etcd has them not.
+	// flags are more flags for the members. etcd does not get them.
 	flags []string
 	// eventTTL is kube-apiserver's --event-ttl, if not the usual one.
 	eventTTL time.Duration
-	// brief says that it is run with -short as well, without what the layout does
-	// not matter for.
+	// brief is set if the layout also runs with -short, without the parts that do not depend on it.
 	brief bool
 }
 
@@ -41,7 +40,7 @@ var layouts = []layout{
 	{name: "three members", members: 3},
 	{name: "overrides to one member", members: 1, overrides: true},
 	{name: "overrides to three members", members: 3, overrides: true, brief: true},
-	// Everything has to wait at times: slower, never wrong.
+	// Requests often wait here. That may be slow, but must be correct.
 	{name: "few seats", members: 1, flags: []string{"--max-requests-inflight=20", "--max-mutating-requests-inflight=10"}},
 }
 

@@ -20,16 +20,16 @@ const (
 	nsStorm = "storm"
 	// stormClients is how many objects are on their way at a time.
 	stormClients = 48
-	// stormTTL is how long an event lives for each that is created, besides a minute: so the last
-	// is there before the first ends, on a slow machine too.
+	// stormTTL is added to the events' TTL of a minute for each event. So even on a slow machine the last
+	// is created before the first expires.
 	stormTTL = 4 * time.Millisecond
-	// besidePause is how often somebody else changes an object.
+	// besidePause is the interval at which another client changes an object.
 	besidePause = 50 * time.Millisecond
 )
 
-// TestStorm has many objects come and go at once: pods that are created and deleted together, and
-// events that end together after a restart of the store, because all leases begin anew with it.
-// No call of kube-apiserver fails but while the store is away, and somebody else's changes go on.
+// TestStorm creates and deletes many objects at once: pods, and events that expire together because a
+// restart of the store renews all leases. No call to kube-apiserver may fail while the store is up, and
+// another client's changes must continue.
 func TestStorm(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envStorm) != "1" {
 		t.Skipf("takes a quarter of an hour: use `make kube-storm`, or set %s=1 and %s=1", envRun, envStorm)
@@ -112,7 +112,7 @@ func stormEvent(i int) object {
 	}
 }
 
-// stormPod is a pod that nobody schedules: the store is what is tested.
+// stormPod is a pod that is never scheduled, because only the store is under test.
 func stormPod(i int) object {
 	return object{
 		APIVersion: "v1", Kind: "Pod", Metadata: metadata{Name: fmt.Sprintf("pod-%07d", i)},
@@ -157,7 +157,7 @@ func (c *cluster) countOf(t *testing.T, resource string) int64 {
 	return n
 }
 
-// besideStorm is somebody who changes an object again and again, and watches it.
+// besideStorm is a client that keeps changing an object, and watches it.
 type besideStorm struct {
 	stop            context.CancelFunc
 	all             sync.WaitGroup
@@ -206,7 +206,7 @@ func (c *cluster) beginBeside(t *testing.T) *besideStorm {
 	return b
 }
 
-// end ends it, and notes what it has waited for at most.
+// end stops the client, and reports its longest wait.
 func (b *besideStorm) end(t *testing.T, r *report, when string) {
 	t.Helper()
 	b.stop()

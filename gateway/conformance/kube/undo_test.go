@@ -187,7 +187,7 @@ func (c *cluster) testUndoJob(t *testing.T) {
 	require.Equal(t, "pay", c.field(t, "job/pay", ".metadata.name"))
 }
 
-// autoscale has the autoscaler of a deployment raise its replicas. Without metrics it never lowers them.
+// autoscale makes the autoscaler of a deployment raise its replicas. Without metrics it never lowers them.
 func (c *cluster) autoscale(t *testing.T, namespace, name string, replicas int) {
 	t.Helper()
 	c.kubectl(t, "-n", namespace, "patch", "hpa", name, "-p", fmt.Sprintf(`{"spec":{"minReplicas":%d}}`, replicas))

@@ -118,8 +118,7 @@ func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change
 	c.report.verified.Add(int64(len(want)))
 }
 
-// wantBookmark wants nothing but bookmarks up to the end of the watch, at or
-// behind a revision.
+// wantBookmark requires only bookmarks up to the end of the watch, at or after a revision.
 func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 	t.Helper()
 	seen := 0
@@ -179,8 +178,7 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 	if _, err := c.api.create(ctx, configMaps(nsSession), newConfigMap("followed", dict{"step": "0"})); err != nil {
 		t.Fatal(err)
 	}
-	// By a selector: of an object that is named kubectl leaves out the first event,
-	// which may have the first change.
+	// Use a selector. For a named object kubectl omits the first event, which may carry the first change.
 	cmd := c.kubectlCommand(ctx, "get", "configmaps", "--field-selector", "metadata.name=followed", "-n", nsSession, "--watch",
 		"-o", `jsonpath={.data.step}{"\n"}`)
 	out, err := cmd.StdoutPipe()
@@ -207,7 +205,7 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 	_ = cmd.Wait()
 }
 
-// expiry is an event that is on its way out, and the watch that waits for it.
+// expiry is an event that will expire, and the watch that waits for that.
 type expiry struct {
 	name    string
 	created time.Time // before the request

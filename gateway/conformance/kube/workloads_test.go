@@ -28,8 +28,7 @@ func (c *cluster) testDeployments(t *testing.T) {
 	c.wantRollout(t, 2, image+":1")
 }
 
-// testDeploymentsAfterKill shows that controllers, scheduler and nodes still
-// get each other's news.
+// testDeploymentsAfterKill checks that controllers, scheduler and nodes still see each other's changes.
 func (c *cluster) testDeploymentsAfterKill(t *testing.T) {
 	c.begin(t)
 	c.wantRollout(t, 2, image+":1")

@@ -35,7 +35,7 @@ const (
 	node     = "node-1"
 )
 
-// manifest is what kubeadm's source says of etcd's pod.
+// manifest describes etcd's pod according to kubeadm's source.
 type manifest struct {
 	// args are the flags in their order; a value that is not a literal in the source is
 	// empty.
@@ -138,7 +138,7 @@ func literal(e ast.Expr) string {
 	return s
 }
 
-// TestStaticPod runs what the kubelet would, but for addresses and paths.
+// TestStaticPod runs the pod's command as the kubelet would, with other addresses and paths.
 func TestStaticPod(t *testing.T) {
 	if testing.Short() {
 		t.Skip("reads kubeadm's source")
@@ -233,7 +233,7 @@ func TestStaticPod(t *testing.T) {
 	require.Error(t, put(ca.Anonymous()), "a client without a certificate is let in")
 }
 
-// probe does what the kubelet does: any answer from 200 to 399 is success.
+// probe works like the kubelet's: any status from 200 to 399 is success.
 func probe(ctx context.Context, target string) error {
 	u, err := url.Parse(target)
 	if err != nil {

@@ -1,4 +1,4 @@
-// Package languages has clients in JavaScript and Python use a member, each by a library that
-// its users take and by an HTTP/2 that is not Go's. It has tests only, which skip what is not
-// installed; install.sh does that.
+// Package languages runs JavaScript and Python clients against a member. Each uses a common library, and
+// an HTTP/2 implementation other than Go's. The package has only tests. They skip clients that install.sh
+// has not installed.
 package languages

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// healthy are series of three members with which nothing is wrong, a sample a minute.
-// The recorded ones are what the rules would have recorded.
+// healthy has the series of three healthy members, with one sample a minute. It includes the series that
+// the recording rules would produce.
 const healthy = `load 1m
 	up{job="pebbledash",instance="m1"} 1+0x60
 	up{job="pebbledash",instance="m2"} 1+0x60
@@ -45,7 +45,7 @@ const healthy = `load 1m
 	pebbledash_gateway_refused_connections_total{job="pebbledash",instance="m1"} 0+0x60
 `
 
-// ill are, for each alert, series with which it has to fire.
+// ill has, for each alert, series on which it must fire.
 var ill = map[string]string{
 	"PebbledashMemberDown":       `up{job="pebbledash",instance="m4"} 0+0x60`,
 	"PebbledashQuorumEndangered": "up{job=\"pebbledash\",instance=\"m4\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m5\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m6\"} 0+0x60",
@@ -76,8 +76,8 @@ var ill = map[string]string{
 	"PebbledashConnectionsRefused": `pebbledash_gateway_refused_connections_total{job="pebbledash",instance="m2"} 0+1x60`,
 }
 
-// TestAlerts has each alert fire, and no other that is not about the same; and none when
-// all is well.
+// TestAlerts checks that each alert fires on its series, without unrelated alerts, and that none fires on
+// healthy ones.
 func TestAlerts(t *testing.T) {
 	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)

@@ -11,7 +11,7 @@ import (
 	"github.com/moby/buildkit/frontend/dockerfile/parser"
 )
 
-// checkContainerfile parses it as BuildKit does, and looks at what we promise of it.
+// checkContainerfile parses the file as BuildKit does, and checks its documented properties.
 func checkContainerfile(t *testing.T, content string) error {
 	t.Helper()
 	parsed, err := parser.Parse(strings.NewReader(content))

@@ -17,7 +17,7 @@ import (
 	utilerrors "k8s.io/apimachinery/pkg/util/errors"
 )
 
-// complete is what the command does between parsing and running.
+// complete runs the command's steps between parsing and running.
 func complete(o *options.Options, flags *pflag.FlagSet) error {
 	return utilerrors.NewAggregate(o.Complete(flags.Changed).Validate())
 }
@@ -104,7 +104,7 @@ func checkServerFlags(t *testing.T, content string) error {
 	return checkOverrides(args)
 }
 
-// serverFlagsByName knows the names only, for where kube-apiserver was not built.
+// serverFlagsByName checks only the names, for when kube-apiserver is not built.
 func serverFlagsByName(t *testing.T, args []string) error {
 	t.Helper()
 	t.Log("there is no kube-apiserver; make kube builds it")
@@ -117,8 +117,8 @@ func serverFlagsByName(t *testing.T, args []string) error {
 	return checkOverrides(args)
 }
 
-// checkOverrides looks whether overrides are what kube-apiserver says that they are, and
-// whether a group's sockets are at their ports.
+// checkOverrides checks the syntax of the overrides against kube-apiserver's documentation, and that a
+// group's sockets use their ports.
 func checkOverrides(args []string) error {
 	for _, arg := range args {
 		list, ok := strings.CutPrefix(arg, "--etcd-servers-overrides=")

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// labels are those that a metric, or what an expression says, may have.
+// labels are the labels that a metric or an expression's result may have.
 type labels map[string]bool
 
 func newLabels(names ...string) labels {
@@ -23,9 +23,9 @@ func newLabels(names ...string) labels {
 	return set
 }
 
-// foreign are metrics that others show, and those of ours that are there only once
-// something has happened, so that gateway/conformance/metrics does not list them.
-// TestSeldomMetrics makes the latter happen; they are in seldom.
+// foreign are the metrics of other programs, and those of ours that appear only after some event, so that
+// gateway/conformance/metrics does not list them. The latter are in seldom, and TestSeldomMetrics triggers
+// them.
 var foreign = map[string]labels{
 	"up":                                   {},
 	"node_filesystem_avail_bytes":          newLabels("device", "fstype", "mountpoint"), // node_exporter's
@@ -41,8 +41,8 @@ var seldom = map[string]labels{
 	"etcd_network_peer_sent_failures_total":          newLabels("To"),
 }
 
-// knownMetrics reads what gateway/conformance/metrics has found at members: the table of
-// our own metrics, and etcd's without those that are left out.
+// knownMetrics reads the metrics that gateway/conformance/metrics has found: the table of ours, and etcd's
+// without the omitted ones.
 func knownMetrics(t *testing.T) map[string]labels {
 	t.Helper()
 	known := map[string]labels{}
@@ -85,8 +85,8 @@ func knownMetrics(t *testing.T) map[string]labels {
 
 var language = parser.NewParser(parser.Options{})
 
-// checkQuery parses an expression of PromQL, looks whether its metrics and their labels
-// exist, and returns the labels of what it says.
+// checkQuery parses a PromQL expression, checks that its metrics and labels exist, and returns the labels
+// of its result.
 func checkQuery(known map[string]labels, query string) (labels, error) {
 	expr, err := language.ParseExpr(query)
 	if err != nil {
@@ -95,8 +95,8 @@ func checkQuery(known map[string]labels, query string) (labels, error) {
 	return say(known, expr)
 }
 
-// say returns the labels that an expression's outcome may have. It is an error if it asks
-// for one that is not there.
+// say returns the labels that an expression's result may have. It fails if the expression uses an unknown
+// label.
 func say(known map[string]labels, node parser.Node) (labels, error) {
 	switch n := node.(type) {
 	case *parser.VectorSelector:

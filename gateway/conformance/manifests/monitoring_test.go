@@ -75,7 +75,7 @@ func checkRules(t *testing.T, content string) error {
 	return nil
 }
 
-// dashboard is as much of Grafana's format as we write.
+// dashboard has the fields of Grafana's format that our dashboard uses.
 type dashboard struct {
 	Title         string         `json:"title"`
 	UID           string         `json:"uid"`
@@ -151,7 +151,7 @@ func checkDashboard(t *testing.T, content string) error {
 		return err
 	}
 	known := knownMetrics(t)
-	// What Grafana puts in for variables; any value is as good for the parser.
+	// Values for Grafana's variables. Any value will do for the parser.
 	values := map[string]string{"__rate_interval": "5m"}
 	for _, v := range d.Templating.List {
 		values[v.Name] = "x"

@@ -13,8 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestSeldomMetrics has a cluster of two raise an alarm, and looks for the metrics that
-// are not there otherwise. That of refused requests is tested in gateway/admission.
+// TestSeldomMetrics raises an alarm in a cluster of two, and checks the metrics that appear only then.
+// gateway/admission tests the metric of refused requests.
 func TestSeldomMetrics(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)

@@ -12,11 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// maxExposure is what systemd-analyze may say of the sandbox, of 100.
+// maxExposure is the highest score, out of 100, that systemd-analyze may give the sandbox.
 const maxExposure = "20"
 
-// checkUnit has systemd look at the unit, if it is here, and at its sandbox. Without it
-// only sections and keys are checked.
+// checkUnit checks the unit and its sandbox with systemd, if that is installed. Otherwise it checks only
+// sections and keys.
 func checkUnit(t *testing.T, content string) error {
 	t.Helper()
 	if err := checkKeys(content); err != nil {

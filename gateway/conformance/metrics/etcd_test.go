@@ -55,7 +55,7 @@ var leftOut = map[string]string{
 
 const etcdList = "testdata/etcd-3.7.txt"
 
-// testEtcd compares with what a real etcd says: names, types, labels, buckets.
+// testEtcd compares names, types, labels and buckets with those of a real etcd.
 func testEtcd(t *testing.T, scrapes []scrape) {
 	t.Helper()
 	ours := describe(scrapes)
@@ -110,8 +110,8 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	}
 }
 
-// rare are metrics that etcd shows only once something has happened, and that are
-// here before, as etcd's sources have them.
+// rare are metrics that etcd shows only after some event, and Pebbledash from the start. They are
+// described as in etcd's source.
 var rare = map[string]string{
 	"etcd_network_server_stream_failures_total": "counter {API,Type}",
 	"etcd_network_peer_sent_failures_total":     "counter {To}",

@@ -40,8 +40,7 @@ func read(t *testing.T, s *server.Server) scrape {
 	return scrape{text, families}
 }
 
-// busy starts n members of a cluster, has them do a little of everything that is
-// counted, and reads their metrics.
+// busy starts a cluster of n members, exercises everything that is counted, and reads their metrics.
 func busy(t *testing.T, binary *server.Binary, n int, args ...string) []scrape {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: append([]string{"--metrics=extensive"}, args...)}, n)
@@ -118,8 +117,7 @@ func resolve(t *testing.T) *server.Binary {
 	return b
 }
 
-// TestMetrics starts one member and three, and looks at what they say in all the
-// ways there are.
+// TestMetrics starts one member and three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
 	binary := resolve(t)
 	one, three := busy(t, binary, 1)[0], busy(t, binary, 3)

@@ -22,14 +22,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// collector is an OpenTelemetry collector that remembers what it is sent.
+// collector is an OpenTelemetry collector that keeps the spans it receives.
 type collector struct {
 	collectorpb.UnimplementedTraceServiceServer
 	addr string
 
 	mu    sync.Mutex // guards the fields below; nothing is taken after it
 	spans []*tracepb.Span
-	// of are the attributes of who has sent spans.
+	// of has the attributes of the sender.
 	of map[string]string
 }
 
@@ -84,8 +84,7 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireStretches holds that children are what a call has gone through: one after
-// another, within the call.
+// requireStretches checks that the child spans are the steps of a call: in order, and within the call.
 func requireStretches(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string
@@ -116,8 +115,8 @@ func within(ctx context.Context, parent string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "traceparent", parent)
 }
 
-// TestTracingConfigFile has a member read kube-apiserver's file: what clients want
-// to have traced is, and nothing else.
+// TestTracingConfigFile starts a member with kube-apiserver's tracing file. Exactly the requests that
+// clients have sampled are traced.
 func TestTracingConfigFile(t *testing.T) {
 	binary, to := resolve(t), newCollector(t)
 	file := filepath.Join(t.TempDir(), "tracing.yaml")
@@ -212,8 +211,7 @@ func TestTracesOfCluster(t *testing.T) {
 	requireStretches(t, get, children, "point wait read")
 }
 
-// TestNoCollector has a member that traces serve while nobody takes its traces, and
-// stop in time.
+// TestNoCollector checks that a tracing member serves, and stops in time, while its collector is down.
 func TestNoCollector(t *testing.T) {
 	m := server.Run(t, server.Config{Binary: resolve(t).Path, Env: []string{atOnce}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1",

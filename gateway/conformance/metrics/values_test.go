@@ -32,11 +32,11 @@ func number(m *dto.Metric) float64 {
 	return m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
 }
 
-// testValues looks at some numbers that follow from what use does.
+// testValues checks some values that follow from the requests of use.
 func testValues(t *testing.T, one scrape, three []scrape) {
 	t.Helper()
 	require := require.New(t)
-	// Everything that is looked at is a whole number.
+	// All checked values are integers.
 	get := func(s scrape, name string, labels ...string) int64 {
 		by := map[string]string{}
 		for i := 0; i < len(labels); i += 2 {

@@ -2,12 +2,11 @@
 // manifests/systemd, so that a page whose commands no longer work is noticed. It has
 // tests only.
 //
-// A page's blocks that are marked as bash are one script, run from top to bottom, and
-// ended by the first command that fails; blocks of other languages are for reading.
-// What stands in a comment that begins with "run" is run too, in its place: checks that
-// would bore a reader.
+// A page's bash blocks form one script, which runs from top to bottom and stops at the first failure.
+// Blocks in other languages are not run. A comment that begins with "run" is part of the script too; it
+// holds checks that would bore a reader.
 //
-// The machines m1, m2, m3 that the pages speak of are this one: addresses and folders
-// are replaced (see [machines]), ssh runs its command here, and systemctl starts what
-// the unit in manifests/systemd says, with the variables of its env file.
+// The pages' machines m1, m2 and m3 are all this machine. Addresses and folders are replaced (see
+// [machines]), ssh runs its command locally, and systemctl starts the command of the unit in
+// manifests/systemd with the variables of its env file.
 package operations

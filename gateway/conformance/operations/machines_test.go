@@ -27,25 +27,24 @@ import (
 
 const (
 	systemd = "../../../manifests/systemd"
-	// startPatience and stopPatience bound what systemctl waits for.
+	// startPatience and stopPatience bound the waits of systemctl.
 	startPatience = time.Minute
 	stopPatience  = 30 * time.Second
 )
 
-// machines are m1, m2, m3 and the one from which they are looked after, all in a
-// folder of this machine.
+// machines simulates m1, m2, m3 and the operator's machine in one folder.
 type machines struct {
 	root    string
-	program string // what the units start
+	program string // the program that the units start
 
-	// network stands for 10.0.0. of the pages: a part of the loopback network that no
-	// other test has, so that ports can stay what they are.
+	// network replaces the pages' 10.0.0. with a part of the loopback network that no other test uses, so
+	// the ports need not change.
 	network string
 
 	mu      sync.Mutex
 	units   map[string]*unit
 	writers []*writer
-	// allKnown says that writers must know what became of each write.
+	// allKnown is set if no write may have an unknown outcome.
 	allKnown bool
 }
 
@@ -56,7 +55,7 @@ type unit struct {
 	ready, exited chan struct{}
 }
 
-// here replaces addresses and folders by what stands for them.
+// here replaces the pages' addresses and folders by local ones.
 func (m *machines) here(text string) string {
 	for _, folder := range []string{"/etc/", "/var/", "/usr/local/"} {
 		text = strings.ReplaceAll(text, folder, m.root+folder)
@@ -64,8 +63,8 @@ func (m *machines) here(text string) string {
 	return strings.ReplaceAll(text, "10.0.0.", m.network)
 }
 
-// newMachines installs what the README in manifests/systemd says, with certificates
-// if any are wanted. program is what runs as pebbledash there.
+// newMachines installs the files as the README in manifests/systemd describes, with certificates if asked.
+// program runs as pebbledash.
 func newMachines(t *testing.T, program string, certificates bool) *machines {
 	t.Helper()
 	m := &machines{root: t.TempDir(), program: program, network: fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)), units: map[string]*unit{}}
@@ -131,7 +130,7 @@ func (m *machines) certify(t *testing.T) {
 	}
 }
 
-// ServeHTTP is what the commands systemctl and writer do.
+// ServeHTTP implements the commands systemctl and writer.
 func (m *machines) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	words := strings.Fields(string(body))
@@ -363,7 +362,7 @@ func (m *machines) run(ctx context.Context, text string, path ...string) (string
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = stopPatience
 	out, err := cmd.CombinedOutput()
-	// What it has left in the background.
+	// Kill the script's background processes.
 	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	return string(out), err
 }

@@ -61,8 +61,8 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
 }
 
-// runPage runs a page on machines of its own. program is what the units start there. Its
-// writers must know what became of all writes if known is set.
+// runPage runs a page on machines of its own, whose units start program. If known is set, no write may
+// have an unknown outcome.
 func runPage(t *testing.T, program, file string, known bool) {
 	t.Helper()
 	// The page about systemd makes its certificates.

@@ -59,7 +59,7 @@ func parsePage(page string) ([]block, error) {
 	return blocks, nil
 }
 
-// script makes one of blocks, which says where it fails.
+// script joins blocks into a script that reports the line at which it fails.
 func script(blocks []block) string {
 	var b strings.Builder
 	b.WriteString("set -Eeuo pipefail\ntrap 'echo \"the block at line $page_line fails at: $BASH_COMMAND\" >&2' ERR\n")

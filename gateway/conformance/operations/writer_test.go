@@ -44,14 +44,14 @@ type writer struct {
 
 	mu    sync.Mutex
 	calls int
-	// unknown are writes that may have been done, failed what must not be.
+	// unknown are writes with an unknown outcome, and failed are the errors that are not allowed.
 	unknown []string
 	failed  []string
 	slow    time.Duration
 }
 
-// writer is the command of that name: "start ENDPOINTS", and "stop", which
-// fails if a call has that must not.
+// writer implements the command of that name: "start ENDPOINTS" and "stop". stop fails after an error that
+// is not allowed.
 func (m *machines) writer(words []string) (string, error) {
 	if len(words) == 0 {
 		return "", errors.New("start, or stop?")
@@ -151,7 +151,7 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	}
 }
 
-// code is gRPC's, also of those errors that the library has made its own.
+// code returns the gRPC code, also of errors that the library has converted.
 func code(err error) codes.Code {
 	var known rpctypes.EtcdError
 	if errors.As(err, &known) {
@@ -160,7 +160,7 @@ func code(err error) codes.Code {
 	return status.Code(err)
 }
 
-// stop ends the calls and counts them. The outcome of so many may be unknown.
+// stop ends the calls and counts them. At most unknown of them may have an unknown outcome.
 func (w *writer) stop(unknown int) (string, error) {
 	w.cancel()
 	w.all.Wait()

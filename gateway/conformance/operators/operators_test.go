@@ -53,7 +53,7 @@ func put(t *testing.T, c *clientv3.Client, key, value string) {
 	require.NoError(t, err)
 }
 
-// object is a value as kube-apiserver stores custom resources.
+// object returns a custom resource as kube-apiserver stores it.
 func object(manager string) string {
 	return fmt.Sprintf(`{"metadata":{"managedFields":[{"manager":%q,"time":"2026-01-01T00:00:00Z"}]}}`, manager)
 }
@@ -83,7 +83,7 @@ func rows(table string) map[string]string {
 	return all
 }
 
-// kubectl finds, prints and explains what there is.
+// kubectl finds, prints and explains the resources.
 func TestKubectl(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/configmaps/one/a", object("helm"))
@@ -118,7 +118,7 @@ func TestKubectl(t *testing.T) {
 	require.Contains(t, kubectl(t, api, "explain", "storedresources.status.noOpWrites"), "wrote the value that was")
 }
 
-// A watch tells what changes, from where a list has ended.
+// A watch delivers the changes after a list.
 func TestWatch(t *testing.T) {
 	c, api := start(t)
 	code, body := ask(t, http.DefaultClient, api+group+"clustermembers", nil)
@@ -180,7 +180,7 @@ func ask(t *testing.T, client *http.Client, url string, change func(*http.Reques
 	return resp.StatusCode, string(b)
 }
 
-// The store's users have the rights that they have there, and nobody changes anything.
+// The store's users have the same rights here, and the API is read-only.
 func TestUsers(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/configmaps/one/a", object("helm"))
@@ -207,7 +207,7 @@ func TestUsers(t *testing.T) {
 	for name, change := range map[string]func(*http.Request){
 		"nobody": nil, "wrong password": as("root", "x"), "unknown": as("x", "x"),
 		"wrong token": func(r *http.Request) { r.Header.Set("Authorization", "Bearer x.1") },
-		// Who says to be a proxy of kube-apiserver's is none.
+		// Proxy headers alone do not authenticate a caller.
 		"said to be root": func(r *http.Request) { r.Header.Set("X-Remote-User", "root") },
 	} {
 		for _, page := range []string{stored, api + group + "clustermembers", api + "/apis", api + "/openapi/v3"} {
@@ -231,7 +231,7 @@ func TestUsers(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, code)
 }
 
-// With --client-cert-auth nobody is answered without a certificate of the authorities.
+// With --client-cert-auth every caller needs a certificate of the authorities.
 func TestCertificates(t *testing.T) {
 	ours, err := certs.New(t.TempDir(), "ca")
 	require.NoError(t, err)

@@ -102,7 +102,7 @@ func TestObjectVersions(t *testing.T) {
 	// A store without users answers everybody, but not for a kube-apiserver that it does not know.
 	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
-	// Nor does it answer a page that has given this address a name.
+	// It also refuses a web page that reaches it under a foreign host name.
 	code, body = ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Host = "example.com" })
 	require.Equal(t, http.StatusForbidden, code, body)
 
@@ -135,7 +135,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// A user sees the versions of what they may read, whatever they ask for.
+// A user sees only the versions of objects that they may read.
 func TestObjectVersionsOfUsers(t *testing.T) {
 	c, api := start(t)
 	for _, namespace := range []string{"one", "two"} {
@@ -176,7 +176,7 @@ func TestObjectVersionsOfUsers(t *testing.T) {
 		code, _ = as("root", path)
 		require.Equal(t, http.StatusOK, code, path)
 	}
-	// A token to continue with opens nothing.
+	// A continue token grants no access.
 	for _, key := range []string{"/registry/secrets/one/a", "/registry/configmaps/two/a", "/registry/configmaps/", "/"} {
 		token, err := json.Marshal(map[string]any{"key": []byte(key), "revision": 0, "from": 0, "to": 0})
 		require.NoError(t, err)

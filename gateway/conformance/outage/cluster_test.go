@@ -28,7 +28,7 @@ const (
 	founders, most = 3, 5
 	// patience bounds every wait.
 	patience = time.Minute
-	// poll is between two questions that wait for something.
+	// poll is the interval of polling.
 	poll = 20 * time.Millisecond
 	// electionTimeout is the members'.
 	electionTimeout = time.Second
@@ -42,7 +42,7 @@ type member struct {
 	client, peer, metrics string
 	conn                  *grpc.ClientConn
 	kv                    pb.KVClient
-	// srv is its process; nil if it was never started. isDead says that it was killed since.
+	// srv is its process; nil if it was never started. isDead is set if it was killed since.
 	srv    *server.Server
 	isDead bool
 	id     uint64 // of one that was added
@@ -165,7 +165,8 @@ func votes(voters, some []*member) (n int) {
 	return n
 }
 
-// isMajority reports whether members can elect a leader for certain, isMinority that they can not.
+// isMajority reports whether members can certainly elect a leader, and isMinority whether they certainly
+// cannot.
 func (c *cluster) isMajority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) <= len(v)/2 })
 }
@@ -174,8 +175,8 @@ func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }
 
-// change has one member after another make a change of the members, until that is done or ctx ends. done
-// says of an error that an attempt before has done it.
+// change asks each member in turn for a membership change, until it succeeds or ctx ends. done reports
+// whether an error means that an earlier attempt succeeded.
 func (c *cluster) change(ctx context.Context, by []*member, done string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, patience/4)

@@ -1,5 +1,5 @@
-// Package outage has clusters lose all their members at once, as a power cut of a rack does, while they
-// grow and are written to. It has tests only.
+// Package outage kills all members of a cluster at once, as a power cut of a rack does, while the cluster
+// grows and takes writes. It has only tests.
 //
 // A round is a cluster of its own, of real processes. Three members form it, and two more are added, as
 // voters or as learners that are promoted. Clients write all the time. At some moment, which the seed

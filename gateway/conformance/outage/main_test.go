@@ -24,7 +24,7 @@ var (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// A member that is killed is no news here.
+	// gRPC would log each killed member.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(m.Run())
 }
@@ -50,7 +50,7 @@ func (f *figures) include(o *figures) {
 	f.ended += o.ended
 }
 
-// TestOutages is the whole of it: see doc.go.
+// TestOutages runs the rounds; see doc.go.
 func TestOutages(t *testing.T) {
 	today, err := server.Resolve(t.Context())
 	require.NoError(t, err)

@@ -81,7 +81,7 @@ func names(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// goOn lets the clients have fewer than n more writes acknowledged.
+// goOn waits for fewer than n more acknowledged writes.
 func (r *round) goOn(n int) {
 	n = r.rng.IntN(n)
 	select {
@@ -214,7 +214,8 @@ func (r *round) comeBack() {
 		enough += r.rng.IntN(len(order) - enough + 1)
 	}
 	if r.isUpgrade {
-		// c6eac26 does not store that the last change of members is committed. It may take all of them to know.
+		// c6eac26 does not store that the last change of members is committed. So all members may be
+		// needed.
 		enough = len(order)
 	}
 	r.start(order[few:enough], "a majority is there")
@@ -240,7 +241,7 @@ func (r *round) start(members []*member, what string) {
 	r.say("%s start again: %s", names(members), what)
 }
 
-// waitInVain requires that members, which are no majority, have no leader and answer nobody.
+// waitInVain requires that a minority has no leader and answers no request.
 func (r *round) waitInVain(some []*member) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
 	defer cancel()
@@ -287,8 +288,8 @@ func (r *round) waitInVain(some []*member) {
 	}
 }
 
-// look requires that members, which are a majority, answer and have all acknowledged writes. It returns false
-// if there is no use in going on.
+// look requires that a majority answers and has all acknowledged writes. It returns false if the round
+// should stop.
 func (r *round) look(some []*member) bool {
 	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
 	defer cancel()

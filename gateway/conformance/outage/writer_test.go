@@ -29,7 +29,7 @@ var families = []string{"/registry/configmaps/", "/registry/events/", "/registry
 type ledger struct {
 	mu      sync.Mutex // guards the fields below; nothing is taken after it
 	written map[string]int64
-	// reached is closed when so many writes have been acknowledged as goal says; nil if nobody waits.
+	// reached is closed when goal writes have been acknowledged; nil if there is no waiter.
 	goal    int
 	reached chan struct{}
 }
@@ -57,7 +57,7 @@ func (l *ledger) more(n int) <-chan struct{} {
 	return reached
 }
 
-// missing returns the keys of which there are not the acknowledged writes.
+// missing returns the acknowledged keys that are absent or differ.
 func (l *ledger) missing(there map[string]int64) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,7 +69,7 @@ func (l *ledger) missing(there map[string]int64) (keys []string) {
 	return keys
 }
 
-// write has clients write until stop is called, which returns when all have ended.
+// write starts clients that write until stop is called. stop waits for them.
 func (l *ledger) write(ctx context.Context, clk clock.Clock, members []*member, seed uint64, load load) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup

@@ -141,7 +141,7 @@ func (c *cluster) status(m *member) *clientv3.StatusResponse {
 	return s
 }
 
-// put writes a value of so many chunks, and returns its revision. A busy machine may cause an
+// put writes a value of the given number of chunks, and returns its revision. A busy machine may cause an
 // election, which fails a write; these tests are not about that.
 func (c *cluster) put(m *member, chunks int) int64 {
 	value := make([]byte, chunks*chunkBytes)

@@ -52,7 +52,7 @@ func output(t *testing.T, binary string, args ...string) string {
 	return string(out)
 }
 
-// subcommands asks a program as a shell does.
+// subcommands lists a command's subcommands through shell completion.
 func subcommands(t *testing.T, binary string, command []string) (names []string) {
 	t.Helper()
 	for line := range strings.Lines(output(t, binary, slices.Concat([]string{"__complete"}, command, []string{""})...)) {
@@ -69,14 +69,14 @@ var (
 	defaultText = regexp.MustCompile(`\(default (.*)\)$`)
 )
 
-// flag is what --help says of a flag.
+// flag is the description of a flag in --help.
 type flag struct{ short, kind, byDefault string }
 
 func flags(t *testing.T, binary string, command []string) map[string]flag {
 	t.Helper()
 	found := map[string]flag{}
 	for _, m := range flagLine.FindAllStringSubmatch(output(t, binary, append(command, "--help")...), -1) {
-		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // a list takes what a text took
+		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // a list accepts the values that a string accepted
 		if d := defaultText.FindStringSubmatch(m[4]); d != nil {
 			f.byDefault = d[1]
 		}
@@ -85,7 +85,7 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	return found
 }
 
-// release is a released program, with what it offers and does not list itself.
+// release is a released program, with the features that it cannot list itself.
 type release struct {
 	path string
 	// operatorPages are those of the port for operators.
@@ -200,7 +200,7 @@ func get(t *testing.T, url string) (status int, kind, body string) {
 // checks are the lines of a verbose page of health.
 var checks = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
 
-// TestPages compares how pages are answered, on each port.
+// TestPages compares the responses of the pages on each port.
 func TestPages(t *testing.T) { eachRelease(t, testPages) }
 
 func testPages(t *testing.T, old release, today string) {
@@ -273,7 +273,7 @@ func settings(t *testing.T, url string) map[string]string {
 }
 
 // TestSettings gives both versions every flag of the released one as a variable, and as a key of a
-// configuration file, and compares what they make of it.
+// configuration file, and compares the resulting settings.
 func TestSettings(t *testing.T) { eachRelease(t, testSettings) }
 
 func testSettings(t *testing.T, old release, today string) {

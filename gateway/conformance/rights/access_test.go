@@ -115,7 +115,7 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 		require.Equal(t, http.StatusOK, code)
 	}
 
-	// A client that sends the token itself is told, and does not get an empty list.
+	// A client that sends the token itself gets an error, not an empty list.
 	login, err := m.root.Authenticate(t.Context(), "root", "root")
 	require.NoError(t, err)
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: m.as(t, "nobody"), DisableKeepAlives: true}}

@@ -1,4 +1,5 @@
-// Package rights checks from outside that nobody reads or stops what is not theirs. It has tests only.
+// Package rights checks from outside that no caller can read or stop anything without permission. It has
+// only tests.
 //
 // testdata/table.txt has the result of each route for each caller and object. The routes come from
 // the running member, so a new route fails until it has a row. gateway/conformance/kube has the rows

@@ -11,12 +11,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// sortedExactly is up to how many elements etcd's sort keeps equal ones in
-// order.
+// sortedExactly is the largest number of elements for which etcd's sort is stable.
 const sortedExactly = 12
 
-// normal takes out of an answer what may differ: see doc.go. It changes the
-// answer.
+// normal removes the parts of a response that may differ (see doc.go). It modifies the response.
 func normal(req proto.Message, a answer) answer {
 	if a.err != nil {
 		return a
@@ -42,7 +40,7 @@ func normal(req proto.Message, a answer) answer {
 	return a
 }
 
-// plainHeader leaves of a header its revision.
+// plainHeader reduces a header to its revision.
 func plainHeader(resp proto.Message) {
 	m := resp.ProtoReflect()
 	field := m.Descriptor().Fields().ByName("header")
@@ -99,7 +97,7 @@ func normalRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 	}
 }
 
-// targetOf compares by what a range is sorted by, nil if that is the key.
+// targetOf returns the comparison for a sort target, or nil for the key.
 //
 // NB: an answer with keys only that is sorted by value has no values: it is
 // sorted by etcd before they go, so all are equal here.

@@ -30,8 +30,8 @@
 // kinds, opened and cancelled at any time. Requests to three members go to a
 // random one.
 //
-// What must be equal: everything that a client is answered, with the revision of
-// the header; errors with code and text. What is left out, or arranged for:
+// Every response must be equal, including the header's revision, and so must the code and text of every
+// error. The exceptions:
 //
 //  1. Ids of members and of the cluster, and raft terms.
 //  2. etcd 3.7 leaves the lease out of an answer with keys only, unless that is

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestLostWatches compacts right behind the beginning of watches that start in the past. etcd looks
-// for their events ten times a second, and ends those that it comes too late for.
+// TestLostWatches compacts right after the start of watches of past revisions. etcd reads their events ten
+// times a second, and ends a watch if the compaction came first.
 func TestLostWatches(t *testing.T) {
 	reference, under := programs(t)
 	r := newRunner(t, []kind{reference, {name: "one member", members: 1, lax: under.Target == server.Etcd, binary: under.Path}})

@@ -20,7 +20,7 @@ var (
 
 var maxRequest = fmt.Sprintf("--max-request-bytes=%d", requestBytes)
 
-// programs returns what everything is compared with, and what is tested.
+// programs returns the reference and the program under test.
 func programs(t *testing.T) (reference kind, under *server.Binary) {
 	t.Helper()
 	if testing.Short() {
@@ -34,14 +34,14 @@ func programs(t *testing.T) (reference kind, under *server.Binary) {
 	return kind{name: "etcd", members: 1, args: []string{maxRequest, "--unsafe-no-fsync"}, binary: etcd.Path}, under
 }
 
-// kinds are what is compared with the reference, which is one member of etcd.
+// kinds are the systems that are compared with the reference, which is one member of etcd.
 var kinds = []kind{
 	{name: "one member", members: 1},
 	{name: "three members", members: 3},
 	{name: "three members, leaders spread", members: 3, args: []string{"--spread-leaders"}},
 }
 
-// TestSequence is the whole of it: see doc.go.
+// TestSequence runs the comparison; see doc.go.
 func TestSequence(t *testing.T) {
 	reference, under := programs(t)
 	var others []kind
@@ -86,7 +86,7 @@ func TestSequence(t *testing.T) {
 	}
 }
 
-// tally counts what was done, so that a run can show that it was not idle.
+// tally counts the requests and events, to show that a run was not idle.
 type tally struct {
 	requests, errors, watches, events, fragments, progress, hashes, canceled, lost, behind int
 }

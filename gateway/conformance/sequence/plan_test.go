@@ -37,15 +37,13 @@ const (
 	// bigValue bounds the few values that are not short.
 	bigValue = 48 << 10
 
-	// A burst is so many puts of so many bytes, which together are more than a
-	// watch gets in one response: servers are told to take requests of no more
-	// than requestBytes, to which they add half a MiB.
+	// A burst is burstPuts puts of burstValue bytes, which do not fit into one watch response. The servers
+	// accept requests of requestBytes, and add half a MiB to that.
 	burstPuts, burstValue = 16, 64 << 10
 	requestBytes          = 256 << 10
 )
 
-// planner makes a sequence of requests. It has a model, to ask near what is
-// there.
+// planner generates a sequence of requests. Its model lets it aim at existing keys and revisions.
 type planner struct {
 	rng   *rand.Rand
 	gen   *sim.Generator
@@ -123,7 +121,7 @@ func (p *planner) next() step {
 	}
 }
 
-// generate makes an op that Pebbledash takes if etcd does: see doc.go.
+// generate returns an op that Pebbledash accepts if etcd does; see doc.go.
 func (p *planner) generate() evaluate.Op {
 	for {
 		op := p.gen.Next(p.model)
@@ -133,8 +131,7 @@ func (p *planner) generate() evaluate.Op {
 	}
 }
 
-// rewrites says whether a transaction among ops puts a key that a later one may
-// delete.
+// rewrites reports whether a transaction among ops puts a key that a later one may delete.
 func rewrites(ops []evaluate.Op) bool {
 	var puts []*evaluate.Put
 	for _, op := range ops {
@@ -182,7 +179,7 @@ func covers(d *evaluate.DeleteRange, key []byte) bool {
 	}
 }
 
-// ask makes a step of an op, and has the model do it.
+// ask makes a step of an op, and applies it to the model.
 func (p *planner) ask(op evaluate.Op) step {
 	p.arrange(op)
 	s := step{req: request(op), op: op}
@@ -193,7 +190,7 @@ func (p *planner) ask(op evaluate.Op) step {
 	case *pb.TxnRequest:
 		serialize(r, all)
 	}
-	// The model has no opinion here: it fails as the servers do.
+	// The model fails where the servers do, so its error does not matter.
 	_, _ = p.model.Do(op)
 	return s
 }
@@ -209,8 +206,7 @@ func serialize(t *pb.TxnRequest, all bool) {
 	}
 }
 
-// arrange takes limits out of ranges for which etcd's answer is one of several,
-// or not what it says: see doc.go.
+// arrange removes the limit from ranges for which etcd's response is ambiguous or wrong; see doc.go.
 func (p *planner) arrange(op evaluate.Op) {
 	switch op := op.(type) {
 	case *evaluate.Range:
@@ -284,7 +280,7 @@ func (p *planner) lease() proto.Message {
 	}
 }
 
-// refused makes a request that is wrong in itself.
+// refused returns an invalid request.
 func (p *planner) refused() proto.Message {
 	key, value := p.gen.Key(), []byte("refused")
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}
@@ -374,7 +370,7 @@ func (p *planner) opens(r *pb.WatchCreateRequest) step {
 	return step{req: r, watch: w.number, lane: w.lane}
 }
 
-// empty says that there can be no key in a watch's range. Servers refuse it.
+// empty reports whether a watch's range can contain no key. Servers refuse such a watch.
 func empty(r *pb.WatchCreateRequest) bool {
 	return len(r.RangeEnd) > 0 && string(r.RangeEnd) != "\x00" && bytes.Compare(r.Key, r.RangeEnd) >= 0
 }

@@ -29,8 +29,7 @@ const (
 // reference.
 type runner struct {
 	systems []*system
-	// model says how many events a watch must get: what they are, the reference
-	// says.
+	// model gives the number of events that a watch must get. The reference gives their contents.
 	model *sim.Model
 	// compactions has every revision that was compacted.
 	compactions map[int64]bool
@@ -46,14 +45,14 @@ type watched struct {
 	req          *pb.WatchCreateRequest
 	// next is the least revision whose events are not compared yet.
 	next int64
-	// over says that it began below a compaction.
+	// over is set if the watch began below the compacted revision.
 	over bool
-	// lost says that an etcd had not looked for its events yet when a compaction
-	// came, and ended it. Others had, so from there on they go different ways.
+	// lost is set if an etcd ended the watch because a compaction came before it had read the events. The
+	// systems then differ for this watch.
 	lost bool
 }
 
-// difference is what two systems do not agree on.
+// difference is a disagreement of two systems.
 type difference struct {
 	step      int
 	system    string
@@ -113,8 +112,7 @@ func (r *runner) each(do func(i int, s *system) error) error {
 	return errors.Join(errs...)
 }
 
-// run sends the steps and returns the first difference, or an error if a system
-// does not do what it must.
+// run sends the steps and returns the first difference, or an error if a system breaks a rule.
 func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 	var trace []string
 	complete := func(i int, d *difference, err error) (*difference, error) {
@@ -185,7 +183,7 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	return nil, r.follow(st, answers[0])
 }
 
-// leases says that an answer is about leases, which have no revisions.
+// leases reports whether a step is about leases, which have no revisions.
 func leases(st step) bool {
 	switch st.req.(type) {
 	case *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.LeaseKeepAliveRequest:
@@ -195,8 +193,8 @@ func leases(st step) bool {
 	}
 }
 
-// leaveOut says that a step has no meaning now: see doc.go, and a cancellation
-// of a watch that was refused.
+// leaveOut reports whether a step must be skipped: see doc.go. It also skips the cancellation of a refused
+// watch.
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
@@ -208,7 +206,7 @@ func (r *runner) leaveOut(st step) bool {
 	}
 }
 
-// follow has the model do what the reference has done, and notes watches.
+// follow applies the reference's result to the model, and records watches.
 func (r *runner) follow(st step, a answer) error {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
@@ -256,7 +254,7 @@ func revisionOf(resp proto.Message) int64 {
 	return h.GetHeader().GetRevision()
 }
 
-// checkpoint waits until every watch has what it must have by now, and compares.
+// checkpoint waits until every watch has all its events so far, and compares them.
 func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -314,7 +312,7 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	return nil, nil
 }
 
-// loses says that an etcd has ended a watch which it had not synced, as it says.
+// loses reports whether an etcd has ended a watch that it had not yet synced.
 func (r *runner) loses(w *watched) bool {
 	for i, s := range r.systems {
 		if in := s.lanes[w.lane].inbox(w.number); !w.over && in.ended != nil && !in.synced && (i == 0 || s.lax) {
@@ -337,7 +335,7 @@ func sameEvents(a, b []*mvccpb.Event) bool {
 	return slices.EqualFunc(a, b, func(x, y *mvccpb.Event) bool { return proto.Equal(x, y) })
 }
 
-// filter takes out of events what a watch did not ask for.
+// filter removes the events that a watch did not ask for.
 func filter(events []*mvccpb.Event, w *watched) []*mvccpb.Event {
 	return slices.DeleteFunc(events, func(e *mvccpb.Event) bool {
 		return slices.Contains(w.req.Filters, pb.WatchCreateRequest_NOPUT) && e.Type == mvccpb.Event_PUT ||
@@ -345,8 +343,8 @@ func filter(events []*mvccpb.Event, w *watched) []*mvccpb.Event {
 	})
 }
 
-// collect waits for the events of all watches of a system, asks for progress,
-// and checks what was said about it.
+// collect waits for the events of all watches of a system, requests progress, and checks the
+// notifications.
 func (s *system) collect(
 	ctx context.Context, r *runner, head int64, want, got map[int][]*mvccpb.Event, ends map[int]string,
 ) error {
@@ -411,7 +409,7 @@ func (s *system) collect(
 	return nil
 }
 
-// count counts what systems do at the same time.
+// count adds to the tally. Systems call it concurrently.
 func (r *runner) count(notes, fragments int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -33,7 +33,7 @@ type step struct {
 	watch, lane int
 }
 
-// local says that a member answers from what it has.
+// local reports whether a member answers from its own state.
 func (s step) local() bool {
 	switch r := s.req.(type) {
 	case *pb.RangeRequest:
@@ -48,8 +48,7 @@ func (s step) local() bool {
 	}
 }
 
-// serializable says whether a transaction is one that etcd serves so: all of it
-// reads, serializably.
+// serializable reports whether etcd serves a transaction locally: it has only serializable reads.
 func serializable(t *pb.TxnRequest) bool {
 	for _, ops := range [][]*pb.RequestOp{t.Success, t.Failure} {
 		for _, op := range ops {
@@ -84,7 +83,7 @@ func (s step) String() string {
 	return fmt.Sprintf("at m%d: %s", s.member+1, text)
 }
 
-// answer is what a client gets.
+// answer is a response or an error.
 type answer struct {
 	resp proto.Message
 	err  error
@@ -98,7 +97,7 @@ func (a answer) String() string {
 	return prototext.MarshalOptions{}.Format(a.resp)
 }
 
-// equal compares two answers, of which an error's code and text count.
+// equal compares two answers. Errors are compared by code and text.
 func (a answer) equal(b answer) bool {
 	if a.err != nil || b.err != nil {
 		return a.err != nil && b.err != nil && a.String() == b.String()
@@ -106,7 +105,7 @@ func (a answer) equal(b answer) bool {
 	return proto.Equal(a.resp, b.resp)
 }
 
-// give makes an answer of what a call returns.
+// give wraps a call's results.
 func give[R proto.Message](r R, err error) answer {
 	if err != nil {
 		return answer{err: err}

@@ -20,23 +20,23 @@ const (
 	// requestTimeout bounds a request, and every wait for something that a
 	// server owes. Reaching it ends the sequence.
 	requestTimeout = 30 * time.Second
-	// pause is between two questions that wait for something.
+	// pause is the interval of polling.
 	pause = 2 * time.Millisecond
 	// maxMessageBytes is more than any answer has.
 	maxMessageBytes = 256 << 20
 )
 
-// kind is how a program is run.
+// kind describes how to run a program.
 type kind struct {
 	name    string
 	binary  string
 	members int
 	args    []string
-	// lax says that a member may be behind in what it knows of leases: etcd.
+	// lax is set for etcd, whose members may lag in their knowledge of leases.
 	lax bool
 }
 
-// system is a kind that runs.
+// system is a running kind.
 type system struct {
 	kind
 	clk     clock.Clock

@@ -19,7 +19,7 @@ type lane struct {
 	control chan *pb.WatchResponse
 	done    chan struct{}
 
-	// mu guards what follows; changed is told of each change.
+	// mu guards the fields below. changed signals each change.
 	mu       sync.Mutex
 	changed  chan struct{}
 	err      error
@@ -27,21 +27,21 @@ type lane struct {
 	byNumber map[int]*inbox
 	// nextID is the least that a server may choose for a watch.
 	nextID int64
-	// progress is the last revision that was told for all watches together.
+	// progress is the last revision that was reported for the whole stream.
 	progress int64
 	// told are the notes of progress since the last checkpoint.
 	told      []note
 	fragments int
 }
 
-// note is a note of progress: the revision, and how many events each watch had
-// been sent by then. One watch's own has only that.
+// note is a progress notification: its revision, and the number of events that each watch had received by
+// then. A notification for one watch counts only that watch.
 type note struct {
 	revision int64
 	had      map[int]int
 }
 
-// inbox is what one watch got.
+// inbox holds the responses of one watch.
 type inbox struct {
 	number int
 	id     int64
@@ -50,11 +50,11 @@ type inbox struct {
 	// of the last event.
 	dropped int
 	last    int64
-	// synced says that the server has looked for its events: it told some, or its progress.
+	// synced is set once the server has sent the watch an event or progress.
 	synced bool
 	// ended is the response that says that a compaction has ended the watch.
 	ended *pb.WatchResponse
-	// partial says that a response is not complete.
+	// partial is set while a response is incomplete.
 	partial bool
 }
 
@@ -104,7 +104,7 @@ func (l *lane) wake() {
 	}
 }
 
-// take notes a response, or hands it to who waits for it.
+// take records a response, or hands it to the caller that waits for it.
 func (l *lane) take(r *pb.WatchResponse) error {
 	if r.Created || r.Canceled && r.CompactRevision == 0 {
 		l.control <- r
@@ -168,8 +168,8 @@ func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
 
 // create opens a watch under a number.
 func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
-	// Events may come right behind the answer: so the inbox has to be there
-	// before, under the id that there will be. A server that chooses one counts.
+	// Events may follow the response at once, so the inbox must exist before, under the future id. A
+	// server that chooses the id counts upwards.
 	l.mu.Lock()
 	w := &inbox{number: number, id: r.WatchId}
 	if w.id == 0 && !empty(r) {
@@ -226,7 +226,7 @@ func (l *lane) inbox(number int) inbox {
 	return *l.byNumber[number]
 }
 
-// until waits until a condition holds, which is asked under the lock.
+// until waits for a condition, which it checks under the lock.
 func (l *lane) until(ctx context.Context, holds func() bool) error {
 	for {
 		l.mu.Lock()

@@ -11,21 +11,20 @@ import (
 	"strings"
 )
 
-// What the environment may say about the program under test.
+// The environment variables that select the program under test.
 const (
 	// BinaryVariable holds the path of a pebbledash program.
 	BinaryVariable = "PEBBLEDASH_BINARY"
 	// TargetVariable is a Target; pebbledash if empty.
 	TargetVariable = "PEBBLEDASH_CONFORMANCE_TARGET"
-	// TransportVariable is what members get as --grpc-transport; etcd does not know it and
-	// goes on.
+	// TransportVariable sets the members' --grpc-transport. etcd ignores it.
 	TransportVariable = "PEBBLEDASH_GRPC_TRANSPORT"
 )
 
-// Target is what a program is.
+// Target is the kind of a program.
 type Target string
 
-// The targets there are.
+// The targets.
 const (
 	Pebbledash Target = "pebbledash"
 	Etcd       Target = "etcd"
@@ -120,8 +119,7 @@ func output(cmd *exec.Cmd) ([]byte, error) {
 	return out, nil
 }
 
-// moduleRoot is the folder of this module's go.mod, looked for from the
-// working directory upwards.
+// moduleRoot finds this module's go.mod in the working directory or above, and returns its folder.
 func moduleRoot() (string, error) {
 	wd, err := os.Getwd()
 	if err != nil {

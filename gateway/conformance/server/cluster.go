@@ -35,10 +35,9 @@ func InitialCluster(peerURLs []string) string {
 // and so on.
 func MemberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
-// StartCluster starts n members that form a new cluster, m1 to mn, and returns
-// when all serve clients. Each is as cfg says, with a data directory and a log
-// named for it in cfg.DataDir; if there is a cfg.LogPath, the log is there, with
-// its name behind it. If one can't be started, none is left.
+// StartCluster starts a new cluster of n members, m1 to mn, and returns when all serve clients. Each has a
+// data directory and a log of its name in cfg.DataDir. If cfg.LogPath is set, the log is that path with
+// the name appended. If one member fails to start, all are stopped.
 func StartCluster(ctx context.Context, cfg Config, n int) ([]*Server, error) {
 	urls, err := FreeURLs(2 * n)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package server runs one member, Pebbledash or etcd, as a process of its own:
-// for tests that hold it to etcd's behaviour, kill it for real, or measure it.
+// Package server runs a member of Pebbledash or etcd as a child process, for tests that compare it with
+// etcd, kill it, or measure it.
 //
 //	bin, err := server.Resolve(ctx)          // which program
 //	srv, err := server.Start(ctx, server.Config{Binary: bin.Path, DataDir: dir})
@@ -8,8 +8,7 @@
 //	srv.Restart(ctx)                         // same data, same ports
 //	state, err := srv.Stop()                 // SIGTERM
 //
-// Both programs take etcd's flags and both say "ready to serve client
-// requests" in their log when they are. That line is what Start waits for, so
+// Both programs take etcd's flags and log "ready to serve client requests". Start waits for that line, so
 // nothing here polls or sleeps. The log goes to a file.
 //
 // Invariants:

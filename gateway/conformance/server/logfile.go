@@ -9,8 +9,7 @@ import (
 // the same words.
 const readyLine = "ready to serve client requests"
 
-// logFile takes what a process writes to its stdout and stderr, keeps it in a
-// file, and says when readyLine comes by.
+// logFile writes a process's stdout and stderr to a file, and watches for readyLine.
 type logFile struct {
 	file  *os.File
 	ready chan struct{} // closed when readyLine has been seen
@@ -34,7 +33,7 @@ func openLog(path string, line func([]byte)) (*logFile, error) {
 // Write implements io.Writer. It is called by the one goroutine that copies
 // the process's output.
 func (l *logFile) Write(p []byte) (int, error) {
-	// First, so that whoever is told of a line finds it in the file.
+	// Write first, so that the callback finds the line in the file.
 	n, err := l.file.Write(p)
 	l.rest = append(l.rest, p...)
 	for {

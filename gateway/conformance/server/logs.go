@@ -1,9 +1,8 @@
 package server
 
-// LogArgs are the flags that say how much of its logs a member keeps. With short
-// ones it keeps so little that another, which was away for a moment, is restored
-// by a snapshot; and writes its state to disk again and again. What needs minutes
-// or hours otherwise happens all the time.
+// LogArgs returns the flags for the length of a member's raft logs. With short logs, a member that was
+// away for a moment needs a snapshot, and members flush their state often. These events otherwise take
+// minutes or hours to occur.
 func LogArgs(target Target, short bool) []string {
 	if !short {
 		return []string{"--snapshot-count=1000"}

@@ -47,7 +47,7 @@ func (p *process) run(started chan<- error) {
 		return
 	}
 	started <- nil
-	// The error only says again what the state says.
+	// The state has the same information.
 	_ = p.cmd.Wait()
 	p.state = p.cmd.ProcessState
 	_ = p.log.Close()

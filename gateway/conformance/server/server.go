@@ -44,8 +44,7 @@ type Config struct {
 	// Env is added to this program's environment, from which etcd's own
 	// variables (ETCD_...) are taken out.
 	Env []string
-	// Line is told every line that the process writes, as soon as it is written;
-	// the process may wait for it. May be nil.
+	// Line, if not nil, is called with each line that the process writes. It may block the process.
 	Line func(line []byte)
 }
 
@@ -112,8 +111,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that was never started: Restart starts it. Until then
-// there is no process, and only Kill may be called of what is about one.
+// New returns a member without starting it; Restart starts it. Until then Kill is the only method about
+// the process that may be called.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

@@ -58,7 +58,7 @@ func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 	return members
 }
 
-// place completes cfg with what the test has for data and logs.
+// place defaults cfg's data directory and log to the test's temporary folders.
 func place(tb testing.TB, cfg *Config) {
 	tb.Helper()
 	if cfg.DataDir == "" {
@@ -77,7 +77,7 @@ func place(tb testing.TB, cfg *Config) {
 	}
 }
 
-// attend has the test end a member.
+// attend kills a member when the test ends.
 func attend(tb testing.TB, s *Server) {
 	tb.Helper()
 	tb.Cleanup(func() { End(tb, s) })

@@ -32,8 +32,7 @@ func get(t *testing.T, url string) (code int, body string) {
 	return resp.StatusCode, string(b)
 }
 
-// Each page, on a listener of metrics and on a client's port: what it answers, as the
-// README has it.
+// Each page answers as documented, on the metrics listener and on a client port.
 func TestPages(t *testing.T) {
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)

@@ -69,7 +69,7 @@ func put(t *testing.T, endpoint string, config *tls.Config) error {
 	return err
 }
 
-// shown returns the name in the certificate that a server shows to who has config.
+// shown returns the name in the certificate that a server presents to a client with config.
 func shown(t *testing.T, endpoint string, config *tls.Config) (string, error) {
 	t.Helper()
 	u, err := url.Parse(endpoint)
@@ -83,7 +83,7 @@ func shown(t *testing.T, endpoint string, config *tls.Config) (string, error) {
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Subject.CommonName, nil
 }
 
-// refused waits until a server tells who connects why they may not come in.
+// refused waits until a server rejects the client, and gives a reason.
 func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
 	t.Helper()
 	var err error
@@ -93,7 +93,8 @@ func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
 	}, patience, pause, "%s does not say %q", endpoint, why)
 }
 
-// refusal returns what a server tells who connects. One that lets them in waits for them to speak.
+// refusal returns the error with which a server rejects a client. A server that accepts the client waits
+// for its request.
 func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
 	u, err := url.Parse(endpoint)
@@ -108,12 +109,12 @@ func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	_, err = conn.Read(make([]byte, 1)) // In TLS 1.3 the client is done before it is judged.
+	_, err = conn.Read(make([]byte, 1)) // In TLS 1.3 the client finishes the handshake before the server has checked it.
 	return err
 }
 
-// load is requests of several clients that never stop, each on a connection that
-// stays and on ever new ones, and a watch that must see all of them.
+// load runs several clients without a pause, each on a lasting connection and on new ones. A watch must
+// see all their writes.
 type load struct {
 	t        *testing.T
 	endpoint string
@@ -129,8 +130,7 @@ func (l *load) start() {
 	}
 }
 
-// put puts a key again and again, and has a watch on the connection that stays see
-// each version.
+// put keeps writing a key, and checks that a watch on the lasting connection sees each version.
 func (l *load) put(key string) {
 	staying := connect(l.t, l.endpoint, l.config())
 	defer staying.Close()
@@ -171,7 +171,7 @@ func (l *load) put(key string) {
 	}
 }
 
-// during lets some requests come by before and after each change.
+// during waits for some requests before and after a change.
 func (l *load) during(change func()) {
 	l.t.Helper()
 	for range 2 {
@@ -189,8 +189,7 @@ func (l *load) stop() {
 	l.all.Wait()
 }
 
-// Certificate, key and authorities are replaced, in the order in which it has to be
-// done, while clients work. Not one request fails.
+// Certificate, key and authorities are rotated in the required order while clients work. No request fails.
 func TestRotationUnderLoad(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
@@ -225,7 +224,7 @@ func TestRotationUnderLoad(t *testing.T) {
 			await(e, name)
 		}
 	}
-	// A file that is broken is as if it were not there.
+	// A broken file is ignored.
 	l.during(func() {
 		f.write(t, "server.key")
 		f.write(t, "ca.crt")
@@ -238,7 +237,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	}
 	l.during(func() { mine.Store(&renewed) })
 	f.trust(t, "ca.crt", second)
-	// Whom only the old authority vouches for is refused everywhere, and told so.
+	// A certificate of the old authority is refused everywhere, with a reason.
 	for _, e := range endpoints {
 		refused(t, e, as(&old), "tls: unknown certificate authority")
 		refused(t, e, &tls.Config{RootCAs: pool(second)}, "tls: certificate required")
@@ -254,8 +253,8 @@ func TestRotationUnderLoad(t *testing.T) {
 	require.Contains(t, string(log), "certificate signed by unknown authority")
 }
 
-// Members speak TLS with each other all the while their certificates and authorities
-// are replaced, and take new connections by the new ones.
+// Members keep talking to each other over TLS while their certificates and authorities are replaced. New
+// connections use the new ones.
 func TestRotationBetweenMembers(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
@@ -286,7 +285,7 @@ func TestRotationBetweenMembers(t *testing.T) {
 	reach("two")
 	f.trust(t, "ca.crt", second)
 	writes()
-	// Each comes back, and meets the others by what is new.
+	// Each member restarts, and connects to the others with the new certificates.
 	for _, m := range members {
 		_, err := m.Stop()
 		require.NoError(t, err)
@@ -332,8 +331,8 @@ func startSecureCluster(t *testing.T, f folder) []*server.Server {
 	return members
 }
 
-// A member makes its certificates: for who does not verify them, for a client that has been given them as
-// the authority, and the same ones after a restart.
+// A member generates its own certificates. They work for a client that does not verify them and for one
+// that trusts them, and they survive a restart.
 func TestAutoTLS(t *testing.T) {
 	cfg, ops := secure(t, folder(t.TempDir()))
 	cfg.Args = []string{"--auto-tls", "--peer-auto-tls", "--listen-metrics-urls=" + ops}

@@ -35,7 +35,7 @@ func ours(t *testing.T) string {
 	return b.Path
 }
 
-// report is what "backup create -w json" says.
+// report is the output of "backup create -w json".
 type report struct {
 	ID         string `json:"id"`
 	Revision   int64  `json:"revision"`
@@ -51,7 +51,7 @@ func backup(t *testing.T, binary, url, repository string, more ...string) (r rep
 	return r
 }
 
-// fails runs a command that must fail, and returns what it complains of.
+// fails runs a command that must fail, and returns its error output.
 func fails(t *testing.T, binary string, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -72,7 +72,7 @@ func fromRepository(t *testing.T, binary, repository, id, dir string, ps []place
 	}, more...)...)
 }
 
-// stored are the files in a repository that are content.
+// stored returns the content files of a repository.
 func stored(t *testing.T, repository string) map[string]int64 {
 	t.Helper()
 	files := map[string]int64{}
@@ -87,8 +87,7 @@ func stored(t *testing.T, repository string) map[string]int64 {
 	return files
 }
 
-// TestBackupRoundTrip restores a backup to one member and to three, of which all show what
-// there was.
+// TestBackupRoundTrip restores a backup to one member and to three. All must show the original data.
 func TestBackupRoundTrip(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts five members")
@@ -146,7 +145,7 @@ func TestBackupRoundTrip(t *testing.T) {
 		stop(t, m)
 	}
 
-	// Clients that have seen later revisions see that what they know is gone.
+	// Clients that have seen later revisions find them compacted.
 	fromRepository(t, binary, repository, made.ID, dir("bumped"), one, 0, "--bump-revision=1000", "--mark-compacted")
 	bumped := start(t, binary, dir("bumped"), one, 0)
 	c = client(t, one[0].client, "root")
@@ -158,7 +157,7 @@ func TestBackupRoundTrip(t *testing.T) {
 	stop(t, bumped)
 }
 
-// value is one that does not compress.
+// value returns an incompressible value.
 func value(n int) string {
 	b := make([]byte, n)
 	_, _ = rand.Read(b) // never fails
@@ -193,7 +192,7 @@ func write(ctx context.Context, c *clientv3.Client) error {
 	return nil
 }
 
-// answers is what a member says of all keys at revisions, with the history up to the last.
+// answers returns a member's keys at each revision, and the history up to the last.
 func answers(t *testing.T, url string, from, to int64) (out []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -224,8 +223,8 @@ func answers(t *testing.T, url string, from, to int64) (out []string) {
 	return out
 }
 
-// TestBackupBesideWrites takes backups while clients write, and compares each with what the
-// source says of that revision.
+// TestBackupBesideWrites takes backups while clients write, and compares each with the source at that
+// revision.
 func TestBackupBesideWrites(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -271,10 +270,10 @@ func TestBackupBesideWrites(t *testing.T) {
 	run(t, binary, "backup", "verify", "--repository="+repository)
 }
 
-// enough is more than the tables of the first level, which change as a whole, are.
+// enough exceeds the size of the first level's tables, which change as a whole.
 const enough = 160
 
-// fillLarge puts so many MiB, in values that do not compress.
+// fillLarge writes mib MiB of incompressible values.
 func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
 	t.Helper()
 	const size, clients = 256 << 10, 8
@@ -291,8 +290,8 @@ func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
 	require.NoError(t, errors.Join(errs...))
 }
 
-// TestBackupIsIncremental: a backup right after another adds next to nothing, verify finds
-// what is damaged, and prune leaves what is needed.
+// TestBackupIsIncremental: a backup right after another adds almost nothing, verify finds damage, and
+// prune keeps the files that are needed.
 func TestBackupIsIncremental(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes a large store")
@@ -308,7 +307,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	before := stored(t, repository)
 	_, err := c.Put(t.Context(), "one", "more")
 	require.NoError(t, err)
-	// What was in the upper levels may still be moving down. That comes to an end.
+	// Pebble may still be compacting the upper levels. That ends eventually.
 	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
 	defer cancel()
 	var last report
@@ -342,7 +341,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	stop(t, restored)
 }
 
-// valve is a proxy that stops after so many bytes from the server.
+// valve is a proxy that stops after a given number of bytes from the server.
 type valve struct {
 	net.Listener
 	// shut is closed when it has stopped.
@@ -423,7 +422,7 @@ func TestBackupKilled(t *testing.T) {
 
 	tool, _ := create()
 	require.Len(t, names(filepath.Join(data, "checkpoints")), 1)
-	// Who is in the way is told.
+	// A concurrent command gets an error that explains the conflict.
 	require.Contains(t, fails(t, binary, "backup", "create", "--endpoints="+ps[0].client, "--repository="+repository), "is in use")
 	require.Contains(t, fails(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")
 	require.NoError(t, tool.Process.Kill())
@@ -453,7 +452,7 @@ func TestBackupKilled(t *testing.T) {
 	sound()
 }
 
-// TestBackupDamage finds what is damaged, each with words of its own.
+// TestBackupDamage checks that each kind of damage has its own message.
 func TestBackupDamage(t *testing.T) {
 	binary := ours(t)
 	folder := t.TempDir()
@@ -500,7 +499,7 @@ func TestBackupDamage(t *testing.T) {
 	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "its content does not have the checksum that its last line says")
 	damage(manifest, cut, "the manifest of backup "+made.ID+" is damaged", "it is cut short")
 
-	// A file that is missing comes anew.
+	// A missing file is fetched again.
 	require.NoError(t, os.Remove(largest))
 	source = start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	backup(t, binary, ps[0].client, repository)

@@ -46,8 +46,8 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
-// TestMigrationGapSurvivesLateBatch has a batch of a killed command take the revision of a gap's deletions.
-// It also verifies a backup from the middle of the gap.
+// TestMigrationGapSurvivesLateBatch lets a batch of a killed command take the revision of a gap's
+// deletions. It also verifies a backup from the middle of the gap.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -43,7 +43,7 @@ func newMigration(t *testing.T, b binaries, from string, to ...string) *migratio
 	}
 }
 
-// start has it mirror until it is killed, or done.
+// start runs the migration until it is killed or done.
 func (m *migration) start() (kill func(), done <-chan error) {
 	m.t.Helper()
 	log, err := os.OpenFile(m.output, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -73,7 +73,7 @@ func (m *migration) try(args ...string) (string, error) {
 	return string(out), err
 }
 
-// cluster starts the members of a new cluster.
+// startNew starts the members of a new cluster.
 func startNew(t *testing.T, binary string, ps []place) []*server.Server {
 	t.Helper()
 	members, errs := make([]*server.Server, len(ps)), make([]error, len(ps))
@@ -135,8 +135,8 @@ func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 	return w
 }
 
-// write takes care that what it leaves does not change any more by itself: leases that
-// run out have run out.
+// write makes random changes. It waits for short leases to expire, so that the data does not change after
+// it returns.
 func (w *writers) write(rng *rand.Rand) {
 	ctx := w.t.Context()
 	key := func() string { return fmt.Sprint(families[rng.IntN(len(families))], rng.IntN(40)) }
@@ -182,14 +182,14 @@ func (w *writers) write(rng *rand.Rand) {
 	}
 }
 
-// runOut has a lease of a second run out.
+// runOut grants a lease of one second, and waits until it expires.
 func (w *writers) runOut(key string) error {
 	ctx := w.t.Context()
 	l, err := w.c.Grant(ctx, 1)
 	if err != nil {
 		return err
 	}
-	events := w.c.Watch(ctx, key) // from now on: what comes may be compacted at any time
+	events := w.c.Watch(ctx, key) // from now on: later revisions may be compacted at any time
 	if _, err := w.c.Put(ctx, key, "1", clientv3.WithLease(l.ID)); errors.Is(err, rpctypes.ErrLeaseNotFound) {
 		return nil // On a busy machine it runs out before the put.
 	} else if err != nil {
@@ -220,15 +220,14 @@ func revisionOf(t *testing.T, c *clientv3.Client) int64 {
 	return r.Header.Revision
 }
 
-// compact compacts as far as back revisions before now.
+// compact compacts at the current revision minus back.
 func compact(t *testing.T, c *clientv3.Client, back int64) {
 	t.Helper()
 	_, err := c.Compact(t.Context(), revisionOf(t, c)-back)
 	require.NoError(t, err)
 }
 
-// TestMigration goes over from an etcd that is written to, to three members, while the
-// tool and a member are killed.
+// TestMigration migrates an etcd under writes to three members, while the command and a member are killed.
 func TestMigration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -308,7 +307,7 @@ func TestMigration(t *testing.T) {
 	require.Len(t, entries, 1, "the snapshot is left: %v", entries)
 }
 
-// TestMigrationIsRefused: what a migration is not begun into, and not finished with.
+// TestMigrationIsRefused checks the conditions under which a migration does not start or finish.
 func TestMigrationIsRefused(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three members")
@@ -351,8 +350,8 @@ func TestMigrationIsRefused(t *testing.T) {
 	refused("this one has come to revision 3", m.flags...)
 }
 
-// TestMigrationKeepsLeases: none runs out at the destination, however long it takes,
-// and each has all its time at the end.
+// TestMigrationKeepsLeases: no lease expires at the destination during a migration, and each has its full
+// TTL at the end.
 func TestMigrationKeepsLeases(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two members")
@@ -396,8 +395,8 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	}
 }
 
-// TestMigrationOfLargeRevisions: what the source deletes at once comes in several messages,
-// while there is nothing else to mirror. The source may be another Pebbledash.
+// TestMigrationOfLargeRevisions: a large deletion arrives in several messages while there is nothing else
+// to mirror. The source may be another Pebbledash.
 func TestMigrationOfLargeRevisions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -409,7 +408,7 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
-			// Few and long ones: to cut a message, etcd takes time by the square of its events.
+			// Few, long keys: etcd's time to fragment a message grows with the square of its events.
 			const keys, atOnce = 3000, 100
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op
@@ -436,8 +435,8 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 	}
 }
 
-// TestMigrationOverTLS goes over between two clusters that each want certificates of
-// their own authority; without one the tool says why it gets no answer.
+// TestMigrationOverTLS migrates between two clusters that each require certificates of their own
+// authority. Without a certificate, the command explains why it gets no answer.
 func TestMigrationOverTLS(t *testing.T) {
 	b := resolve(t)
 	secured := func(binary string) (place, *certs.Authority) {

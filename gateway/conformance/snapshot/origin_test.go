@@ -45,7 +45,7 @@ func bumped(command []string, by int) []string {
 	return slices.Concat(command, []string{"--mark-compacted", fmt.Sprint("--bump-revision=", by)})
 }
 
-// byRelease has c6eac26 run a command.
+// byRelease makes c6eac26 run a command.
 func byRelease(t *testing.T, command []string) []string {
 	t.Helper()
 	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")

@@ -23,8 +23,8 @@ func released(t *testing.T) string {
 	return b.Path
 }
 
-// TestReleasedData opens a data directory, a backup repository and a snapshot of each released version; and has
-// that version restore a backup and a snapshot of this one.
+// TestReleasedData opens a data directory, a backup repository and a snapshot of each released version;
+// and lets that version restore a backup and a snapshot of this one.
 func TestReleasedData(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fourteen members")
@@ -46,7 +46,7 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 		backup(t, binary, one[0].client, dir("repository"), "--user=root:"+password)
 	}
 	var want seen
-	// shows starts a member, and requires that it shows what the first did.
+	// shows starts a member, and requires the same data as the first had.
 	shows := func(binary, data string, then func()) {
 		t.Helper()
 		s := start(t, binary, dir(data), one, 0)
@@ -99,7 +99,7 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	})
 }
 
-// manyKeys are so many that today's version deletes them in bulk, once all members read that.
+// manyKeys is enough for a bulk delete, which the current version uses once all members can read it.
 const manyKeys = 6000
 
 // everyKind sends requests of all kinds, each as large as it may be.
@@ -238,8 +238,8 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 	require.Equal(t, []uint32{hashes[0], hashes[0], hashes[0]}, hashes)
 }
 
-// TestReleasedCommands has the commands of the released version speak to a member of this one, and
-// the other way round: backups, and a migration from one to the other.
+// TestReleasedCommands runs the released version's commands against a current member, and the other way
+// round: backups, and a migration.
 func TestReleasedCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the released version where it is not cached")
@@ -257,7 +257,7 @@ func TestReleasedCommands(t *testing.T) {
 			repository := filepath.Join(t.TempDir(), "repository")
 			made := backup(t, c.command, from[0].client, repository, "--user=root:"+password)
 			require.Equal(t, look(t, from[0].client).Revision, made.Revision)
-			// Who looks into a backup must know what the member writes, as with a data directory.
+			// A command that reads a backup must know the member's format, as with a data directory.
 			run(t, today, "backup", "verify", "--repository="+repository)
 
 			m := newMigration(t, binaries{pebbledash: c.command}, from[0].client, to[0].client)

@@ -169,7 +169,7 @@ func fillKeys(t *testing.T, c *clientv3.Client) {
 	put("after the compaction", "1")
 }
 
-// raise raises an alarm, which forbids what makes the store grow.
+// raise raises an alarm, which forbids writes that grow the store.
 func raise(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	_, err := pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(t.Context(), &pb.AlarmRequest{
@@ -198,7 +198,7 @@ func addUsers(t *testing.T, c *clientv3.Client) {
 	require.NoError(t, err)
 }
 
-// seen is what a client can see of a store, as text to compare.
+// seen is everything that a client can see of a store, as text.
 type seen struct {
 	Hash     uint32
 	Revision int64
@@ -272,7 +272,7 @@ func look(t *testing.T, url string) seen {
 		s.Alarms = append(s.Alarms, fmt.Sprintf("%s of %x", a.Alarm, a.MemberID))
 	}
 
-	// Who may read may, and no more.
+	// The reader may read, and nothing else.
 	reader := client(t, url, "reader")
 	_, err = reader.Get(ctx, "/registry/pods/", clientv3.WithPrefix())
 	require.NoError(t, err)
@@ -362,8 +362,8 @@ func TestRoundTrip(t *testing.T) {
 	require.Equal(t, want.Revision+1, r.Header.Revision)
 }
 
-// TestLastMember goes on with what one member of three has when the others are lost, by a
-// snapshot of it and by --force-new-cluster. Everything that it has shown is there.
+// TestLastMember recovers from one member of three, by a snapshot of it and by --force-new-cluster. All
+// data that the member had shown must survive.
 func TestLastMember(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")

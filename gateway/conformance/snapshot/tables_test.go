@@ -39,8 +39,8 @@ func compactedBytes(t *testing.T, url string) float64 {
 	return n
 }
 
-// count returns for how many files of a database, whose names match a pattern, is returns true. That
-// closes what it reads.
+// count returns the number of a database's files that match pattern and satisfy is. is must close the
+// file.
 func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objstorage.Readable) bool) (n int) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -57,7 +57,7 @@ func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objs
 	return n
 }
 
-// isPackedTable says whether a table has blocks that are compressed like today's.
+// isPackedTable reports whether a table has blocks with the current compression.
 func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := sstable.NewReader(t.Context(), source, sstable.ReaderOptions{
@@ -70,7 +70,7 @@ func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	return strings.Contains(p.CompressionStats, sstable.FastestCompression.DataBlocks.String())
 }
 
-// arePackedValues says whether a file of values has blocks that are compressed like today's.
+// arePackedValues reports whether a file of values has blocks with the current compression.
 func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})
@@ -82,8 +82,8 @@ func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool 
 	return block.CompressionIndicator(kind[0]).Algorithm() == sstable.FastestCompression.ValueBlocks.Algorithm
 }
 
-// TestReleasedReadsTables: as long as another member has the released version, one that was upgraded may
-// return to it, also after today's program has written and merged tables.
+// TestReleasedReadsTables: while any member runs the released version, an upgraded member can return to
+// it, even after the current version has written and merged tables.
 func TestReleasedReadsTables(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the released version where it is not cached")

@@ -12,7 +12,7 @@ import (
 	"syscall"
 )
 
-// to is where the calls go, nil until the program gets a SIGUSR2.
+// to receives the calls. It is nil until the program gets SIGUSR2.
 var to atomic.Pointer[os.File]
 
 func init() {
