@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery is of how many keys one is written again, some 1%. It shares no divisor with
-// the numbers of families and namespaces, so that keys of all are.
+// backupEvery selects one in this many keys for rewriting, about 1%. It is coprime to the numbers of
+// families and namespaces, so all of them are affected.
 const backupEvery = 101
 
 // The columns of backups, of which each kind is a row.
@@ -31,8 +31,8 @@ func backupSheet(p *plan) sheet {
 	return sheet{"backup", "backups of " + p.filling(), "what", backupColumns}
 }
 
-// runBackups fills a server and takes backups of it: by its own program into a repository,
-// one beside it in etcd's format that goes nowhere, and a restore.
+// runBackups fills a server and measures backups into a repository, a snapshot in etcd's format that is
+// discarded, and a restore.
 func runBackups(ctx context.Context, t *turn) (err error) {
 	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // none
 	if err != nil {
@@ -85,8 +85,7 @@ func runBackups(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// backup measures what do, which says how much it has written, takes of the server, which
-// does nothing else.
+// backup measures the cost of do on an otherwise idle server. do returns the bytes that it has written.
 func (t *turn) backup(server process.Cluster, name string, do func() (int64, error)) error {
 	var wrote int64
 	c, err := atRest(server, func() (err error) {
@@ -112,7 +111,7 @@ func runProgram(ctx context.Context, name string, args ...string) error {
 	return nil
 }
 
-// bytesIn is how much is in a directory, which need not be there.
+// bytesIn returns the size of a directory, which need not exist.
 func bytesIn(dir string) (n int64, err error) {
 	err = filepath.Walk(dir, func(_ string, info os.FileInfo, err error) error {
 		if errors.Is(err, os.ErrNotExist) {

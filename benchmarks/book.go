@@ -33,20 +33,19 @@ var (
 	perByte    = &metric{"written B/B"}
 )
 
-// sample is what was measured of one cell, or of one turn; what is not in it was not
-// measured.
+// sample holds the measurements of one cell or turn. Missing metrics were not measured.
 type sample map[*metric]float64
 
-// sheet is a table: what it is of, and its columns.
+// sheet describes a table: its subject and its columns.
 type sheet struct {
 	// name is short: plots and goals find the table by it.
 	name, title string
-	// first is what its rows differ in.
+	// first is the title of the first column.
 	first   string
 	columns []*metric
 }
 
-// book is what was measured: by sheet, row and peer, one sample a turn.
+// book holds all measurements by sheet, row and peer, with one sample for each turn.
 type book struct {
 	peers []peer
 	pages []*page
@@ -75,7 +74,7 @@ func (b *book) add(s sheet, name string, who int, one sample) {
 	p.rows[j].samples[who] = append(p.rows[j].samples[who], one)
 }
 
-// page is that of a sheet, a new one behind all others if there is none.
+// page returns a sheet's page, and appends a new one if there is none.
 func (b *book) page(s sheet) *page {
 	i := slices.IndexFunc(b.pages, func(p *page) bool { return p.name == s.name })
 	if i < 0 {
@@ -108,8 +107,8 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line a peer, and under them how each but the last compares with
-// that. A peer that takes no part has no line.
+// writeRow prints a line for each peer, and then each peer's ratio to the last. A peer that takes no part
+// has no line.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {
@@ -135,7 +134,7 @@ func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	}
 }
 
-// records are the same for programs.
+// records returns the same data in machine-readable form.
 func (b *book) records() []record.Row {
 	var rows []record.Row
 	for _, p := range b.pages {

@@ -26,16 +26,16 @@ const (
 	// leases end together.
 	bulkRanges = 100
 	bulkLeases = 1000
-	// bulkTTL is when a lease ends that nobody keeps alive any more, in seconds; until the
-	// keys are there that happens every bulkKeepAlive.
+	// bulkTTL is the leases' TTL in seconds. Until the keys are written, they are renewed every
+	// bulkKeepAlive.
 	bulkTTL       = 10
 	bulkKeepAlive = 2 * time.Second
-	// bulkPoll is how often it is asked whether the keys are gone.
+	// bulkPoll is the interval of checks whether the keys are gone.
 	bulkPoll = 20 * time.Millisecond
-	// besideInterval is how often somebody else puts a key, and is told of it.
+	// besideInterval is how often another client puts a key that it watches.
 	besideInterval = 5 * time.Millisecond
-	// bulkBeside is how long somebody else is there before, and goes on when the keys are gone: there
-	// may be work left.
+	// bulkBeside is how long the other client runs before the deletion, and after it, when background work
+	// may be left.
 	bulkBeside  = 5 * time.Second
 	bulkTimeout = time.Hour
 )
@@ -61,7 +61,7 @@ type bulk struct {
 	// leases is how many the keys are attached to.
 	leases int
 	run    func(ctx context.Context, kv pb.KVClient, keys int) error
-	// watched says that somebody watches the keys, as kube-apiserver does, and is waited for.
+	// watched is set if a client watches the keys, as kube-apiserver does. The run waits for its events.
 	watched bool
 }
 
@@ -93,7 +93,7 @@ func bulkKey(i int) []byte {
 	return fmt.Appendf(nil, "%snode-%08d.17f3a9c2b4d5e6f7-and-some-more-of-a-name", bulkPrefix, i)
 }
 
-// flag is the way's name as flags have it.
+// flag returns the name of this way on the command line.
 func (b bulk) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
 
 // runBulk deletes the least number of keys, ten times as many, and so on, in each way.
@@ -176,7 +176,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 		profile()
 		if err = b.run(ctx, kv, keys); isLate(err) {
 			late++
-			err = waitGone(ctx, kv) // It happens all the same.
+			err = waitGone(ctx, kv) // The deletion continues after the timeout.
 		}
 		err = errors.Join(err, told())
 	} else if err = letEnd(); err == nil {
@@ -204,7 +204,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	return nil
 }
 
-// watchBulk watches the keys, and returns what waits until all of them are deleted.
+// watchBulk watches the keys, and returns a function that waits until all are deleted.
 func watchBulk(ctx context.Context, client pb.WatchClient, keys int) (told func() error, err error) {
 	stream, err := client.Watch(ctx)
 	if err != nil {
@@ -235,7 +235,7 @@ func watchBulk(ctx context.Context, client pb.WatchClient, keys int) (told func(
 	return func() error { return <-done }, nil
 }
 
-// isLate says whether the server has not answered in time.
+// isLate reports whether an error is a timeout.
 func isLate(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
@@ -314,8 +314,8 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd f
 	}), nil
 }
 
-// waitBulk waits until so many leases have ended, and their keys with them, and returns when the
-// first did, of which it tells.
+// waitBulk waits until n leases have expired with their keys. It announces the first expiry, and returns
+// its time.
 func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) (first time.Time, err error) {
 	begins = sync.OnceFunc(begins)
 	for {
@@ -341,7 +341,7 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) 
 type beside struct {
 	stop context.CancelFunc
 	all  sync.WaitGroup
-	// puts and watches are the longest, since reset.
+	// puts and watches are the longest waits since reset.
 	puts, watches atomic.Int64
 	// late counts the puts that were not answered in time.
 	late           int
@@ -380,7 +380,7 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 				return
 			}
 			longest(&b.puts, time.Since(began))
-			_ = openloop.Sleep(ctx, besideInterval) // The loop looks whether it has ended.
+			_ = openloop.Sleep(ctx, besideInterval) // The loop checks ctx.
 		}
 	})
 	b.all.Go(func() {
@@ -404,13 +404,13 @@ func (b *beside) end() (puts, watches time.Duration, err error) {
 	return time.Duration(b.puts.Load()), time.Duration(b.watches.Load()), errors.Join(b.putErr, b.gotErr)
 }
 
-// reset returns the longest put until now, and begins anew.
+// reset returns the longest put so far, and starts over.
 func (b *beside) reset() time.Duration {
 	b.watches.Store(0)
 	return time.Duration(b.puts.Swap(0))
 }
 
-// longest notes d if it is the longest. For one goroutine beside reset.
+// longest records d if it is the maximum. Only reset may run concurrently.
 func longest(v *atomic.Int64, d time.Duration) {
 	if int64(d) > v.Load() {
 		v.Store(int64(d))

@@ -24,8 +24,8 @@ const (
 	compactedValue = 1 << 10
 	// compactionWrites is how many puts a second are measured beside a compaction.
 	compactionWrites = 500
-	// steadyClients write in the long run, with a compaction each steadyInterval of
-	// the puts, as part of all.
+	// steadyClients write in the long run. A compaction follows after each steadyInterval, as a share of
+	// all puts.
 	steadyClients, steadyConns = 64, 8
 	steadyInterval             = 10
 )
@@ -46,8 +46,7 @@ var (
 	}
 )
 
-// runCompaction measures a writer beside a compaction, and what is written in the long
-// run for each byte that is put.
+// runCompaction measures a writer during a compaction, and the write amplification in the long run.
 func runCompaction(ctx context.Context, t *turn) error {
 	if err := runCompacted(ctx, t); err != nil {
 		return err
@@ -105,7 +104,7 @@ func runCompacted(ctx context.Context, t *turn) (err error) {
 			return err
 		}
 		took = time.Since(began)
-		// What is put off until after the answer counts, too.
+		// Work that is deferred until after the response counts too.
 		return openloop.Sleep(ctx, max(0, t.measure-took))
 	})
 	if err != nil {

@@ -136,7 +136,7 @@ func (t *turn) fillCluster(ctx context.Context, address string) error {
 func encode(obj runtime.Object) []byte {
 	var b bytes.Buffer
 	if err := protobuf.NewSerializer(scheme.Scheme, scheme.Scheme).Encode(obj, &b); err != nil {
-		panic(err) // They are ours.
+		panic(err) // The objects are our own, so they encode.
 	}
 	return b.Bytes()
 }

@@ -76,9 +76,8 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// killLeader ends a member and returns how long it took until a put that was sent after
-// that is acknowledged. Puts are sent to the others all the time, whether or not earlier
-// ones are answered: the next write is not put off by a timeout of the one before.
+// killLeader kills a member, and returns the time until a later put is acknowledged. Puts go to the other
+// members at a fixed rate, so that one put's timeout does not delay the next.
 func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Server) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
@@ -108,7 +107,7 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 	for {
 		for _, kv := range kvs {
 			go func() {
-				if putOnce(ctx, kv) == nil { // An error is what there is while nobody leads.
+				if putOnce(ctx, kv) == nil { // Errors are expected while there is no leader.
 					select {
 					case acknowledged <- time.Now():
 					default:

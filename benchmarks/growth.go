@@ -17,15 +17,15 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// growthShape is how all that grows is measured.
+// growthShape is the shape of all measurements of growth.
 var growthShape = workload.Shape{Conns: 8, Clients: 64}
 
 const (
 	growthKeys  = 10_000
 	growthValue = 1 << 10
-	// growthBytes bounds what is kept of large values.
+	// growthBytes bounds the total size of large values.
 	growthBytes = 256 << 20
-	// watchersPerConn is about what kube-apiserver has on a connection.
+	// watchersPerConn is about the number of watches on a connection of kube-apiserver.
 	watchersPerConn = 100
 )
 
@@ -43,7 +43,7 @@ func growthSheet(of, title string) sheet {
 	return sheet{"growth-" + of, "puts and gets at " + growthShape.String() + ", by " + title, of, growthColumns}
 }
 
-// growing is what grows, by name.
+// growing is a named dimension of growth.
 type growing struct {
 	name string
 	run  func(context.Context, *turn) error
@@ -187,8 +187,7 @@ func growGroups(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// resourceGroups shares resources between groups; one of the groups is that of all
-// which are in no other.
+// resourceGroups distributes resources over groups. One of the groups is the default group.
 func resourceGroups(groups, resources int) string {
 	var pairs []string
 	for i := range resources {

@@ -80,8 +80,7 @@ func runLarge(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// restartLarge kills the server and starts it again: until it has given its first
-// answer, a key of many has to be there.
+// restartLarge kills and restarts the server, and waits until it has answered a read of one of the keys.
 func restartLarge(ctx context.Context, server process.Cluster, key []byte, one sample) error {
 	if err := server[0].Kill(); err != nil {
 		return err

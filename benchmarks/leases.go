@@ -66,7 +66,7 @@ func runLeases(ctx context.Context, t *turn) (err error) {
 	return keepAlive(ctx, t, server, clients[:], ids)
 }
 
-// grantAll measures the grants, and what the leases cost that nothing is done with.
+// grantAll measures the grants, and the cost of idle leases.
 func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb.LeaseClient) ([]int64, error) {
 	if err := server.ResetPeak(); err != nil {
 		return nil, err

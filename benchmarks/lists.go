@@ -40,7 +40,7 @@ var (
 	}
 )
 
-// listSet is what is listed.
+// listSet is a set of keys to list.
 type listSet struct{ keys, bytes int }
 
 func (s listSet) name() string { return fmt.Sprintf("%s × %d KiB", count(s.keys), s.bytes>>10) }
@@ -61,8 +61,8 @@ func listSets(most int) []listSet {
 	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > most })
 }
 
-// runLists has a server of its own for each set, and starts that again for each way to
-// list: what is above idle is not what another list has left behind.
+// runLists uses a separate server for each set, and restarts it for each method. So the memory above idle
+// is not left over from another list.
 func runLists(ctx context.Context, t *turn) error {
 	for _, set := range listSets(t.keys) {
 		if err := runListSet(ctx, t, set); err != nil {
@@ -109,7 +109,7 @@ type lister struct {
 	t      *turn
 	set    listSet
 	server process.Cluster
-	// idle is what is resident without any list.
+	// idle is the resident memory without any list.
 	idle int64
 }
 
@@ -117,8 +117,7 @@ func (l *lister) key(i int) []byte {
 	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listed, i%50, i)
 }
 
-// run lists so many times at once, again and again for a while, beside so many puts a
-// second.
+// run repeats concurrent lists for a while, beside puts at a fixed rate.
 func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
 	conn, err := process.Dial(l.server[0].Address)
 	if err != nil {

@@ -52,7 +52,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 func runLoads(ctx context.Context, t *turn) (err error) {
 	loads, args := t.loads, []string{t.roomy()} // 16 KiB many times are more than etcd's default.
 	for _, l := range loads {
-		t.book.page(loadSheet(t.plan, l)) // In this order, whoever takes part.
+		t.book.page(loadSheet(t.plan, l)) // Keep this order, whichever servers take part.
 	}
 	if process.IsKine(t.peer().binary) {
 		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.Full), nil
@@ -111,7 +111,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// prepare puts what loads are to read.
+// prepare puts the keys that loads read.
 func prepare(ctx context.Context, leader *process.Server) error {
 	conn, err := process.Dial(leader.Address)
 	if err != nil {
@@ -120,8 +120,8 @@ func prepare(ctx context.Context, leader *process.Server) error {
 	return errors.Join(workload.Prepare(ctx, conn), conn.Close())
 }
 
-// whole notes what the server has used over all loads, with what it puts off
-// until after a measurement: flushes and compactions.
+// whole records the server's usage over all loads, including flushes and compactions that it defers until
+// after a measurement.
 func whole(server process.Cluster, before process.Usage, writes int) (sample, error) {
 	after, space, err := settledOnDisk(server)
 	if err != nil {

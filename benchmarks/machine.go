@@ -18,8 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// describe looks at the machine. dir is where the data will be, args are the
-// command's.
+// describe describes the machine. dir will hold the data, and args are the command's arguments.
 func describe(ctx context.Context, p *plan, dir string, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, peer := range p.peers {
@@ -44,13 +43,12 @@ func describe(ctx context.Context, p *plan, dir string, args []string) (*about.A
 	return a, nil
 }
 
-// command is without what run.sh adds.
+// command returns the command line without the flags that run.sh adds.
 func command(args []string) string {
 	return about.Command("benchmarks/run.sh", args, map[string]string{"server": "", "commit": "", "save": ""})
 }
 
-// probe measures what a server waits for at each write: an append of a block,
-// and its way to the disk.
+// probe measures the disk's cost of a write: an append of one block, and a sync.
 func probe(dir string) (string, error) {
 	const block, times = 4 << 10, 200
 	file, err := os.Create(filepath.Join(dir, "probe"))

@@ -61,7 +61,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// A quick run is over before one loses patience.
+// A quick run is short.
 func TestQuickIsQuick(t *testing.T) {
 	const peers, shapes, startsAndSettles = 2, 3, 5 * time.Second
 	quick := modes["quick"]
@@ -180,7 +180,7 @@ func TestInTime(t *testing.T) {
 	require.False(t, inTime(lost))
 }
 
-// What is drawn, and what goals are about, is what the tables have.
+// The charts and the goals refer only to figures that the tables have.
 func TestReportKnowsTheTables(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
@@ -213,7 +213,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 }
 
-// What run.sh runs as "all" is understood, and gives all that goals are about.
+// The arguments of run.sh's "all" parse, and measure everything that the goals need.
 func TestAll(t *testing.T) {
 	script, err := os.ReadFile("run.sh")
 	require.NoError(t, err)

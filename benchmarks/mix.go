@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// mixLimit is what the p99 of requests but lists, and of node leases, may be for a
-	// size to be served in time.
+	// mixLimit is the greatest p99, of requests other than lists and of node leases, at which a size
+	// counts as served in time.
 	mixLimit = 100 * time.Millisecond
 	// findMost bounds the search, and findSteps how often the interval is halved.
 	findMost  = 200_000
@@ -71,7 +71,7 @@ func runMix(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// inTime says whether a mix was served well enough.
+// inTime reports whether a mix was served well enough.
 func inTime(r *mix.Report) bool {
 	return r.Unanswered == 0 && r.Missing == 0 && r.Refused == 0 &&
 		milliseconds(r.Singles(), 0.99) <= mixLimit.Seconds()*1000 &&
@@ -110,8 +110,7 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups are the resources that have addresses of their own with overrides.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts a server, or all that it takes with overrides, and says where a
-// resource is.
+// startMix starts a server, or all servers that overrides need, and returns the address of each resource.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string
@@ -151,7 +150,7 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 	}, stop, nil
 }
 
-// mixOf measures a cluster of so many nodes.
+// mixOf measures a cluster of the given number of nodes.
 func mixOf(ctx context.Context, t *turn, nodes int) (report *mix.Report, err error) {
 	servers, address, stop, err := startMix(ctx, t)
 	if err != nil {

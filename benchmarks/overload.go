@@ -67,7 +67,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// Those who are in the way begin first, and go on until the nodes are done.
+	// The overloading clients start first, and continue until the nodes are done.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.around))
 	ended := make(chan error, len(p.around))
@@ -135,7 +135,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// runClients runs a process of clients and returns what it has seen.
+// runClients runs a process of clients and returns its report.
 func runClients(ctx context.Context, kind, address string, warmup, measure time.Duration) (*overload.Report, error) {
 	self, err := os.Executable()
 	if err != nil {

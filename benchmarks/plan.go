@@ -22,8 +22,8 @@ import (
 type peer struct {
 	name, binary string
 	args         []string
-	// overrides says that events, leases and pods have addresses of their own, as
-	// kube-apiserver's --etcd-servers-overrides wants them.
+	// overrides is set if events, leases and pods have their own addresses, for kube-apiserver's
+	// --etcd-servers-overrides.
 	overrides bool
 }
 
@@ -38,10 +38,10 @@ type plan struct {
 	turns           int
 	warmup, measure time.Duration
 
-	// around are the clients that are in the way in the overload.
+	// around are the kinds of clients that cause the overload.
 	around []string
-	// fill is how many bytes of values a snapshot, or a backup, is of, value how many
-	// each has; scatter says that keys are not put in about their order.
+	// fill is the total size of the values for a snapshot or a backup, and value the size of each. scatter
+	// is set if keys are put out of order.
 	fill, value int64
 	scatter     bool
 	// keys is how many keys a large store, the longest list, and growth go up to.
@@ -49,7 +49,7 @@ type plan struct {
 	// least is how many keys bulk begins with, and ways are those in which it deletes them.
 	least int
 	ways  []bulk
-	// growing is what growth lets grow, one after the other.
+	// growing lists the dimensions that the mode growth measures, in order.
 	growing []growing
 	// leases is how many are kept alive.
 	leases int
@@ -74,7 +74,7 @@ type plan struct {
 	commit   string
 }
 
-// mode is a kind of turn, and what it is of if no flag says otherwise.
+// mode is a kind of turn, with its default settings.
 type mode struct {
 	run func(ctx context.Context, t *turn) error
 	plan

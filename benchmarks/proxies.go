@@ -44,7 +44,7 @@ const (
 // proxy is a program in front of the server. FRONT, BACK, DIR and FILE are replaced in args and config.
 type proxy struct{ name, args, config string }
 
-// noProxy has all clients share one connection to the server.
+// noProxy makes all clients share one connection to the server.
 const noProxy = "none"
 
 var proxies = []proxy{

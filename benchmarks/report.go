@@ -14,13 +14,13 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/report"
 )
 
-// The commands that measure nothing, but look at what was kept.
+// The commands that read saved results and measure nothing.
 const (
 	goalsCommand = "goals"
 	pageCommand  = "page"
 )
 
-// results reads what was kept, from the folder that args name.
+// results reads the saved results from the folder that args name.
 func results(command string, args []string) (dir string, files []*record.File, err error) {
 	flags := flag.NewFlagSet("benchmarks "+command, flag.ContinueOnError)
 	flags.StringVar(&dir, "results", "results", "where results are kept")

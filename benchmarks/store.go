@@ -15,7 +15,7 @@ import (
 // families are resources of all groups, in equal parts.
 var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
-// filling says what the store is filled with.
+// filling describes the store's contents.
 func (p *plan) filling() string {
 	order := "about as they sort"
 	if p.scatter {
@@ -24,7 +24,7 @@ func (p *plan) filling() string {
 	return fmt.Sprintf("%d MiB of values of %d B, put %s", p.fill>>20, p.value, order)
 }
 
-// fillStore puts all keys of the store, or of every so many one.
+// fillStore puts all keys of the store, or a regular sample of them.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),
@@ -46,14 +46,14 @@ func storeKey(i int, scatter bool) []byte {
 // storeSettle bounds the wait until flushes and compactions of a filled store are done.
 const storeSettle = 2 * time.Minute
 
-// cost is what a server needs for something: time, and bytes resident before it and, at
-// most, above that.
+// cost is a server's cost for an operation: the time, the resident bytes before it, and the peak above
+// those.
 type cost struct {
 	took, cpu     time.Duration
 	before, above int64
 }
 
-// atRest calls do when the server has done what it has put off, and says what it costs.
+// atRest waits until the server has finished its deferred work, calls do, and returns the cost.
 func atRest(server process.Cluster, do func() error) (cost, error) {
 	before, err := settled(server, storeSettle)
 	if err != nil {

@@ -18,8 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// turn is one server's: its number, who it is, and where it goes with what it has
-// measured.
+// turn is one server's run: its number, the server, and the book for its measurements.
 type turn struct {
 	*plan
 	book        *book
@@ -54,8 +53,8 @@ func (t *turn) start(ctx context.Context, more ...string) (server process.Cluste
 	return server, func() error { return errors.Join(server.Stop(), os.RemoveAll(dir)) }, nil
 }
 
-// roomy lets a server hold what etcd holds at most by its own advice, 8 GiB, or, of one
-// that has no such limit, anything.
+// roomy returns the flag for a quota of 8 GiB, the most that etcd advises, or for no quota if the server
+// has no such limit.
 func (t *turn) roomy() string {
 	if process.IsEtcd(t.peer().binary) {
 		return "--quota-backend-bytes=8589934592"
@@ -63,7 +62,7 @@ func (t *turn) roomy() string {
 	return "--quota-backend-bytes=-1"
 }
 
-// settleTimeout bounds the wait for a server to finish what it has put off.
+// settleTimeout bounds the wait for a server to finish its deferred work.
 const settleTimeout = 10 * time.Second
 
 // settle waits until the server is idle, if that is soon.
@@ -85,7 +84,7 @@ func settle(server process.Cluster, within time.Duration) (process.Usage, error)
 	}
 }
 
-// settled is what is resident when the server is idle, from where its peak counts anew.
+// settled returns the resident memory of the idle server, and resets its peak.
 func settled(server process.Cluster, within time.Duration) (int64, error) {
 	if _, err := settle(server, within); err != nil {
 		return 0, err
@@ -96,7 +95,7 @@ func settled(server process.Cluster, within time.Duration) (int64, error) {
 	return server.RSSBytes()
 }
 
-// settledOnDisk is what the server has used once it is idle, and the space it takes.
+// settledOnDisk waits until the server is idle, and returns its usage and its size on disk.
 func settledOnDisk(server process.Cluster) (process.Usage, int64, error) {
 	usage, err := settle(server, settleTimeout)
 	if err != nil {
@@ -106,8 +105,7 @@ func settledOnDisk(server process.Cluster) (process.Usage, int64, error) {
 	return usage, space, err
 }
 
-// peakAndIdle is what was resident at most until now, and what is once the server is
-// idle.
+// peakAndIdle returns the peak of resident memory so far, and the resident memory once the server is idle.
 func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
 	if peak, err = server.PeakBytes(); err != nil {
 		return 0, 0, err
@@ -116,8 +114,8 @@ func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
 	return peak, idle, err
 }
 
-// restTime is for how long a server has nothing to do before its memory counts as idle:
-// what a busy time has left it may give back later.
+// restTime is how long a server rests before its memory counts as idle, because it may release memory
+// late.
 const restTime = 30 * time.Second
 
 // peakAndRest is peakAndIdle after restTime.
@@ -132,7 +130,7 @@ func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64,
 	return peak, idle, err
 }
 
-// used calls do, and returns what the server has used meanwhile, and how long it took.
+// used calls do, and returns the server's usage meanwhile and the duration.
 func used(server process.Cluster, do func() error) (process.Usage, time.Duration, error) {
 	before, err := server.Usage()
 	if err != nil {

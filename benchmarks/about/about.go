@@ -16,13 +16,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// About is a description under way.
+// About is the description of a run.
 type About struct {
 	Began time.Time
 	Rows  [][2]string
 }
 
-// New begins a description now, of a commit and of what Command says.
+// New starts a description of a commit and of a command, as Command returns it.
 func New(commit, command string) *About {
 	a := &About{Began: time.Now()}
 	a.Add("date", "%s", a.Began.Format("2006-01-02 15:04 MST"))
@@ -36,19 +36,19 @@ func (a *About) Add(what, format string, args ...any) {
 	a.Rows = append(a.Rows, [2]string{what, fmt.Sprintf(format, args...)})
 }
 
-// Machine adds what the machine is.
+// Machine adds the description of the machine.
 func (a *About) Machine() {
 	a.Add("machine", "%d × %s, %d MiB", runtime.NumCPU(), processor(), memoryMiB())
 	a.Add("kernel", "%s", strings.TrimSpace(read("/proc/sys/kernel/osrelease")))
 }
 
-// Load adds what else the machine does, before or after.
+// Load adds the machine's other load, before or after the run.
 func (a *About) Load(when string) {
 	words := strings.Fields(read("/proc/loadavg"))
 	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))
 }
 
-// Finish adds what is known at the end.
+// Finish adds the rows that are known only at the end.
 func (a *About) Finish() {
 	a.Load("after")
 	a.Add("took", "%v", time.Since(a.Began).Round(time.Second))
@@ -63,7 +63,7 @@ func (a *About) Write(w io.Writer) error {
 	return table.Flush()
 }
 
-// Versions is what a program says of itself.
+// Versions returns the versions that a program reports.
 func Versions(ctx context.Context, binary string) (string, error) {
 	text, err := exec.CommandContext(ctx, binary, "--version").Output()
 	if err != nil {
@@ -72,7 +72,7 @@ func Versions(ctx context.Context, binary string) (string, error) {
 	return versions(string(text)), nil
 }
 
-// versions are the lines of what --version says that tell of the program.
+// versions returns the lines of --version that identify the program.
 func versions(text string) string {
 	var told []string
 	for line := range strings.SplitSeq(text, "\n") {
@@ -83,9 +83,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command is what to type to measure the same again. Instead of flags that the script
-// adds or completes by itself, with paths of this machine, there is what instead has for
-// their names, "" for nothing.
+// Command returns the command line that repeats a measurement. Flags that the script fills in with local
+// paths are replaced by their entries in instead; "" drops the flag.
 func Command(script string, args []string, instead map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {
@@ -95,7 +94,7 @@ func Command(script string, args []string, instead map[string]string) string {
 		case !ok:
 			word = args[i]
 		case !whole:
-			i++ // Its value is the next.
+			i++ // Skip its value.
 		}
 		if word != "" {
 			words = append(words, word)
@@ -104,7 +103,7 @@ func Command(script string, args []string, instead map[string]string) string {
 	return strings.Join(words, " ")
 }
 
-// read is a file's text, empty if there is none: a description without it is still one.
+// read returns a file's text, or "" if it cannot be read. The description can do without it.
 func read(name string) string {
 	text, err := os.ReadFile(name)
 	if err != nil {

@@ -6,11 +6,10 @@ import (
 	"time"
 )
 
-// epoch is when the first of all objects was made.
+// epoch is the creation time of the first object.
 var epoch = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// Pod is version v of pod i, of so many bytes. Versions of a pod differ in their
-// status.
+// Pod returns version v of pod i, of size bytes. Versions of a pod differ in their status.
 func Pod(i, v, size int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 1))
 	uid, owner := uid(same), uid(same)

@@ -24,10 +24,9 @@ const (
 	prefix     = "/registry/pods/fanout/"
 	keys       = 1000
 	valueBytes = 256
-	// streamsPerConn is about what a kube-apiserver has on a connection.
+	// streamsPerConn is about the number of streams on a connection of kube-apiserver.
 	streamsPerConn = 100
-	// maxInFlight bounds the puts that wait for an answer: a server that can't keep
-	// up is not buried.
+	// maxInFlight bounds the unanswered puts, so that a slow server is not overwhelmed.
 	maxInFlight = 64
 	// maxSamples bounds the latencies that are kept.
 	maxSamples = 1 << 20
@@ -39,20 +38,18 @@ type Config struct {
 	Watchers int
 	// PerStream is the number of watchers on a stream. A stream with several has a connection of its own.
 	PerStream int
-	// Rate is how many puts a second there are to be.
+	// Rate is the target number of puts a second.
 	Rate            int
 	Warmup, Measure time.Duration
-	// Watching is called when all watchers are there, Begin and End around what is
-	// measured.
+	// Watching is called when all watchers exist. Begin and End are called around the measurement.
 	Watching, Begin, End func() error
 }
 
-// Report is what was seen between Begin and End.
+// Report holds the results between Begin and End.
 type Report struct {
 	// Puts were acknowledged, Delivered events have come in Responses.
 	Puts, Delivered, Responses int64
-	// Latencies are from before a put was sent until one of its events was there:
-	// a sample, sorted.
+	// Latencies are a sorted sample of the times from sending a put to receiving one of its events.
 	Latencies []time.Duration
 }
 
@@ -62,14 +59,14 @@ type run struct {
 	puts      atomic.Int64
 	delivered atomic.Int64
 	responses atomic.Int64
-	// every is which share of the events is kept in samples.
+	// One in every events is kept in samples.
 	every int64
 
 	mu      sync.Mutex // guards samples
 	samples []time.Duration
 }
 
-// Run has watchers follow a writer, and returns what they have seen.
+// Run runs a writer and its watchers, and returns their results.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -168,7 +165,7 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 	return stream, err
 }
 
-// follow counts what a watcher is given, until there is an error.
+// follow counts a watcher's events until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
 	var seen int64
@@ -234,7 +231,7 @@ func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 		if wait := time.Until(next); wait > 0 {
 			time.Sleep(wait)
 		} else if wait < -time.Second {
-			next = time.Now() // what could not be sent in time is not made up for
+			next = time.Now() // missed puts are not sent later
 		}
 		next = next.Add(interval)
 		select {
@@ -254,7 +251,7 @@ func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 				if r.measuring.Load() {
 					r.puts.Add(1)
 				}
-			case status.Code(err) == codes.ResourceExhausted: // as anybody, the writer is refused under overload
+			case status.Code(err) == codes.ResourceExhausted: // under overload the writer is refused like any client
 			default:
 				select {
 				case failed <- err:

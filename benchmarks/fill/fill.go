@@ -21,11 +21,11 @@ const (
 	// maxPuts and maxBytes bound a transaction; etcd takes 128 puts, and 1.5 MiB.
 	maxPuts  = 100
 	maxBytes = 1 << 20
-	// progressInterval is how often it is told how far it is.
+	// progressInterval is how often progress is printed.
 	progressInterval = 10 * time.Second
 )
 
-// Config says what to put.
+// Config describes the keys to put.
 type Config struct {
 	Address string
 	// From and To are the numbers of the keys: From <= i < To.
@@ -39,9 +39,9 @@ type Config struct {
 	ValueBytes int
 	// Lease is that of key i; nil is none.
 	Lease func(i int) int64
-	// Seed makes random values others.
+	// Seed varies the random values.
 	Seed byte
-	// Progress is told how far it is, if it takes long.
+	// Progress receives progress reports during a long run.
 	Progress io.Writer
 }
 
@@ -72,7 +72,7 @@ func Run(ctx context.Context, cfg Config) error {
 				b := batches[at]
 				if err := send(ctx, kvs[i%conns], cfg, b, random); err != nil {
 					errs <- fmt.Errorf("key %d: %w", b.first, err)
-					cancel() // There is no use in the others.
+					cancel() // Stop the other workers.
 					return
 				}
 				done.Add(int64(b.n))

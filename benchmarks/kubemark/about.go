@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/about"
 )
 
-// describe says what the figures are measured on, and how.
+// describe describes the machine, the programs and the command.
 func describe(ctx context.Context, p *plan, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, store := range p.stores {
@@ -31,7 +31,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 	return a, nil
 }
 
-// command is without what run.sh adds.
+// command returns the command line without the flags that run.sh adds.
 func command(args []string) string {
 	return about.Command("benchmarks/kubemark/run.sh", args, map[string]string{"bin": "", "commit": "", "dir": "", "save": "-save"})
 }

@@ -26,11 +26,11 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// use reads what the process that runs now has used.
+	// use reads the resource usage of the current process.
 	use *process.Server
 }
 
-// stopGrace is what a process has between SIGTERM and SIGKILL.
+// stopGrace is the time between SIGTERM and SIGKILL.
 const stopGrace = 20 * time.Second
 
 func (c *child) start() error {
@@ -42,7 +42,8 @@ func (c *child) start() error {
 	c.cmd = exec.Command(c.binary, c.args...)
 	c.cmd.Stdout, c.cmd.Stderr, c.cmd.Dir = log, log, c.dir
 	c.cmd.Env = append(process.Environ(), "HOME="+c.dir)
-	// A group of its own: Ctrl-C is for us, who end it in order.
+	// Use a separate process group, so that Ctrl-C reaches only this process, which stops the children in
+	// order.
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if c.gone, err = process.Launch(c.cmd); err != nil {
 		return fmt.Errorf("start %s: %w", c.name, err)
@@ -53,7 +54,7 @@ func (c *child) start() error {
 
 func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
 
-// alive is an error with the end of its log if the process has ended by itself.
+// alive returns an error with the end of the log if the process has exited by itself.
 func (c *child) alive() error {
 	select {
 	case <-c.gone:
@@ -95,7 +96,7 @@ func (c *child) kill() error {
 	return err
 }
 
-// wait asks until ready says yes, ctx ends, the time is over, or the process has ended.
+// wait polls until ready returns true, ctx ends, the time is over, or the process exits.
 func (c *child) wait(ctx context.Context, within time.Duration, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()

@@ -21,8 +21,7 @@ import (
 // callTimeout is kube-apiserver's own for requests that are no watches.
 const callTimeout = time.Minute
 
-// client talks to kube-apiserver on connections of its own. It repeats nothing: what
-// fails is counted.
+// client talks to kube-apiserver on connections of its own. It does not retry, and counts failures.
 type client struct {
 	token  string
 	http   *http.Client
@@ -45,7 +44,7 @@ type apiError struct {
 
 func (e *apiError) Error() string { return fmt.Sprintf("%d %s", e.code, e.text) }
 
-// hasCode says whether err is a refusal with this code.
+// hasCode reports whether err is a refusal with this code.
 func hasCode(err error, code int) bool {
 	refusal := (*apiError)(nil)
 	return errors.As(err, &refusal) && refusal.code == code
@@ -88,14 +87,14 @@ func (c *client) open(ctx context.Context, method, path string, body any) (*http
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request, reads its answer to the end and decodes it into answer, if that
-// is not nil. What it took is in the ledger under kind.
+// do sends one request, reads its answer to the end and decodes it into answer, if that is not nil. The
+// ledger records its duration under kind.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	began := time.Now()
 	err := c.exchange(timed, method, path, body, answer)
-	if ctx.Err() == nil { // Else it was cut off by us.
+	if ctx.Err() == nil { // Otherwise this program has cancelled it.
 		c.ledger.add(kind, time.Since(began), err)
 	}
 	return err
@@ -151,9 +150,9 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 	return ready, nil
 }
 
-// The histograms of kube-apiserver's that are read: how long requests took, the same
-// less what webhooks and queues took, as the promises have it, whose least bucket is
-// 50 ms, and how long its store took.
+// The histograms that are read from kube-apiserver: the duration of requests; the same without webhooks
+// and queues, as the SLOs define it, with a lowest bucket of 50 ms; and the duration of requests to the
+// store.
 const (
 	requestHistogram = "apiserver_request_duration_seconds"
 	promiseHistogram = "apiserver_request_sli_duration_seconds"

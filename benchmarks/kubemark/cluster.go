@@ -25,7 +25,7 @@ const (
 	hollowNodes = "hollow-nodes"
 )
 
-// binaries are what a cluster is made of, by name.
+// binaries are the paths of a cluster's programs, by name.
 type binaries map[string]string
 
 // cluster is a store with a control plane and hollow nodes above it.
@@ -38,8 +38,8 @@ type cluster struct {
 	token     string // the administrator's
 }
 
-// startCluster starts everything, and returns when all nodes are ready. Whatever it
-// returns is to be stopped.
+// startCluster starts everything, and returns when all nodes are ready. The caller must stop a returned
+// cluster, even after an error.
 func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {
@@ -81,7 +81,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
 			"--service-account-private-key-file=" + creds.Path("service-account.key"),
 			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400",
-			// On a machine that does other work nobody is to lose what it leads, or a node.
+			// A busy machine must not cost a leadership or a node.
 			"--leader-elect=false", "--node-monitor-grace-period=2m",
 		}},
 		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", "--leader-elect=false"}},
@@ -128,11 +128,11 @@ func (c *cluster) alive() error {
 	return nil
 }
 
-// stop ends everything, in the order that leaves nobody without its server.
+// stop stops the clients before their servers.
 func (c *cluster) stop() error {
 	var errs []error
 	for i := len(c.others) - 1; i >= 0; i-- {
-		// Hollow nodes know no end but this one, and the others' takes long.
+		// Hollow nodes can only be killed, and the others take long to stop.
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {

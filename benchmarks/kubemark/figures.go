@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// figures are what one turn comes to, in the order of the table.
+// figures are the results of one turn, in the order of the table.
 var figures = []struct {
 	title string
 	of    func(*result) float64

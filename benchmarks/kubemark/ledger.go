@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// ledger is what the load's clients have seen. All methods may be called concurrently.
+// ledger records the calls of the load's clients. All methods may be called concurrently.
 type ledger struct {
 	mu       sync.Mutex
 	calls    map[string][]time.Duration // by kind; failures are not in it
@@ -22,8 +22,7 @@ func newLedger() *ledger {
 	return &ledger{calls: map[string][]time.Duration{}, failures: map[string]int{}}
 }
 
-// add notes a call. A conflict is an answer like any other: whoever updates has to
-// expect it.
+// add records a call. A conflict counts as an answer, because every update must expect one.
 func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -33,7 +32,7 @@ func (l *ledger) add(kind string, took time.Duration, err error) {
 	}
 	const maxText = 160
 	text := err.Error()
-	// Without the addresses, which are others each time.
+	// Drop the addresses, which differ each time.
 	if op := (*net.OpError)(nil); errors.As(err, &op) {
 		text = op.Op + ": " + op.Err.Error()
 	}

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// namespaces are what deployments are spread over.
+	// namespaces is the number of namespaces that deployments are spread over.
 	namespaces = 4
-	// podsPerDeployment is what each begins with.
+	// podsPerDeployment is a deployment's initial size.
 	podsPerDeployment = 10
 	// lagNamespace has the objects that carry the time.
 	lagNamespace = "kubemark-lag"
@@ -26,8 +26,8 @@ const (
 	drainTimeout = 8 * time.Minute
 )
 
-// load is what clients do. Its rates do not depend on how fast the store is: only what
-// waits for an answer is bounded.
+// load generates the clients' requests. Its rates do not depend on the store's speed; only the number of
+// unanswered calls is bounded.
 type load struct {
 	pods    int
 	rate    float64 // pods created a second
@@ -60,7 +60,7 @@ func deployment(n, replicas int) object {
 			"template": object{
 				"metadata": object{"labels": labels},
 				"spec": object{
-					// A rollout is to be over with the load.
+					// A rollout must finish within the load.
 					"terminationGracePeriodSeconds": 1,
 					"containers":                    []object{{"name": "c", "image": "registry.example.invalid/pause:1"}},
 				},
@@ -162,8 +162,7 @@ func (l *load) scale(ctx context.Context, n int) {
 		patch(fmt.Sprintf(`{"spec":{"replicas":%d}}`, replicas)), nil)
 }
 
-// roll has a deployment replace all of its pods. It begins with those that scale comes to
-// last.
+// roll makes a deployment replace all its pods. It starts with the deployments that scale reaches last.
 func (l *load) roll(ctx context.Context, n int) {
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/netns"
 )
 
-// plan is what was asked for.
+// plan holds the command's settings.
 type plan struct {
 	binaries binaries
 	stores   []string

@@ -18,7 +18,7 @@ import (
 // learner catches up, and while a member that was only just met counts as unhealthy.
 const changePatience = 2 * time.Minute
 
-// tool runs etcdctl, or what restores snapshots, and returns its standard output.
+// tool runs etcdctl or the program that restores snapshots, and returns its standard output.
 func tool(ctx context.Context, binary string, args ...string) ([]byte, error) {
 	out, err := exec.CommandContext(ctx, binary, args...).Output()
 	if failed := (*exec.ExitError)(nil); errors.As(err, &failed) {
@@ -31,7 +31,7 @@ func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string)
 	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
 }
 
-// patiently has etcdctl do what may be refused at first.
+// patiently repeats an etcdctl command that may be refused at first.
 func (s *store) patiently(ctx context.Context, endpoints []string, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, changePatience)
 	defer cancel()

@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// operation is what an operator does with the store during the load.
+// operation is maintenance on the store during the load.
 type operation struct {
 	// members are how many the store must have at first.
 	members int
 	run     func(context.Context, *turn) error
 }
 
-// operations are called as the pages in docs/operations that say what is done.
+// operations are named after their pages in docs/operations.
 var operations = map[string]operation{
 	"rolling-restart": {3, rollingRestart},
 	"replace-member":  {3, replaceMember},
@@ -63,8 +63,7 @@ func (t *turn) inOrder(all ...named) error {
 	return nil
 }
 
-// settleFailures ends the latest step's count of failures. It has begun with those
-// before it, taken off.
+// settleFailures completes the latest step's count of failures, which began as minus the earlier failures.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -72,7 +71,7 @@ func (t *turn) settleFailures() {
 	}
 }
 
-// operate does what was asked for, a while after the load has begun.
+// operate runs the requested operation, a while after the load has begun.
 func (t *turn) operate(ctx context.Context) error {
 	if t.plan.during == "" {
 		return nil
@@ -133,7 +132,7 @@ func grow(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// join has a member that is new, or new again, join the others.
+// join makes a new or replaced member join the others.
 func (t *turn) join(ctx context.Context, i int, others []string) error {
 	s := t.cluster.store
 	name := memberName(i)
@@ -197,7 +196,7 @@ func (c *cluster) waitAPI(ctx context.Context) error {
 	})
 }
 
-// waitNodes returns when so many nodes are ready, and tells how many are.
+// waitNodes waits until the given number of nodes is ready, and reports progress.
 func (c *cluster) waitNodes(ctx context.Context, nodes int, tell func(ready int)) error {
 	admin := newClient(c, newLedger())
 	hollow := c.others[slices.IndexFunc(c.others, func(p *child) bool { return p.name == hollowNodes })]

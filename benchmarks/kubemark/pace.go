@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// maxInflight bounds how many calls of one kind wait for an answer at a time. Whoever
-// is due then comes later: a store that is too slow is not buried.
+// maxInflight bounds the unanswered calls of one kind. Further calls are delayed, so that a slow store is
+// not overwhelmed.
 const maxInflight = 64
 
-// every has f run each interval until due ends, each time by itself, and returns when all
-// have returned: what is slow at the end counts as well. n counts from 0.
+// every runs f in a new goroutine each interval until due ends. It waits for all calls, so that slow ones
+// at the end count too. n counts from 0.
 func every(ctx, due context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

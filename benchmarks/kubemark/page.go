@@ -79,7 +79,7 @@ func (r *report) timePlot(p plot) string {
 	return lines(p.title, curves, svg.Linear, math.NaN())
 }
 
-// distribution draws which share of durations is not longer.
+// distribution draws the cumulative distribution of durations.
 func (r *report) distribution(title string, bound float64, of func(*result) []time.Duration) string {
 	const steps = 200
 	var curves []curve

@@ -132,7 +132,7 @@ func (r *report) writePromises(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+promiseHistogram, head, rows)
 }
 
-// kept is the p99 that a promise is held to, and what had it.
+// kept returns the p99 that a promise is judged by, and the kind of request that had it.
 func (r *report) kept(store, promise string) (p99 float64, of string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {

@@ -62,7 +62,7 @@ func TestReport(t *testing.T) {
 	}
 }
 
-// TestNothingMeasured sees to it that what was not measured is no zero.
+// TestNothingMeasured checks that a missing measurement is not shown as zero.
 func TestNothingMeasured(t *testing.T) {
 	require.True(t, math.IsNaN(seconds(nil, 0.99)))
 	require.InDelta(t, 2, seconds([]time.Duration{time.Second, 2 * time.Second}, 0.99), 0)
@@ -107,7 +107,7 @@ func TestSteps(t *testing.T) {
 	require.Equal(t, 1, turn.result.steps[1].failed)
 }
 
-// TestPage looks whether every drawing is well formed.
+// TestPage checks that every drawing is well formed.
 func TestPage(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, aReport().page(&out, "<text>"))
@@ -165,7 +165,7 @@ func aPod(uid, phase string) (p pod) {
 	return p
 }
 
-// TestPodWatcherBeginsAnew has pods come, run and go while nobody watched.
+// TestPodWatcherBeginsAnew creates, runs and deletes pods while the watch is down.
 func TestPodWatcherBeginsAnew(t *testing.T) {
 	w, now := newPodWatcher(), time.Now()
 	w.replace([]pod{aPod("a", "Running"), aPod("b", "Pending"), aPod("c", "Pending")}, now)

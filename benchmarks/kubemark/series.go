@@ -22,8 +22,8 @@ type moment struct {
 // sampleInterval is how far moments lie apart.
 const sampleInterval = time.Second
 
-// sampleUntil takes moments until ctx ends. What cannot be read, as while a member is
-// restarted, is left out.
+// sampleUntil takes samples until ctx ends. It skips values that cannot be read, such as during a member's
+// restart.
 func (t *turn) sampleUntil(ctx context.Context) (series []moment) {
 	began := time.Now()
 	last, lastStore, lastAPI, lastCalls := began, process.Usage{}, process.Usage{}, 0

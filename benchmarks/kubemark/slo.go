@@ -20,8 +20,8 @@ func (r request) String() string {
 	return r.verb + " " + r.resource
 }
 
-// requestOf is the kind of a series of kube-apiserver's; empty for what is promised
-// nothing: watches, and requests for no resource.
+// requestOf returns the kind of request of one of kube-apiserver's series. It is empty for requests
+// without a promise: watches, and requests for no resource.
 func requestOf(labels map[string]string) string {
 	verb, resource := labels["verb"], labels["resource"]
 	if verb == "WATCH" || verb == "CONNECT" || resource == "" {
@@ -45,7 +45,7 @@ func parseRequest(key string) request {
 	return request{parts[0], parts[1], parts[2]}
 }
 
-// promise is the name of what is promised of a request, "" if nothing is.
+// promise returns the name of the promise for a request, or "".
 func (r request) promise() string {
 	switch {
 	case r.verb == deleteMany:
@@ -61,7 +61,7 @@ func (r request) promise() string {
 	}
 }
 
-// promises in the order of the table, with what they promise in seconds.
+// promises are in the order of the table, with their bounds in seconds.
 var promises = []struct {
 	name  string
 	bound float64
@@ -75,18 +75,18 @@ var promises = []struct {
 
 const podStartup = "start of a pod"
 
-// latency is what one kind of request took.
+// latency holds the durations of one kind of request.
 type latency struct {
 	Request  request
 	Count    float64
 	P50, P99 float64 // seconds
 }
 
-// minCount is how many requests it takes to speak of a 99th percentile.
+// minCount is the number of requests that a 99th percentile needs.
 const minCount = 20
 
-// worst is the kind of request with the greatest p99 of those that a promise is about,
-// for that holds for each kind by itself.
+// worst returns the kind of request with the greatest p99 under a promise, which applies to each kind
+// separately.
 func worst(all []latency, promise string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
 		return l.Request.promise() != promise || l.Count < minCount
@@ -97,7 +97,7 @@ func worst(all []latency, promise string) (latency, bool) {
 	return slices.MaxFunc(of, func(a, b latency) int { return cmp.Compare(a.P99, b.P99) }), true
 }
 
-// verdict is in words whether a figure keeps a promise.
+// verdict describes in words whether a figure keeps a promise.
 func verdict(seconds, bound float64) string {
 	switch {
 	case math.IsNaN(seconds):

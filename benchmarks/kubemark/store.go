@@ -26,7 +26,7 @@ const (
 	readyTimeout = 3 * time.Minute
 )
 
-// store is what is compared: one server, or the members of a cluster.
+// store is the system under comparison: one server, or the members of a cluster.
 type store struct {
 	name     string
 	binaries binaries
@@ -34,9 +34,9 @@ type store struct {
 	members  []*child
 	urls     []string // for clients, of all that may be members
 
-	// mu is held while a member is replaced, and while what it uses is read.
+	// mu is held while a member is replaced, and while its usage is read.
 	mu sync.Mutex
-	// ended is what processes had used that end ended, and the most memory of any.
+	// ended is the total usage of the processes that end has stopped, with their greatest peak of memory.
 	ended     process.Usage
 	endedPeak [maxMembers]int64
 }
@@ -122,7 +122,7 @@ func (s *store) healthy(ctx context.Context, i int) bool {
 	return err == nil && strings.Contains(string(text), `"health":"true"`)
 }
 
-// fetch opens what a URL has, if that is fine.
+// fetch returns the body of a successful response.
 func fetch(ctx context.Context, url string) (io.ReadCloser, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {
@@ -152,7 +152,7 @@ func (s *store) launch(i int) error {
 	return s.members[i].start()
 }
 
-// end ends a member, and keeps what it has used. What it uses while it ends is lost.
+// end stops a member, and keeps its usage. The usage of the stop itself is lost.
 func (s *store) end(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -190,7 +190,7 @@ func (s *store) usage() (process.Usage, error) {
 	return sum, nil
 }
 
-// peakBytes is the sum of what each member had resident at most.
+// peakBytes returns the sum of the members' peak resident memory.
 func (s *store) peakBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) {
 		peak, err := s.members[i].use.PeakBytes()
@@ -198,7 +198,7 @@ func (s *store) peakBytes() (int64, error) {
 	})
 }
 
-// residentBytes is the sum of what each member has resident now.
+// residentBytes returns the sum of the members' current resident memory.
 func (s *store) residentBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) { return s.members[i].use.RSSBytes() })
 }

@@ -14,9 +14,8 @@ import (
 
 var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes what hollow nodes leave in /tmp, wherever TMPDIR points: their
-// folders, which their log names, and their runtimes' sockets, which nothing names, but
-// behind which nobody listens any more.
+// tidyNodes removes the files that hollow nodes leave in /tmp, regardless of TMPDIR. Their log names their
+// folders. Their runtimes' sockets are recognised by having no listener.
 //
 // REQUIRES: the nodes have ended.
 func (c *cluster) tidyNodes() error {

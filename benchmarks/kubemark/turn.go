@@ -25,15 +25,15 @@ type turn struct {
 	result  *result
 }
 
-// result is what a turn has found.
+// result holds the measurements of a turn.
 type result struct {
 	start, fill, removal time.Duration // of the cluster, the pods, the namespaces
 	took                 time.Duration // fill, load and removal, between two readings
 	storeUsed, apiUsed   process.Usage // meanwhile
 	peakBytes, diskBytes int64         // of the store
 	answered, failed     int           // calls of the load
-	// requests is what kube-apiserver took, by request, and promised the same as promises
-	// have it; storage is what its store took, by operation and resource.
+	// requests has kube-apiserver's durations by request, and promised the same as the promises define
+	// them. storage has the store's durations by operation and resource.
 	requests, promised, storage map[string]exposition.Histogram
 	own                         map[string][]time.Duration // the load's calls, sorted, by kind
 	startup, lag                []time.Duration            // sorted
@@ -155,7 +155,7 @@ func (t *turn) phases(ctx context.Context) error {
 	return nil
 }
 
-// reading is what counters said at a time.
+// reading holds the counters at one time.
 type reading struct {
 	at         time.Time
 	store, api process.Usage
@@ -182,7 +182,7 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 	return r, nil
 }
 
-// note keeps what lies between two readings.
+// note records the difference of two readings.
 func (t *turn) note(before, after reading) error {
 	r := t.result
 	r.took = after.at.Sub(before.at)
@@ -209,7 +209,7 @@ func (t *turn) note(before, after reading) error {
 	return err
 }
 
-// delta is what a histogram has counted between two readings, by what of makes of labels.
+// delta returns a histogram's growth between two readings, grouped by a function of the labels.
 func delta(before, after []exposition.Sample, name string, of func(map[string]string) string) map[string]exposition.Histogram {
 	earlier := exposition.Histograms(before, name, of)
 	d := map[string]exposition.Histogram{}
@@ -221,7 +221,7 @@ func delta(before, after []exposition.Sample, name string, of func(map[string]st
 	return d
 }
 
-// storageOf is what kube-apiserver asked its store for.
+// storageOf names one of kube-apiserver's requests to its store.
 func storageOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }

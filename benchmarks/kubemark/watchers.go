@@ -38,7 +38,7 @@ func (w *podWatcher) startups() []time.Duration {
 	return slices.Sorted(slices.Values(w.startup))
 }
 
-// pod is as much of one as is looked at.
+// pod has the fields of a pod that the watcher needs.
 type pod struct {
 	Metadata struct {
 		UID, ResourceVersion string
@@ -114,7 +114,7 @@ func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (str
 	}
 }
 
-// replace notes what there is.
+// replace sets the known pods to those of a list.
 func (w *podWatcher) replace(pods []pod, now time.Time) {
 	there := map[string]bool{}
 	for _, p := range pods {
@@ -171,7 +171,7 @@ type lagWatchers struct {
 // sentMark comes before the time, in nanoseconds, in an object's JSON.
 const sentMark = `"sent":"`
 
-// run is one watcher. Only what was sent while it watches counts.
+// run is one watcher. Only updates that were sent while it watches count.
 func (w *lagWatchers) run(ctx context.Context, c *client, path string) {
 	for first := true; ctx.Err() == nil; first = false {
 		if !first {

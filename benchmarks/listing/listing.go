@@ -31,10 +31,10 @@ const (
 // Methods are all of them.
 var Methods = []Method{Whole, Pages, Stream}
 
-// Result is what a list was.
+// Result describes a finished list.
 type Result struct {
 	Keys int
-	// First is when the first answer was there, Took when the last was.
+	// First and Took are the times until the first and the last response.
 	First, Took time.Duration
 }
 
@@ -88,7 +88,7 @@ func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string,
 	return r, err
 }
 
-// chunk is what is looked at of an answer.
+// chunk has the fields of a response that a list needs.
 type chunk struct {
 	keys     int
 	last     []byte

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// fake has some keys, in order, and remembers what it was asked.
+// fake has some sorted keys, and records its requests.
 type fake struct {
 	pb.UnimplementedKVServer
 

@@ -23,24 +23,24 @@ import (
 // Config of a Run.
 type Config struct {
 	Nodes, PodsPerNode int
-	// Address is that of the server of a resource.
+	// Address returns the address of a resource's server.
 	Address func(resource string) string
 	// Measure comes after Warmup, which comes after the objects are there.
 	Warmup, Measure time.Duration
-	// Begin and End are called around what is measured.
+	// Begin and End are called around the measurement.
 	Begin, End func() error
 }
 
-// Report is what was seen of requests that were due while it was measured.
+// Report holds the results of the requests that were due during the measurement.
 type Report struct {
 	Kinds []KindReport
-	// Refused were told "too many requests", or to begin the list anew; Unanswered had no
-	// answer long after the end, and Missing events did not come.
+	// Refused counts "too many requests" and lists that must start over. Unanswered counts requests
+	// without a response long after the end, and Missing the events that did not arrive.
 	Refused, Unanswered, Missing int
 	Conflicts                    int
 }
 
-// KindReport is what was seen of a kind.
+// KindReport holds the results of one kind of request.
 type KindReport struct {
 	Kind Kind
 	// Latencies are from when each was due, sorted.
@@ -70,10 +70,9 @@ func (r *Report) Of(k Kind) []time.Duration {
 }
 
 const (
-	// patience is how long answers are waited for that were due before the end.
+	// patience is how long to wait for requests that were due before the end.
 	patience = 20 * time.Second
-	// eventTTL is what kube-apiserver gives leases of events: they are used again for
-	// a minute.
+	// eventTTL is the TTL of kube-apiserver's leases for events, which it reuses for a minute.
 	eventTTL = 3660
 )
 
@@ -91,7 +90,7 @@ type run struct {
 	cancel context.CancelCauseFunc
 }
 
-// ErrNotServed says that a request or a watch failed as none of kube-apiserver's should.
+// ErrNotServed means that a request or a watch failed in a way that kube-apiserver does not expect.
 var ErrNotServed = errors.New("mix: not served")
 
 func (r *run) fail(err error) { r.cancel(fmt.Errorf("%w: %w", ErrNotServed, err)) }
@@ -120,7 +119,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		return nil, err
 	}
 	err = r.send(ctx, begin, from, end)
-	// What was sent last comes last.
+	// Wait for the last events and progress notifications.
 	missing, open := r.outstanding()
 	for deadline := time.Now().Add(patience); missing+open > 0 && err == nil && time.Now().Before(deadline); {
 		err = openloop.Sleep(ctx, 10*time.Millisecond)
@@ -130,7 +129,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		w.match(r.recorders[Watched])
 	}
 	if cause := context.Cause(ctx); cause != nil {
-		err = cause // What came first.
+		err = cause // Report the first error.
 	}
 	cancel(nil)
 	following.Wait()
@@ -248,13 +247,12 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,
-		// A compaction has overtaken a list that was too slow: etcd 3.7's streams are at
-		// no view of their own.
+		// A compaction has overtaken a slow list: etcd 3.7's streams have no read view of their own.
 		status.Code(err) == codes.OutOfRange && kind == List:
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
 		r.unanswered.Add(1)
-		r.recorders[kind].Done(due) // It took so long at least.
+		r.recorders[kind].Done(due) // It took at least this long.
 	default:
 		r.fail(fmt.Errorf("%s: %w", kind, err))
 	}
@@ -312,8 +310,7 @@ func (r *run) renew(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// update writes a pod's status, or now and then a node's, of which some have been
-// written by somebody else meanwhile.
+// update writes a pod's status, or sometimes a node's. Some updates meet a conflicting write.
 func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	stale := i*observedConflicts%observedUpdates < observedConflicts
 	one, value := r.resources[pods], documents.Pod
@@ -326,7 +323,7 @@ func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// write updates an object; a stale one at the second try, with what the first has said.
+// write updates an object. If it is stale, a second try uses the revision from the first response.
 func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) (int64, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -418,8 +415,8 @@ func (r *run) grant(ctx context.Context) error {
 	return nil
 }
 
-// compact compacts each server once, as kube-apiserver does it every five minutes, but
-// for the last second's versions.
+// compact compacts each server once, as kube-apiserver does every five minutes, and keeps the last
+// second's versions.
 func (r *run) compact(ctx context.Context) error {
 	done := map[string]bool{}
 	for name, one := range r.resources {
@@ -432,7 +429,7 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Servers of one revision line have one key; who comes second does not compact.
+		// Servers with one revision line share the key, so only the first compacts.
 		if !t.Succeeded {
 			continue
 		}

@@ -17,12 +17,12 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched is no request: from when a write was due until its event was there.
+	// Watched is not a request. It is the time from when a write was due until its event arrived.
 	Watched Kind = "event delivered"
 )
 
-// What a kube-apiserver sent in observed, with 100 nodes of three pods each, of which
-// most came up in that time.
+// The requests that a kube-apiserver sent within observed. It had 100 nodes with three pods each, most of
+// which started in that time.
 const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60
@@ -50,7 +50,7 @@ type rate struct {
 	perSecond float64
 }
 
-// rates are those for so many nodes.
+// rates returns the rates for a number of nodes.
 func rates(nodes int) []rate {
 	each := func(observed float64) float64 {
 		return observed * float64(nodes) / observedNodes / observedSeconds

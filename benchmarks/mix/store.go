@@ -86,7 +86,7 @@ func (r *resource) populate(ctx context.Context, address string, n int, value fu
 	return nil
 }
 
-// population is what there is in the beginning.
+// population returns the initial objects.
 func (r *run) population() []struct {
 	name  string
 	n     int

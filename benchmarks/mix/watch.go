@@ -17,8 +17,8 @@ import (
 // watcher is the watch that kube-apiserver's cache has of a resource.
 type watcher struct {
 	stream grpc.ClientStream
-	// wrote are when writes were due, and arrived when their events were there, by
-	// revision. They meet at the end: either may be known first.
+	// wrote has the times at which writes were due, and arrived those of their events, by revision. They
+	// are matched at the end, because either may be known first.
 	mu             sync.Mutex // guards what follows, and sending
 	wrote, arrived map[int64]time.Time
 	// asked are the requests for progress that have had no answer.
@@ -47,7 +47,7 @@ const (
 	kvMod            = 3
 )
 
-// follow notes what comes, until there is an error.
+// follow records responses until an error occurs.
 func (w *watcher) follow() error {
 	for {
 		var m raw.Message
@@ -77,8 +77,8 @@ func (w *watcher) follow() error {
 			w.arrived[mod] = now
 		}
 		if len(mods) == 0 {
-			// Progress, which answers all who have asked so far: kube-apiserver wants no
-			// more of it than a revision.
+			// One notification answers all pending requests for progress, because kube-apiserver needs
+			// only a revision.
 			for _, due := range w.asked {
 				w.progress.Took(due, now.Sub(due))
 			}

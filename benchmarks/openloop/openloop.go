@@ -8,15 +8,14 @@ import (
 	"time"
 )
 
-// Arrivals are the times at which requests are due: a Poisson process, as of many who
-// do not know of each other.
+// Arrivals are the times at which requests are due: a Poisson process, as from many independent clients.
 type Arrivals struct {
 	mean   float64 // seconds
 	random *rand.Rand
 	last   float64 // seconds
 }
 
-// NewArrivals makes so many arrivals a second on average, the same for a seed each time.
+// NewArrivals returns arrivals at an average rate per second. The same seed gives the same times.
 func NewArrivals(rate float64, seed uint64) *Arrivals {
 	return &Arrivals{mean: 1 / rate, random: rand.New(rand.NewPCG(seed, 0))}
 }
@@ -27,8 +26,8 @@ func (a *Arrivals) Next() time.Duration {
 	return time.Duration(a.last * float64(time.Second))
 }
 
-// maxOutstanding bounds the requests of a kind that wait for their answers. What is due
-// while so many wait is sent later, and still measured from when it was due.
+// maxOutstanding bounds the unanswered requests of one kind. Further requests are sent later, but still
+// measured from when they were due.
 const maxOutstanding = 4096
 
 // Run calls do for each request that is due before the end, in a goroutine of its own,
@@ -68,7 +67,7 @@ func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, d
 	}
 }
 
-// Recorder keeps the latencies of what was due between two times.
+// Recorder keeps the latencies of the requests that were due between two times.
 type Recorder struct {
 	from, to time.Time
 	mu       sync.Mutex // guards latencies

@@ -28,7 +28,7 @@ func TestArrivals(t *testing.T) {
 	require.InDelta(t, float64(n)/rate, last.Seconds(), 0.03*n/rate, "as many as were asked for")
 }
 
-// A server that stands still is charged with what was due meanwhile.
+// A stalled server is charged for the requests that were due meanwhile.
 func TestNoCoordinatedOmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begin := time.Now()
@@ -54,7 +54,7 @@ func TestNoCoordinatedOmission(t *testing.T) {
 	})
 }
 
-// What can't be sent is measured from when it was due.
+// A delayed request is measured from when it was due.
 func TestOutstanding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begin := time.Now()
@@ -82,7 +82,7 @@ func TestRunEnds(t *testing.T) {
 	})
 }
 
-// What was due before or after the measurement is not in it, whenever it was answered.
+// Only requests that were due during the measurement count, whenever they were answered.
 func TestRecorder(t *testing.T) {
 	from := time.Now()
 	r := NewRecorder(from, from.Add(time.Minute))

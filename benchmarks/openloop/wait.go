@@ -8,7 +8,7 @@ import (
 // Until waits for a time.
 func Until(ctx context.Context, t time.Time) error { return Sleep(ctx, time.Until(t)) }
 
-// Sleep lets time pass. An error is why ctx has ended.
+// Sleep waits for d. If ctx ends first, it returns the cause.
 func Sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -35,9 +35,8 @@ const (
 	nodes      = 100
 	period     = 2 * time.Second
 	leaseBytes = 512
-	// nodesNice has the nodes' process run when it wants to. The others run only
-	// while neither it nor the server wants to (idle): in a cluster they all have
-	// machines of their own.
+	// nodesNice gives the nodes' process priority. The other clients run only while it and the server are
+	// idle, because in a cluster all have their own machines.
 	nodesNice = -10
 
 	// writers create events, each as soon as the last one is there: ten times as
@@ -45,7 +44,7 @@ const (
 	writers      = 2000
 	writersConns = 20
 	eventBytes   = 1 << 10
-	// backoff is how long a writer waits on average that was told to come later.
+	// backoff is a writer's average wait after a refusal.
 	backoff = 100 * time.Millisecond
 
 	// lists read all pods at once, again and again.
@@ -54,15 +53,15 @@ const (
 	podBytes = 2 << 10
 )
 
-// Report is what a process has seen.
+// Report holds the results of one process.
 type Report struct {
 	// Latencies are those of the renewals, sorted; nothing of the others.
 	Latencies []time.Duration `json:",omitempty"`
-	// Done are requests that were answered, Refused those told to come later.
+	// Done counts answered requests, and Refused those that were refused for overload.
 	Done, Refused int64
 	// Bytes were received by lists.
 	Bytes int64 `json:",omitempty"`
-	// Priority is what the process has.
+	// Priority is the process's scheduling priority.
 	Priority string
 }
 
@@ -111,8 +110,7 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	return json.NewEncoder(out).Encode(&c.report)
 }
 
-// idle has all threads run only when no other process wants to. Those to come are
-// like the ones that start them.
+// idle lets all threads run only when no other process wants to. New threads inherit this.
 func idle() error {
 	for range 2 { // Some may have been started while we looked.
 		threads, err := os.ReadDir("/proc/self/task")
@@ -313,7 +311,7 @@ func closeAll(conns []*grpc.ClientConn) {
 	}
 }
 
-// Prepare puts what lists read.
+// Prepare puts the keys that lists read.
 func Prepare(ctx context.Context, address string) error {
 	conn, err := process.Dial(address)
 	if err != nil {

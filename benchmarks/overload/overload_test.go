@@ -19,7 +19,7 @@ func TestMainArgs(t *testing.T) {
 	}
 }
 
-// What began while it was measured counts; refusals are no errors.
+// Requests that began during the measurement count. Refusals are not errors.
 func TestAnswered(t *testing.T) {
 	now := time.Now()
 	c := &client{from: now, to: now.Add(time.Second)}

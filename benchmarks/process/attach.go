@@ -7,8 +7,8 @@ import (
 	"os/exec"
 )
 
-// Attach is a server that somebody else has started and will end, whose data lies in
-// dir/data: what it uses can be read, and nothing else.
+// Attach returns a Server for a process that the caller starts and stops, with its data in dir/data. Only
+// its usage can be read.
 func Attach(pid int, dir string) (*Server, error) {
 	p, err := os.FindProcess(pid)
 	if err != nil {

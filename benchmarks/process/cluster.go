@@ -17,8 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// Cluster is one server, or several that are members of one cluster. What they
-// use is summed up.
+// Cluster is one server, or several that are members of one cluster. Their usage is summed.
 type Cluster []*Server
 
 // Start runs a program as the n members of a new cluster, each in a directory of
@@ -108,7 +107,7 @@ func (c Cluster) Usage() (Usage, error) {
 	return sum, nil
 }
 
-// ResetPeak has PeakBytes begin anew.
+// ResetPeak resets PeakBytes.
 func (c Cluster) ResetPeak() error {
 	var errs []error
 	for _, s := range c {
@@ -117,10 +116,10 @@ func (c Cluster) ResetPeak() error {
 	return errors.Join(errs...)
 }
 
-// PeakBytes is the sum of what each member had at most.
+// PeakBytes returns the sum of the members' peaks.
 func (c Cluster) PeakBytes() (int64, error) { return c.sum((*Server).PeakBytes) }
 
-// RSSBytes is the sum of what each member has now.
+// RSSBytes returns the sum of the members' resident memory.
 func (c Cluster) RSSBytes() (int64, error) { return c.sum((*Server).RSSBytes) }
 
 // DiskBytes is the space that all data directories take.

@@ -89,11 +89,10 @@ func (s *Server) run(ctx context.Context) error {
 	return nil
 }
 
-// IsKine says whether a program is kine, by its name. It takes other flags, and other
-// requests only.
+// IsKine reports whether a program is kine, by its name. kine takes other flags, and only some requests.
 func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "kine") }
 
-// IsEtcd says the same of etcd.
+// IsEtcd reports whether a program is etcd, by its name.
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
 
 // arguments tell a program where to listen and to write.
@@ -115,7 +114,7 @@ func arguments(binary, dir string, at place) []string {
 	}
 }
 
-// Environ is ours without etcd's variables, which both stores would heed.
+// Environ returns this process's environment without etcd's variables, which both stores would read.
 func Environ() []string {
 	var env []string
 	for _, kv := range os.Environ() {
@@ -126,9 +125,9 @@ func Environ() []string {
 	return env
 }
 
-// Launch starts a process, and says when it is gone; one that does not start is gone. NB:
-// with Pdeathsig the kernel kills it when the thread that started it ends, so that thread
-// is kept.
+// Launch starts a process, and returns a channel that is closed when it exits or fails to start. NB: with
+// Pdeathsig the kernel kills the process when the thread that started it ends, so Launch keeps that
+// thread.
 func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)
@@ -168,7 +167,7 @@ func Dial(address string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDisableRetry(),
-		// As in etcd's client: a slow watcher gets what it has missed in one message.
+		// As in etcd's client, because a slow watcher gets all missed events in one message.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 5 * time.Millisecond, Multiplier: 1, MaxDelay: 5 * time.Millisecond},

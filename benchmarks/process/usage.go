@@ -16,18 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Usage is what a process has used since it began.
+// Usage is the resources that a process has used since its start.
 type Usage struct {
 	// CPU is user and system time of all its threads, those that have ended
 	// included.
 	CPU time.Duration
-	// WrittenBytes is what it caused to be sent to the disk: pages that it made
-	// dirty, each time, less those that were thrown away before they were
-	// written.
+	// WrittenBytes counts the bytes that the process caused to be sent to disk: each page that it dirtied,
+	// minus those that were discarded before they were written.
 	WrittenBytes int64
 }
 
-// Since is what has been used since an earlier reading.
+// Since returns the usage since an earlier reading.
 func (u Usage) Since(earlier Usage) Usage {
 	return Usage{CPU: u.CPU - earlier.CPU, WrittenBytes: u.WrittenBytes - earlier.WrittenBytes}
 }
@@ -65,7 +64,7 @@ func cpuTime(pid int) (time.Duration, error) {
 // OwnCPU is the CPU time of this process.
 func OwnCPU() (time.Duration, error) { return cpuTime(os.Getpid()) }
 
-// ResetPeak has PeakBytes begin anew.
+// ResetPeak resets PeakBytes.
 func (s *Server) ResetPeak() error {
 	return os.WriteFile(s.proc("clear_refs"), []byte("5"), 0o200)
 }
@@ -80,7 +79,7 @@ func (s *Server) PeakBytes() (int64, error) {
 	return kb << 10, err
 }
 
-// RSSBytes is what is resident now.
+// RSSBytes returns the current resident memory.
 func (s *Server) RSSBytes() (int64, error) {
 	status, err := os.ReadFile(s.proc("status"))
 	if err != nil {
@@ -130,7 +129,7 @@ func (s *Server) DiskBytes() (int64, error) {
 	return sum, err
 }
 
-// gone forgives that a file was removed while we looked.
+// gone ignores the error for a file that was removed meanwhile.
 func gone(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

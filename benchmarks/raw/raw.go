@@ -39,7 +39,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.CodecV2.Unmarshal(data, v)
 }
 
-// Option has a call receive Messages, and other messages as ever.
+// Option makes a call receive Messages undecoded. Other types are decoded as usual.
 func Option() grpc.CallOption { return grpc.ForceCodecV2(codec{encoding.GetCodecV2(proto.Name)}) }
 
 // Fields calls yield with each field of a message: its number, and its bytes or its

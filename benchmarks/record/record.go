@@ -12,18 +12,18 @@ import (
 	"strings"
 )
 
-// Suffix is how names of files of records end; the text beside one ends in .txt.
+// Suffix ends the names of record files. The text beside one ends in .txt.
 const Suffix = ".jsonl"
 
 // File is one run.
 type File struct {
 	// Name is the file's, without Suffix.
 	Name string `json:"-"`
-	// Mode is what was run.
+	// Mode is the benchmark's mode.
 	Mode string `json:"mode"`
 	// Last is the server that ratios are to.
 	Last string `json:"last"`
-	// About says on what machine, which versions, when.
+	// About describes the machine, the versions and the time.
 	About [][2]string `json:"about"`
 	Rows  []Row       `json:"-"`
 }
@@ -32,7 +32,7 @@ type File struct {
 type Row struct {
 	Sheet string `json:"sheet"`
 	Title string `json:"title"`
-	// First is what rows of this sheet differ in, and Row is this one's.
+	// First is the title of the sheet's first column, and Row is this row's value in it.
 	First string `json:"first"`
 	Row   string `json:"row"`
 	Peer  string `json:"peer"`
@@ -40,11 +40,10 @@ type Row struct {
 	Values Values `json:"values"`
 }
 
-// Values are measurements by column. What could not be measured is NaN, and null in
-// JSON.
+// Values are measurements by column. A missing measurement is NaN, and null in JSON.
 type Values map[string][]float64
 
-// MarshalJSON writes null for what JSON has no number for.
+// MarshalJSON writes null for values that JSON cannot represent.
 func (v Values) MarshalJSON() ([]byte, error) {
 	out := map[string][]*float64{}
 	for name, xs := range v {
@@ -58,7 +57,7 @@ func (v Values) MarshalJSON() ([]byte, error) {
 	return json.Marshal(out)
 }
 
-// UnmarshalJSON reads what MarshalJSON has written.
+// UnmarshalJSON reverses MarshalJSON.
 func (v *Values) UnmarshalJSON(text []byte) error {
 	var in map[string][]*float64
 	if err := json.Unmarshal(text, &in); err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// point is what was measured of one server in one row.
+// point is one server's measurement in one row.
 type point struct {
 	peer string
 	stats.Summary
@@ -112,7 +112,7 @@ func (c *chart) dots() string {
 	return s.Done(c.title)
 }
 
-// numeric says that all rows are named by numbers, so that they can be an axis.
+// numeric reports whether all rows are named by numbers, so that they can form an axis.
 func (c *chart) numeric() bool {
 	for _, l := range c.lines {
 		if _, err := strconv.ParseFloat(l.name, 64); err != nil {
@@ -122,8 +122,8 @@ func (c *chart) numeric() bool {
 	return len(c.lines) > 1
 }
 
-// curves draws a curve for each server over what rows differ in, both logarithmic: what
-// does not depend on it is level.
+// curves draws a curve for each server over the rows' numbers, with both axes logarithmic. A figure that
+// does not depend on the number is level.
 func (c *chart) curves(below string) string {
 	s := &svg.Canvas{Width: 376, Height: lineHeight}
 	bottom := s.Height - belowHeight
@@ -168,7 +168,7 @@ func (c *chart) sortNumeric() {
 	})
 }
 
-// nameNumbers says of rows that are named by a number only what it is of.
+// nameNumbers adds the subject to the names of rows that are only numbers.
 func (c *chart) nameNumbers(of string) {
 	for i, l := range c.lines {
 		if _, err := strconv.ParseFloat(l.name, 64); err == nil {

@@ -17,15 +17,15 @@ type Goal struct {
 	Modes []string
 	// Sheet, Row and Metric are where it stands, of the server Peer.
 	Sheet, Row, Peer, Metric string
-	// Bound is how it may compare with that of the server that comes last, or, if it is
-	// Absolute, the figure itself. It is the greatest, or the least if AtLeast.
+	// Bound limits the ratio to the last server or, if Absolute is set, the figure itself. It is an upper
+	// bound, or a lower one if AtLeast is set.
 	Bound             float64
 	AtLeast, Absolute bool
 }
 
 const (
 	ours = "pebbledash"
-	// ourCluster is what we are called in a cluster.
+	// ourCluster is Pebbledash's name in the results of clusters.
 	ourCluster = "four-groups"
 )
 
@@ -84,7 +84,7 @@ var Goals = []Goal{
 	{"memory for them, MiB", []string{"console"}, "console", "what changed at all", ours, "above idle MiB", 50, false, true},
 }
 
-// Verdict is what became of a goal.
+// Verdict is the result for a goal.
 type Verdict struct {
 	Goal
 	// Measured is the figure, or the ratio, NaN if there is none.
@@ -93,7 +93,7 @@ type Verdict struct {
 	File string
 }
 
-// Met says that the goal is met; of what was not measured it is not.
+// Met reports whether the goal was measured and met.
 func (v Verdict) Met() bool {
 	if v.AtLeast {
 		return v.Measured.Median >= v.Bound
@@ -101,7 +101,7 @@ func (v Verdict) Met() bool {
 	return v.Measured.Median <= v.Bound
 }
 
-// Unknown says that nothing was measured.
+// Unknown reports whether the goal was not measured.
 func (v Verdict) Unknown() bool { return math.IsNaN(v.Measured.Median) }
 
 // Word is the verdict in a word.

@@ -80,7 +80,7 @@ var sections = []section{
 	{"Growth: bytes of a value", "", []string{"growth-bytes"}, growthMetrics},
 }
 
-// Metrics are what is drawn of a sheet.
+// Metrics returns the metrics of a sheet that are drawn.
 func Metrics(sheet string) []string {
 	var metrics []string
 	for _, s := range sections {
@@ -134,8 +134,8 @@ func withRest(files []*record.File) []section {
 	return all
 }
 
-// rowsOf are the rows of a sheet. Of each row the latest result counts, with all servers:
-// what was measured at another time is not compared.
+// rowsOf returns the rows of a sheet. Each row comes from its latest result, with all servers, because
+// measurements from different times are not compared.
 func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []string) {
 	byRow := map[string]*record.File{}
 	for _, f := range files { // The oldest first.

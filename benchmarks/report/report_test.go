@@ -113,7 +113,7 @@ func TestCharts(t *testing.T) {
 	inside(t, c.dots())
 }
 
-// inside sees to it that a drawing is well-formed and that nothing lies outside.
+// inside checks that a drawing is well formed and that nothing lies outside it.
 func inside(t *testing.T, drawing string) {
 	t.Helper()
 	d := xml.NewDecoder(strings.NewReader(drawing))

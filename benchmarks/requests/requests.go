@@ -21,7 +21,7 @@ func Delete(key []byte, mod int64) *pb.TxnRequest {
 	}
 }
 
-// CompactKey is what the kube-apiservers agree by about who compacts.
+// CompactKey is the key through which kube-apiservers agree on which of them compacts.
 const CompactKey = "compact_rev_key"
 
 // Compactor takes the turn to compact, if the key still has the version.

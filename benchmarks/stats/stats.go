@@ -7,12 +7,12 @@ import (
 	"slices"
 )
 
-// Summary is what is reported of several measurements.
+// Summary summarises several measurements.
 type Summary struct {
 	Median, Low, High float64
 }
 
-// Summarize summarizes measurements. NaN is none; of none, everything is NaN.
+// Summarize summarizes measurements, ignoring NaN. Without measurements, all fields are NaN.
 func Summarize(xs []float64) Summary {
 	sorted := slices.DeleteFunc(slices.Sorted(slices.Values(xs)), math.IsNaN)
 	n := len(sorted)
@@ -54,9 +54,8 @@ func Format(x float64) string {
 	}
 }
 
-// Ratios divides measurements pair by pair: those of one pair were made right
-// after one another, so what was wrong with the machine was wrong for both.
-// Those without a partner count for nothing.
+// Ratios divides measurements pair by pair. The two of a pair were taken in a row, so the machine's noise
+// affected both. Measurements without a partner are ignored.
 func Ratios(xs, ys []float64) []float64 {
 	n := min(len(xs), len(ys))
 	ratios := make([]float64, 0, n)

@@ -2,7 +2,7 @@ package svg
 
 import "slices"
 
-// The order and the colours of servers, the same everywhere; who is not there is grey.
+// The order and the colours of servers, the same in all charts. Other servers are grey.
 var peerColors = []struct{ peer, color string }{
 	{"pebbledash", "#1f63b5"},
 	{"four-groups", "#1f63b5"},
@@ -15,7 +15,7 @@ var peerColors = []struct{ peer, color string }{
 
 const otherColor = "#777777"
 
-// ColorOf is a server's.
+// ColorOf returns a server's colour.
 func ColorOf(peer string) string {
 	for _, p := range peerColors {
 		if p.peer == peer {

@@ -75,8 +75,7 @@ func stroke(color string) string {
 // Kind is how a scale places values.
 type Kind int
 
-// Linear scales begin at zero; of Auto ones those are logarithmic whose values lie far
-// apart.
+// Linear scales begin at zero. An Auto scale is logarithmic if its values lie far apart.
 const (
 	Linear Kind = iota
 	Log
@@ -90,11 +89,10 @@ type Scale struct {
 	log       bool
 }
 
-// farApart is from what ratio of the greatest to the least value on a scale is
-// logarithmic by itself.
+// farApart is the ratio of the greatest to the least value from which an Auto scale is logarithmic.
 const farApart = 12
 
-// NewScale makes a scale for values. Only what is positive can be on a logarithmic one.
+// NewScale makes a scale for values. A logarithmic scale shows only positive ones.
 func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	low, high := math.Inf(1), math.Inf(-1)
 	for _, v := range values {
@@ -109,7 +107,7 @@ func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	case kind == Log || kind == Auto && high/low > farApart:
 		s.log = true
 		s.low, s.high = low/1.15, high*1.15
-		if s.high/s.low < 4 { // A flat line is to look flat.
+		if s.high/s.low < 4 { // A flat line should look flat.
 			middle := math.Sqrt(s.low * s.high)
 			s.low, s.high = middle/2, middle*2
 		}
@@ -119,7 +117,7 @@ func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	return s
 }
 
-// At is where a value is; what is not on the scale is at its beginning.
+// At returns a value's position. Values that the scale cannot show are at its start.
 func (s Scale) At(v float64) float64 {
 	if s.log {
 		if v <= s.low {

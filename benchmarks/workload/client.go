@@ -35,8 +35,7 @@ type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
 	values []byte // random; see value
-	// keys are one a folder, the last keyDigits of which are set anew each time;
-	// key is the latest.
+	// keys has one key for each folder, whose last keyDigits change with each request. key is the latest.
 	keys [][]byte
 	key  []byte
 

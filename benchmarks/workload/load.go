@@ -10,7 +10,7 @@ import (
 type Load struct {
 	// Name is short and without spaces, Title says it to people.
 	Name, Title string
-	// Writes says that each request is one revision.
+	// Writes is set if each request makes one revision.
 	Writes bool
 
 	kind       kind
@@ -71,8 +71,8 @@ var Huge = []Load{
 // All are Loads, Large, Huge and Grouped.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
-// Population is puts and gets of so many keys, spread over so many resources; nothing
-// but fill.Run with its Key puts what is read.
+// Population describes puts and gets of a number of keys over a number of resources. The caller must first
+// put the keys with fill.Run and Key.
 type Population struct {
 	Keys, ValueBytes int
 	// Resources have names from Resource(0) on; 0 is one of another name.
@@ -108,13 +108,12 @@ func (p Population) Loads() (putLoad, getLoad Load) {
 	return putLoad, getLoad
 }
 
-// Reads says whether any of some loads reads what Prepare has put.
+// Reads reports whether any of the loads reads the keys that Prepare puts.
 func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
 
-// Full says that it takes a whole etcd. kine, which is not one, has no plain puts and no
-// serializable reads.
+// Full reports whether the load needs the full etcd API. kine has no plain puts and no serializable reads.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
 // folders are where the keys of a load are.
@@ -137,7 +136,8 @@ func ParseLoads(names string) ([]Load, error) {
 // Names are the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns those of all that have names, which are separated by commas. what is what they are.
+// Pick returns the elements of all that the comma-separated names select. what names their kind, for
+// errors.
 func Pick[T any](what string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })
@@ -161,8 +161,8 @@ func NamesOf[T any](all []T, nameOf func(T) string) string {
 // Shape is how many clients there are, and how many connections they share.
 type Shape struct {
 	Conns, Clients int
-	// Leader says that all connections are to the leader; else they are to all
-	// members in turn, the leader last.
+	// Leader is set if all connections go to the leader. Otherwise they go to each member in turn, the
+	// leader last.
 	Leader bool
 }
 

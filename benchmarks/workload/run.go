@@ -57,7 +57,7 @@ func together(n int, run func(n int) error) error {
 	return failed
 }
 
-// Result is what the clients saw while it was measured.
+// Result holds the operations that ended during the measurement.
 type Result struct {
 	Ops     int
 	Elapsed time.Duration

@@ -19,14 +19,14 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// fake is as much of a store as the loads need.
+// fake implements the part of a store that the loads need.
 type fake struct {
 	pb.UnimplementedKVServer
 
 	mu  sync.Mutex
 	rev int64
 	kvs map[string]*mvccpb.KeyValue
-	// foreign has every transaction meet a key that somebody else has written.
+	// foreign makes every transaction meet a key that another client has written.
 	foreign bool
 }
 
@@ -92,7 +92,7 @@ func TestRun(t *testing.T) {
 	require.NoError(t, Prepare(t.Context(), conn))
 	require.Equal(t, int64(1+readKeys), f.rev)
 
-	for _, l := range slices.Concat(All(), All()) { // Twice: each finds what it has left.
+	for _, l := range slices.Concat(All(), All()) { // Twice, so that each load meets its own keys.
 		began, ended, before := 0, 0, f.rev
 		r, err := Run(t.Context(), Config{
 			Load: l, Shape: Shape{Conns: 2, Clients: 5}, Addresses: []string{address}, Warmup: time.Millisecond, Measure: 100 * time.Millisecond,
@@ -142,7 +142,7 @@ func TestKeysAndValues(t *testing.T) {
 	c.setKey(1)
 	require.Len(t, c.value(256), 256)
 	require.False(t, bytes.Equal(c.value(256), c.value(256)))
-	// What the load says is what goes over the wire.
+	// The request has the size that the load names.
 	require.Greater(t, proto.Size(&pb.PutRequest{Key: c.key, Value: c.value(256)}), 256)
 }
 

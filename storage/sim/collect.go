@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Collect puts together what stream tells a Walk of r. It returns an error if that is not what was said in
-// the beginning.
+// Collect assembles the result that stream passes to a Walk of r. It fails if the result differs from the
+// one announced at the start.
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
 	var said *evaluate.Extent
 	var kvs []*mvccpb.KeyValue

@@ -20,12 +20,10 @@ import (
 // generations is how often one data directory crashes in a test.
 const generations = 6
 
-// TestCrashes has several callers work on a member until the power fails at
-// some write to the file system, be it in the middle of the start. What a next
-// member finds on the disk must be all that was acknowledged before, at the same
-// revisions, and of the rest whole changes in order or nothing; but with several
-// groups a change that nobody was told of may be missing among later ones. The
-// next member crashes in its turn.
+// TestCrashes runs several callers against a member until the power fails at some write to the file
+// system, possibly during the start. The next member must find all acknowledged changes at the same
+// revisions. Unacknowledged changes must be whole and in order, or absent. With several groups, one of
+// them may be missing before later ones. The next member then crashes too.
 func TestCrashes(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -42,9 +40,9 @@ func TestCrashes(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// TestFaults has several callers work on a member until a write to the file
-// system fails, or all of them do from there on. The member may go on only if it
-// keeps its word; if it can not write, it must not acknowledge anything.
+// TestFaults runs several callers against a member until one write to the file system fails, or all writes
+// from there on. The member may continue only if it keeps its guarantees. If it cannot write, it must not
+// acknowledge anything.
 func TestFaults(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -68,7 +66,7 @@ type lineage struct {
 	disk disk
 	// routes are nil half of the time: core alone.
 	routes *route.Table
-	// model is what must be on the disk.
+	// model is the expected state on disk.
 	model *sim.Model
 	tally sim.Tally
 }
@@ -96,14 +94,14 @@ func (l *lineage) moment() int64 {
 	}
 }
 
-// crash runs one member until the power fails, and checks what the next finds.
+// crash runs one member until the power fails, and checks the state that the next one finds.
 func (l *lineage) crash() {
 	l.tb.Helper()
 	l.tally.Crashes++
 	var left disk
 	var from, to int64 // the moments between which the power fails
 	recorder := sim.NewRecorder(crewSize)
-	chance := rand.New(rand.NewPCG(l.rng.Uint64(), 4)) // For whoever makes that write.
+	chance := rand.New(rand.NewPCG(l.rng.Uint64(), 4)) // For the goroutine that makes that write.
 	power := &outage{at: l.moment(), struck: make(chan struct{})}
 	power.strike = func() {
 		from = recorder.Now()
@@ -124,8 +122,7 @@ func (l *lineage) crash() {
 	crew.stop()
 	calls := recorder.Calls()
 
-	// This member does not know that it is gone, so it can still tell what the
-	// calls' answers are.
+	// This member does not know of the crash, so it can still answer the calls.
 	whole := l.model.Clone()
 	require.NoError(l.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
 	require.NoError(l.tb, sim.Same(target, whole))
@@ -137,9 +134,8 @@ func (l *lineage) crash() {
 	l.recover(calls, from, to)
 }
 
-// recover opens a member on what is left and checks it against calls, of which
-// those that had ended at from must be there, and those that began after to
-// must not.
+// recover opens a member on the crashed disk and checks it against calls. Calls that had ended at from
+// must have taken effect, and calls that began after to must not.
 func (l *lineage) recover(calls []*sim.Call, from, to int64) {
 	l.tb.Helper()
 	l.tally.Add(tally(calls))
@@ -179,7 +175,7 @@ func (l *lineage) recover(calls []*sim.Call, from, to int64) {
 	require.NoError(l.tb, target.sink.check(l.model.History()))
 }
 
-// witness tells the events of a revision as the store has them.
+// witness returns the store's events of a revision.
 func witness(target *memberTarget) func(int64) ([]*mvccpb.Event, error) {
 	return func(revision int64) ([]*mvccpb.Event, error) {
 		return target.Changes([]byte{0}, []byte{0}, revision, revision)
@@ -224,9 +220,8 @@ func (l *lineage) checkHash(target *memberTarget) {
 	l.tally.Hashes++
 }
 
-// exhaust writes to a member on a disk that is broken for good until it gives
-// up: at once if it can not write its log; and if it is the state that it can
-// not write, before it would have to wait for ever.
+// exhaust writes to a member on a permanently broken disk until it gives up. It must give up at once if it
+// cannot write its log. If it cannot write its state, it must give up instead of blocking for ever.
 func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Helper()
 	big := bytes.Repeat([]byte("x"), 32<<10)
@@ -242,7 +237,7 @@ func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Fatal("the member acknowledges as if it had a disk")
 }
 
-// fault runs one member until the disk fails, and checks what the next finds.
+// fault runs one member until the disk fails, and checks the state that the next one finds.
 func (l *lineage) fault() {
 	l.tb.Helper()
 	broken := &fault{
@@ -267,7 +262,7 @@ func (l *lineage) fault() {
 	if err := target.Close(); err != nil {
 		require.True(l.tb, broken.hit.Load(), err)
 	}
-	broken.armed.Store(false) // Whatever still runs of it shall end.
+	broken.armed.Store(false) // Let its remaining goroutines end.
 	l.disk = l.disk.afterCrash(l.rng)
 	l.recover(recorder.Calls(), recorder.Now(), recorder.Now())
 }

@@ -15,9 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// crew are callers that work on one store at once: each on keys of its own and
-// on keys that all share, with leases of its own. Worker 0 alone compacts. That
-// is what sim.Replay asks for.
+// crew are callers that work on one store at once: each on keys of its own and on keys that all share,
+// with leases of its own. Worker 0 alone compacts. sim.Replay requires these rules.
 type crew struct {
 	target   *memberTarget
 	recorder *sim.Recorder
@@ -34,8 +33,7 @@ const leasesEach = 8
 // crewSize is how many workers a crew has.
 const crewSize = 6
 
-// newCrew prepares workers, whose calls recorder notes; the store is what model
-// says.
+// newCrew prepares workers whose calls go to recorder. model describes the store.
 func newCrew(seed uint64, recorder *sim.Recorder, target *memberTarget, model *sim.Model) *crew {
 	c := &crew{target: target, recorder: recorder}
 	c.revision.Store(model.Revision())
@@ -102,7 +100,7 @@ type worker struct {
 	gen    *sim.Generator
 	rng    *rand.Rand
 	leases []int64
-	// lost says that a call's outcome is not known: there are no more.
+	// lost is set if a call's outcome is unknown. The worker then stops.
 	lost bool
 }
 
@@ -143,7 +141,7 @@ func (w *worker) call(op evaluate.Op) *sim.Call {
 	return c
 }
 
-// streams says whether a range may be streamed.
+// streams reports whether a range may be streamed.
 func streams(r *evaluate.Range) bool {
 	return r.SortTarget == evaluate.SortByKey && r.SortOrder == evaluate.SortNone &&
 		r.MinMod == 0 && r.MaxMod == 0 && r.MinCreate == 0 && r.MaxCreate == 0
@@ -230,13 +228,13 @@ func (f *follower) stop() error {
 	return f.err
 }
 
-// check compares what was read with the history.
+// check compares the reads with the history.
 func (f *follower) check(history []*mvccpb.Event) error {
 	for _, r := range f.reads {
 		want := slices.DeleteFunc(slices.Clone(history), func(e *mvccpb.Event) bool {
 			return e.Kv.ModRevision < r.from || e.Kv.ModRevision > r.to
 		})
-		// A compaction at r.from may have taken what was superseded there.
+		// A compaction at r.from may have removed the versions that were superseded there.
 		got, want := lastOfEach(r.events), lastOfEach(want)
 		if got, want := sim.FormatEvents(got, false), sim.FormatEvents(want, false); got != want {
 			return fmt.Errorf("the changes from %d to %d were read as\n%s\nnot\n%s", r.from, r.to, got, want)

@@ -16,11 +16,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// disk is what outlives a member: a file system in memory. A loss of power
-// leaves of it either exactly what was synced; or, if it keeps a journal, every
-// name and those blocks of the files that chance has written back. Names without
-// a journal are not left to chance: Pebble relies on a file system that does not
-// keep the later of two changes of a directory and lose the earlier one.
+// disk is a file system in memory that outlives a member. After a power loss it has exactly the synced
+// data. With a journal it has every name instead, and a random part of the unsynced blocks. Names are
+// never lost at random, because Pebble requires that a directory does not keep a later change and lose an
+// earlier one.
 type disk struct {
 	mem     guarded
 	journal bool
@@ -63,7 +62,7 @@ func (fs guarded) CrashClone(cfg engine.CrashCloneCfg) guarded {
 	return guarded{fs.MemFS.CrashClone(cfg), new(sync.Mutex)}
 }
 
-// afterCrash is what a loss of power leaves now.
+// afterCrash returns the disk as a power loss would leave it now.
 func (d disk) afterCrash(rng *rand.Rand) disk {
 	cfg := engine.CrashCloneCfg{RNG: rng}
 	if d.journal {
@@ -105,7 +104,7 @@ func (fs journaled) RemoveAll(name string) error  { return fs.sync(name, fs.FS.R
 type outage struct {
 	at    int64
 	count atomic.Int64
-	// strike is run at that write, by whoever makes it.
+	// strike is called by the goroutine that makes that write.
 	strike func()
 	struck chan struct{}
 }
@@ -150,16 +149,16 @@ func (yielding) MaybeError(op errorfs.Op) error {
 // String implements errorfs.Injector.
 func (yielding) String() string { return "syncs take time" }
 
-// errFault is what a faulty disk says.
+// errFault is the error of a faulty disk.
 var errFault = errors.New("the disk is broken")
 
 // fault makes one write fail, or every one from there on.
 type fault struct {
 	at      int64
 	lasting bool
-	// path is what the name of the file must begin with.
+	// path is the required prefix of the file's name.
 	path string
-	// armed says that writes count.
+	// armed is set while writes count.
 	armed atomic.Bool
 	count atomic.Int64
 	hit   atomic.Bool

@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// etcdVariable holds the path of the etcd that the model is held to.
+// etcdVariable holds the path of the etcd that the model is compared with.
 const etcdVariable = "PEBBLEDASH_ETCD"
 
 // TestModelAgreesWithEtcd runs random requests against a real etcd and the
@@ -144,8 +144,8 @@ func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 	}
 }
 
-// hash compares the checksum of the history. At a compaction's own revision
-// etcd may answer with what it had before it.
+// hash compares the checksum of the history. At a compaction's own revision etcd may answer with its hash
+// from before the compaction.
 func (h *etcdHistory) hash() {
 	rev := max(0, h.gen.Revision(h.model))
 	if h.compactions[rev] || rev == 0 && h.compactions[h.model.Revision()] {

@@ -34,8 +34,8 @@ func Keys() [][]byte {
 	}
 }
 
-// State is what a Generator wants to know of the store, to ask near what is
-// there. It may be out of date.
+// State is a Generator's view of the store, which lets it aim at existing keys and revisions. It may be
+// out of date.
 type State interface {
 	Revision() int64
 	Compacted() int64
@@ -363,7 +363,7 @@ func (g *Generator) Revoke(s State) *evaluate.LeaseRevoke {
 	return &evaluate.LeaseRevoke{ID: g.lease(s)}
 }
 
-// Writes says whether a request may change something.
+// Writes reports whether a request may change something.
 func Writes(op evaluate.Op) bool {
 	switch op := op.(type) {
 	case *evaluate.Range:

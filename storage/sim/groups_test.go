@@ -22,9 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestGroups runs histories against the states of four groups and their
-// evaluators, with no raft between them. Nobody can tell them from one store: the
-// answers, revisions, events and checksums are the model's, which knows no groups.
+// TestGroups runs histories against the states of four groups and their evaluators, with no raft between
+// them. Their answers, revisions, events and checksums must equal those of the model, which has no groups.
 func TestGroups(t *testing.T) {
 	var total sim.Tally
 	var counts groupsTally
@@ -72,7 +71,7 @@ func groupsTable(tb testing.TB) *route.Table {
 	return table
 }
 
-// groupsTally counts what only several groups have.
+// groupsTally counts events that need several groups.
 type groupsTally struct {
 	// multiGroup are requests of several groups, batched those that came after
 	// another in their batch, drains those that had to wait.
@@ -100,7 +99,7 @@ type groupsTarget struct {
 	db    *engine.DB
 	table *route.Table
 	space *keyspace.Space
-	// prompt says that everything is applied before it is answered.
+	// prompt is set if each request is applied before it is answered.
 	prompt bool
 	// maxListed is that of the evaluators.
 	maxListed int
@@ -127,8 +126,7 @@ type groupTarget struct {
 
 type groupEntry struct {
 	effects []byte
-	// first is its least revision, 0 if it has none; multiGroup says that it is a
-	// part of a batch.
+	// first is its least revision, 0 if it has none; multiGroup is set if it is a part of a batch.
 	first      int64
 	multiGroup bool
 }
@@ -215,7 +213,7 @@ func (s *groupsTarget) next() int64 {
 
 func (s *groupsTarget) decided() int64 { return s.compacted }
 
-// Present is what was applied, or was answered.
+// Present returns the newest revision that was applied or answered.
 func (s *groupsTarget) Present() int64 {
 	if s.prompt {
 		return s.space.Revision()
@@ -341,8 +339,8 @@ func (s *groupsTarget) settle() error {
 	return err
 }
 
-// hold applies what is in flight in the groups and has them wait for the batch,
-// which begins if there is none.
+// hold applies the groups' entries in flight, and adds the groups to the batch. It starts a batch if there
+// is none.
 func (s *groupsTarget) hold(groups mvcc.GroupSet) error {
 	if s.batch == 0 {
 		s.multi.Begin()

@@ -11,12 +11,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns etcd's checksum of the history up to a revision, 0 being the
-// head: what etcd answers unless it has remembered what it had at a compaction.
+// HashKV returns etcd's checksum of the history up to a revision; 0 is the head. etcd returns the same,
+// unless it has a stored hash from a compaction.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV says whether a target may answer so to HashKV: with what it has, or, at the last
-// compaction, with what it had at one before.
+// IsHashKV reports whether a target may return this hash: the current one or, at the last compacted
+// revision, the hash under an earlier compaction.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision

@@ -31,8 +31,7 @@ type Target interface {
 	Lease(id int64) (ttl int64, keys [][]byte, err error)
 	// Restart stops the store in good order and opens it again.
 	Restart() error
-	// Crash loses what was not durable, or some of it, and opens the store
-	// again.
+	// Crash loses some or all of the data that was not durable, and opens the store again.
 	Crash(rng *rand.Rand) error
 }
 
@@ -47,7 +46,7 @@ func DefaultChances() Chances {
 	return Chances{Stream: 15, Pages: 40, Changes: 15, Hash: 30, Leases: 50, Restart: 250, Crash: 120}
 }
 
-// Tally counts what was done, so that a run can show that it was not idle.
+// Tally counts the operations, to show that a run was not idle.
 type Tally struct {
 	Histories, Ops, Failed, Compactions int
 	Streams, Changes, Events, Hashes    int
@@ -90,7 +89,7 @@ type History struct {
 	Tally     Tally
 
 	rng *rand.Rand
-	// trace holds the last lines of what was done.
+	// trace holds the last lines of the history.
 	trace []string
 }
 
@@ -117,8 +116,8 @@ func NewHistoryFrom(src rand.Source, target Target) *History {
 	return h
 }
 
-// Run does n requests and what happens beside them, and returns the first
-// difference, with what led to it.
+// Run runs n requests and the actions between them. It returns the first difference, with the steps that
+// led to it.
 func (h *History) Run(n int) error {
 	h.Tally.Histories++
 	for range n {

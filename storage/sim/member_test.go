@@ -37,9 +37,9 @@ type memberTarget struct {
 	// maxListed is the member's: many requests delete more keys.
 	maxListed int
 	sink      *sink
-	// failure is sent what the member says it failed of.
+	// failure receives the member's fatal error.
 	failure chan error
-	// broken is that, once it has been received.
+	// broken is that error, once it has been received.
 	broken error
 }
 
@@ -95,7 +95,7 @@ func (t *memberTarget) open(inj engine.Injector) error {
 	}
 }
 
-// failed is what the member said it failed of, nil if it did not.
+// failed returns the member's fatal error, or nil.
 func (t *memberTarget) failed() error {
 	select {
 	case t.broken = <-t.failure:
@@ -104,8 +104,7 @@ func (t *memberTarget) failed() error {
 	return t.broken
 }
 
-// awaitFailure waits until the member says that it failed: those who waited for it
-// learn of it first.
+// awaitFailure waits for the member's fatal error. Waiting calls fail before it is reported.
 func (t *memberTarget) awaitFailure() {
 	ctx, cancel := limited()
 	defer cancel()
@@ -142,7 +141,7 @@ func (t *memberTarget) Close() error {
 	}
 }
 
-// limited is a context that no call should need up.
+// limited returns a context that ends only if a call hangs.
 func limited() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), callTimeout)
 }
@@ -219,7 +218,7 @@ func (t *memberTarget) Crash(rng *rand.Rand) error {
 	return t.open(nil)
 }
 
-// sink keeps what a member publishes.
+// sink keeps the events that a member publishes.
 type sink struct {
 	// more is signalled when there are new events.
 	more chan struct{}
@@ -231,7 +230,7 @@ type sink struct {
 	// bulk has the spans of which a revision has deleted many keys, whose events are not
 	// published.
 	bulk map[int64][]mvcc.Span
-	// err is what was wrong with them.
+	// err is the first problem with them.
 	err error
 }
 
@@ -275,8 +274,7 @@ func (s *sink) Restored(revision int64) {
 	s.revision = revision
 }
 
-// check compares what was published with the history: the member may have
-// begun in the middle of it.
+// check compares the published events with the history. The member may have started in the middle of it.
 func (s *sink) check(history []*mvccpb.Event) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

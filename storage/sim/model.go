@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the failure that err is, if it is part of etcd's semantics
-// and not of the world, and else nil.
+// Semantic returns the sentinel of err if it belongs to etcd's semantics, and nil for a failure of the
+// environment.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
@@ -140,7 +140,7 @@ func (m *Model) at(key string, revision int64) *mvccpb.KeyValue {
 	return nil
 }
 
-// within says whether key lies in the span of key and end as requests give it.
+// within reports whether k lies in a request's span from key to end.
 func within(k string, key, end []byte) bool {
 	switch {
 	case len(end) == 0:
@@ -152,7 +152,7 @@ func within(k string, key, end []byte) bool {
 	}
 }
 
-// live returns what is in a span at a revision, in key order.
+// live returns the keys of a span at a revision, in order.
 func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	var kvs []*mvccpb.KeyValue
 	for _, k := range slices.Sorted(maps.Keys(m.keys)) {
@@ -224,9 +224,8 @@ func (m *Model) decide(op evaluate.Op) step {
 	return s
 }
 
-// holds says whether a compare holds for every key in its span. Where there is
-// none, it is made with a key of version 0, revisions 0 and lease 0, and fails
-// if it is about the value.
+// holds reports whether a compare holds for every key in its span. Where there is none, it is made with a
+// key of version 0, revisions 0 and lease 0, and fails if it is about the value.
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
@@ -267,7 +266,7 @@ func (m *Model) holds(c evaluate.Compare) bool {
 	return true
 }
 
-// check finds what makes a request fail, before any of it is done.
+// check returns the error of a request before any of it is executed.
 func (m *Model) check(s step) error {
 	switch op := s.op.(type) {
 	case *evaluate.Range:
@@ -419,7 +418,7 @@ func (m *Model) read(r *evaluate.Range) evaluate.Result {
 	return res
 }
 
-// sortBy sorts what is in key order; equal ones stay in key order.
+// sortBy sorts keys that are in key order. The sort is stable.
 func sortBy(kvs []*mvccpb.KeyValue, target evaluate.SortTarget, order evaluate.SortOrder) {
 	slices.SortStableFunc(kvs, func(a, b *mvccpb.KeyValue) int {
 		var c int
@@ -499,10 +498,9 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events in a span with from <= mod revision <= to, in
-// order. They may begin at the compaction's revision: what a key became there
-// is kept, even if it is a deletion. PrevKv is the state before the event's
-// revision, where that was not compacted.
+// Changes returns the events in a span with from <= mod revision <= to, in order. They may begin at the
+// compaction's revision: a key's change at that revision is kept, even if it is a deletion. PrevKv is the
+// state before the event's revision, where that was not compacted.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
@@ -538,8 +536,7 @@ func (m *Model) History() []*mvccpb.Event {
 	return events
 }
 
-// Kept counts the changes that the last compaction has left: those after it,
-// and what each key was or became at it.
+// Kept counts the changes that the last compaction has left: those after it, and each key's version at it.
 func (m *Model) Kept() int {
 	n := 0
 	for _, changes := range m.keys {
@@ -558,8 +555,8 @@ func (m *Model) Kept() int {
 	return n
 }
 
-// supersededAt says whether a later change of the same revision is about the
-// same key as change number i.
+// supersededAt reports whether a later change of the same revision is about the same key as change number
+// i.
 func (m *Model) supersededAt(i int) bool {
 	c := m.history[i]
 	for _, d := range m.history[i+1:] {

@@ -20,8 +20,8 @@ func get(k string, revision int64) *evaluate.Range {
 
 func then(ops ...evaluate.Op) *evaluate.Txn { return &evaluate.Txn{Success: ops} }
 
-// TestModel is the model's semantics as a story. A real etcd has the last word:
-// see TestModelAgreesWithEtcd.
+// TestModel shows the model's semantics by example. TestModelAgreesWithEtcd compares them with a real
+// etcd.
 func TestModel(t *testing.T) {
 	m := sim.NewModel()
 	for _, step := range []struct {
@@ -95,7 +95,7 @@ func TestGeneratorRepeats(t *testing.T) {
 	require.NotEqual(t, first, ops(2))
 }
 
-// TestReplay shows what a Replay takes for a fault.
+// TestReplay shows which histories a Replay rejects.
 func TestReplay(t *testing.T) {
 	call := func(worker int, begin, end int64, op evaluate.Op, res evaluate.Result) *sim.Call {
 		return &sim.Call{Worker: worker, Op: op, Result: res, Begin: begin, End: end}

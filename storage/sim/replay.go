@@ -21,8 +21,8 @@ type Call struct {
 	Result evaluate.Result
 	// Err is a semantic failure, or nil.
 	Err error
-	// Unknown says that the call failed in another way: it may have had its
-	// effect or not. It is its worker's last.
+	// Unknown is set if the call failed in another way, with or without effect. It is its worker's last
+	// call.
 	Unknown bool
 	// Begin and End are moments of the Recorder's clock, before and after.
 	Begin, End int64
@@ -84,12 +84,12 @@ type Replay struct {
 	// UpTo is the last revision that there is; calls beyond it are left out.
 	// 0 is no bound.
 	UpTo int64
-	// Witness tells the events of a revision that no answered call has; nil
-	// says that there can be none.
+	// Witness returns the events of a revision that no answered call has made. If it is nil, there must be
+	// no such revision.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash, if not 0, is the moment of a crash that may have taken a change which
-	// nobody was told of before it, and left a later one of another group. What was
-	// answered afterwards may have seen it.
+	// Crash, if not 0, is the moment of a crash. The crash may have lost an unacknowledged change, and
+	// kept a later one of another group. Calls that were answered afterwards may have seen the lost
+	// change.
 	Crash int64
 
 	// queues are each worker's calls that have no place yet.
@@ -97,7 +97,7 @@ type Replay struct {
 	// changed are the calls that must have made a revision.
 	changed map[int64]*Call
 	bounds  bounds
-	// gap says that the crash has taken a revision.
+	// gap is set if the crash has lost a revision.
 	gap bool
 	// compacted are the compactions that a reader may see as the last one, as far
 	// as moments tell.
@@ -108,7 +108,7 @@ type Replay struct {
 // answered.
 type compaction struct{ revision, until int64 }
 
-// Run runs the calls; the model is then what the store must be.
+// Run runs the calls. Afterwards the model has the store's expected state.
 func (r *Replay) Run() error {
 	r.bounds = newBounds(r.Calls)
 	if err := r.sort(); err != nil {
@@ -137,7 +137,7 @@ func (r *Replay) Run() error {
 	return r.rest()
 }
 
-// sort fills the queues and finds out who made which revision.
+// sort fills the queues and finds the call of each revision.
 func (r *Replay) sort() error {
 	r.changed = map[int64]*Call{}
 	for _, c := range r.Calls {
@@ -170,8 +170,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes says whether the answer shows that the call has changed a key. It
-// does not show it for a LeaseRevoke.
+// changes reports whether the answer shows that the call changed a key. A LeaseRevoke's answer does not
+// show it.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -192,8 +192,7 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 	return false
 }
 
-// advance gives the next revision to the call that made it. done says that
-// there is none.
+// advance gives the next revision to the call that made it. done is true if there is none.
 func (r *Replay) advance() (done bool, err error) {
 	revision := r.Model.revision + 1
 	if lost, err := r.lost(revision); lost || err != nil {
@@ -226,7 +225,7 @@ func (r *Replay) advance() (done bool, err error) {
 	return r.witnessed(revision)
 }
 
-// lost says whether the crash has taken a revision, and leaves it out then.
+// lost reports whether the crash has lost a revision, and skips it if so.
 func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
@@ -309,7 +308,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
-		_ = r.try(c) // it may have seen what was lost
+		_ = r.try(c) // it may have seen the lost change
 		return true, nil
 	case c.Err != nil:
 		if now < low {
@@ -329,10 +328,9 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	}
 }
 
-// try runs a call in the model and says in what its answer differs; then the
-// model is as before. A reader that looks at an old revision while a
-// compaction is under way may see it or not, even at a later revision than the
-// compaction shows: it is done when it is answered.
+// try runs a call in the model, and returns an error if the answer differs; the model is then unchanged. A
+// compaction is complete only when it is answered. So a read of an old revision during a compaction may or
+// may not see it, even at a later revision than the compaction's.
 func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
@@ -359,7 +357,7 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest looks at what has found no place.
+// rest checks the calls that have found no place.
 func (r *Replay) rest() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {
@@ -377,7 +375,7 @@ func (r *Replay) rest() error {
 	return nil
 }
 
-// mark returns what brings the model back to where it is now.
+// mark returns a function that resets the model to its current state.
 func (m *Model) mark() (back func()) {
 	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
 	return func() {
@@ -386,9 +384,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt takes over what a store has of the things that have no revision, where
-// it could not be known: the last compaction, and which of the leases exist
-// that unsure names.
+// Adopt copies from a store the state that has no revision and could not be known: the last compaction,
+// and the existence of the leases that unsure selects.
 func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 	if m.compacted = t.Compacted(); m.compacted == 0 {
 		m.compacted = -1

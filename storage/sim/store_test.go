@@ -115,7 +115,7 @@ func (s *storeTarget) Exists(id int64) bool {
 	return ok
 }
 
-// Joined and Groups tell it that there is one group.
+// Joined and Groups report a single group.
 func (s *storeTarget) Joined(int64, mvcc.GroupID) bool { return false }
 func (s *storeTarget) Groups(int64) []mvcc.GroupID     { return nil }
 

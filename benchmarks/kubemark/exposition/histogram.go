@@ -15,8 +15,8 @@ type Histogram struct {
 	Sum float64
 }
 
-// Histograms adds up the series of one histogram by what key makes of their labels, ""
-// for those that do not count.
+// Histograms sums the series of one histogram, grouped by the key of their labels. Series whose key is ""
+// are left out.
 func Histograms(samples []Sample, name string, key func(labels map[string]string) string) map[string]Histogram {
 	all := map[string]Histogram{}
 	for _, s := range samples {
@@ -42,7 +42,7 @@ func Histograms(samples []Sample, name string, key func(labels map[string]string
 	return all
 }
 
-// Since is what has come since an earlier reading.
+// Since returns the difference to an earlier reading.
 func (h Histogram) Since(earlier Histogram) Histogram {
 	d := Histogram{Buckets: map[float64]float64{}, Sum: h.Sum - earlier.Sum}
 	for bound, n := range h.Buckets {
@@ -66,8 +66,8 @@ func (h Histogram) Plus(other Histogram) Histogram {
 // Count is how many values there are.
 func (h Histogram) Count() float64 { return h.Buckets[math.Inf(1)] }
 
-// Quantile interpolates within a bucket as Prometheus' histogram_quantile does. What
-// lies above the greatest finite bound is said to be that bound. Of none, it is NaN.
+// Quantile interpolates within a bucket as Prometheus' histogram_quantile does. Values above the greatest
+// finite bound count as that bound. An empty histogram gives NaN.
 func (h Histogram) Quantile(q float64) float64 {
 	rank := q * h.Count()
 	if h.Count() <= 0 {
