@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -163,9 +164,9 @@ var (
 //
 // An action that does not exist makes etcd fail for good: it is in its log.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	may := admin
+	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {
-		may = somebody
+		may = users.Known
 	}
 	if err := s.permitted(ctx, may); err != nil {
 		return nil, err

@@ -35,7 +35,8 @@ func TestCorrupt(t *testing.T) {
 		return r.Alarms
 	}
 	require.Empty(t, alarmsNow())
-	require.NoError(t, s.dataCorruption().run(t.Context()))
+	code, _ := ask(s, http.MethodGet, "/readyz/data_corruption")
+	require.Equal(t, http.StatusOK, code)
 
 	s.compareMembers(t.Context())
 	require.Empty(t, alarmsNow(), "nobody differs")
@@ -59,7 +60,8 @@ func TestCorrupt(t *testing.T) {
 	require.NoError(t, err)
 	_, err = stream.Recv()
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	require.Error(t, s.dataCorruption().run(t.Context()))
+	code, _ = ask(s, http.MethodGet, "/readyz/data_corruption")
+	require.Equal(t, http.StatusServiceUnavailable, code)
 	st, err := maintenance.Status(t.Context(), &pb.StatusRequest{})
 	require.NoError(t, err)
 	require.Len(t, st.Errors, 1)

@@ -58,11 +58,11 @@ func (c *asyncCall) prepare() (ok bool) {
 		return false
 	}
 	if _, isRead := c.req.(*pb.RangeRequest); !isRead {
-		op, by, err := s.prepareWrite(c.ctx, c.req, s.auth.tryAsker)
-		if err != nil || s.mayWrite(c.ctx, by, c.req) != nil {
+		op, by, err := s.prepareWrite(c.ctx, c.req, s.users.TryIdentify)
+		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
-		c.proposal.Caller, c.proposal.Op, c.checked = c, op, by.tableVersion()
+		c.proposal.Caller, c.proposal.Op, c.checked = c, op, by.TableVersion()
 	}
 	if s.cfg.Admission != nil {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)

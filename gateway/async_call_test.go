@@ -294,7 +294,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
-		s.auth.current() // Without the users in memory no write is asynchronous.
+		s.users.Current() // Without the users in memory no write is asynchronous.
 		s.quota = nil
 	})
 	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
@@ -311,7 +311,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 func TestAsyncCallsPanicLater(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // one, and one for leases
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.auth.current() })
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
 	v := limiter.Arrive("", putOf("k"))
 	require.True(t, v.Inside())
 	ended := make(chan error, 1)
@@ -333,7 +333,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 func TestSeatInTheLastMoment(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.auth.current() })
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
 	v := limiter.Arrive("", putOf("k"))
 	require.True(t, v.Inside())
 	waits := make(chan *asyncCall, 1)

@@ -2,15 +2,13 @@ package gateway
 
 import (
 	"context"
-	"errors"
-	"log/slog"
+	"encoding/base64"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/crypto/bcrypt"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // authServer serves etcd's Auth service. What it shows is as of now, wherever it was
@@ -22,16 +20,16 @@ type authServer struct {
 
 // AuthStatus says whether authentication is on.
 func (s *authServer) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
-	by, err := s.auth.again(ctx)
+	by, err := s.users.IdentifyLatest(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	return &pb.AuthStatusResponse{Header: s.header(0), Enabled: by.Enabled(), AuthRevision: by.Revision()}, nil
+	return &pb.AuthStatusResponse{Header: s.header(0), Enabled: by.State.Enabled(), AuthRevision: by.State.Revision()}, nil
 }
 
 // AuthEnable switches authentication on, which needs a user root.
 func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
-	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.Enable(newSecret()) })
+	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.Enable(users.NewSecret()) })
 	if err != nil {
 		return nil, err
 	}
@@ -48,44 +46,13 @@ func (s *authServer) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) 
 	return &pb.AuthDisableResponse{Header: s.header(0)}, nil
 }
 
-// Authenticate gives a token to who knows the password. To compare it takes long on
-// purpose; if users or roles were changed meanwhile, it is done again.
+// Authenticate exchanges a password for a token.
 func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
-	for {
-		st, err := s.auth.now(ctx)
-		if err != nil {
-			return nil, toGRPC(err)
-		}
-		hash, err := st.Credentials(r.Name)
-		if err == nil && !s.auth.isPassword(r.Password, hash) {
-			err = auth.ErrAuthFailed
-		}
-		if err != nil {
-			if st.Enabled() {
-				s.log.Warn("authentication failed", slog.String("user", r.Name), slog.Any("err", err))
-			}
-			return nil, toGRPC(err)
-		}
-		if st.NeedsSecret() {
-			// The state comes from a snapshot. Who loses the race looks again.
-			secret := records(st.GiveSecret(newSecret()))
-			_, err := s.store.WriteRecords(ctx, authTable, st.Version(), secret)
-			if err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
-				return nil, toGRPC(err)
-			}
-			continue
-		}
-		token, err := s.auth.tokens.Issue(st, r.Name)
-		if err != nil {
-			return nil, toGRPC(err)
-		}
-		if after, err := s.auth.now(ctx); err != nil || after.Revision() == st.Revision() {
-			if err != nil {
-				return nil, toGRPC(err)
-			}
-			return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, nil
-		}
+	token, err := s.users.Authenticate(ctx, r.Name, r.Password)
+	if err != nil {
+		return nil, toGRPC(err)
 	}
+	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, nil
 }
 
 // UserAdd adds a user.
@@ -94,8 +61,8 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 	var hash []byte
 	if !noPassword {
 		var err error
-		if hash, err = s.hashFor(ctx, r.Password); err != nil {
-			return nil, err
+		if hash, err = s.users.HashPassword(ctx, r.Password); err != nil {
+			return nil, toGRPC(err)
 		}
 	}
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.AddUser(r.Name, hash, noPassword) })
@@ -105,28 +72,15 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 	return &pb.AuthUserAddResponse{Header: s.header(0)}, nil
 }
 
-// hashFor takes the hash of a password for somebody who may set it: nobody else
-// shall keep a processor busy.
-func (s *authServer) hashFor(ctx context.Context, password string) ([]byte, error) {
-	if len(password) > maxPassword {
-		return nil, toGRPC(bcrypt.ErrPasswordTooLong)
-	}
-	if err := s.permitted(ctx, admin); err != nil {
-		return nil, err
-	}
-	hash, err := s.auth.hash(password)
-	return hash, toGRPC(err)
-}
-
 // UserGet shows a user's roles, to root and to the user.
 func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb.AuthUserGetResponse, error) {
-	by, err := s.auth.again(ctx)
+	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {
-		err = by.CheckUser(by.who, r.Name)
+		err = by.State.CheckUser(by.Identity, r.Name)
 	}
 	var u *auth.User
 	if err == nil {
-		u, err = by.User(r.Name)
+		u, err = by.State.User(r.Name)
 	}
 	if err != nil {
 		return nil, toGRPC(err)
@@ -136,14 +90,14 @@ func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb
 
 // UserList lists the users.
 func (s *authServer) UserList(ctx context.Context, _ *pb.AuthUserListRequest) (*pb.AuthUserListResponse, error) {
-	by, err := s.auth.again(ctx)
+	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {
-		err = admin(by)
+		err = users.Admin(by)
 	}
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	return &pb.AuthUserListResponse{Header: s.header(0), Users: by.Users()}, nil
+	return &pb.AuthUserListResponse{Header: s.header(0), Users: by.State.Users()}, nil
 }
 
 // UserDelete deletes a user.
@@ -160,11 +114,13 @@ func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChang
 	var hash []byte
 	var bad error // told only if the user has a password, and who asks may
 	if r.Password == "" {
-		hash, bad = hashedBefore(r.HashedPassword)
+		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
+			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.
+		}
 	} else {
 		var err error
-		if hash, err = s.hashFor(ctx, r.Password); err != nil {
-			return nil, err
+		if hash, err = s.users.HashPassword(ctx, r.Password); err != nil {
+			return nil, toGRPC(err)
 		}
 	}
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) {
@@ -208,13 +164,13 @@ func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb
 
 // RoleGet shows a role's permissions, to root and to who has it.
 func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
-	by, err := s.auth.again(ctx)
+	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {
-		err = by.CheckRole(by.who, r.Role)
+		err = by.State.CheckRole(by.Identity, r.Role)
 	}
 	var role *auth.Role
 	if err == nil {
-		role, err = by.Role(r.Role)
+		role, err = by.State.Role(r.Role)
 	}
 	if err != nil {
 		return nil, toGRPC(err)
@@ -230,14 +186,14 @@ func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb
 
 // RoleList lists the roles.
 func (s *authServer) RoleList(ctx context.Context, _ *pb.AuthRoleListRequest) (*pb.AuthRoleListResponse, error) {
-	by, err := s.auth.again(ctx)
+	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {
-		err = admin(by)
+		err = users.Admin(by)
 	}
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	return &pb.AuthRoleListResponse{Header: s.header(0), Roles: by.Roles()}, nil
+	return &pb.AuthRoleListResponse{Header: s.header(0), Roles: by.State.Roles()}, nil
 }
 
 // RoleDelete deletes a role.
@@ -271,4 +227,16 @@ func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 		return nil, err
 	}
 	return &pb.AuthRoleRevokePermissionResponse{Header: s.header(0)}, nil
+}
+
+// changeAuth changes users or roles for an administrator.
+func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	defer cancel()
+	return toGRPC(s.users.Change(ctx, func(st *auth.State) ([]auth.Write, error) {
+		if err := s.mayChange(ctx); err != nil { // A migration brings the users of its source.
+			return nil, err
+		}
+		return change(st)
+	}))
 }

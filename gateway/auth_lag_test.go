@@ -9,8 +9,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // switchOn makes the first changes of users, and does not tell of them.
@@ -19,17 +21,24 @@ func switchOn(t *testing.T, store *fakeStore) {
 	for _, change := range []func(*auth.State) ([]auth.Write, error){
 		func(st *auth.State) ([]auth.Write, error) { return st.AddUser(auth.Root, nil, true) },
 		func(st *auth.State) ([]auth.Write, error) { return st.GrantRole(auth.Root, auth.Root) },
-		func(st *auth.State) ([]auth.Write, error) { return st.Enable(newSecret()) },
+		func(st *auth.State) ([]auth.Write, error) { return st.Enable(users.NewSecret()) },
 	} {
-		version, rows, err := store.Records(authTable)
+		version, rows, err := store.Records(auth.Table)
 		require.NoError(t, err)
 		st, err := auth.Load(version, rows)
 		require.NoError(t, err)
 		writes, err := change(st)
 		require.NoError(t, err)
-		_, err = store.WriteRecords(t.Context(), authTable, version, records(writes))
+		_, err = store.WriteRecords(t.Context(), auth.Table, version, toRecords(writes))
 		require.NoError(t, err)
 	}
+}
+
+func toRecords(writes []auth.Write) (records []mvcc.RecordWrite) {
+	for _, w := range writes {
+		records = append(records, mvcc.RecordWrite(w))
+	}
+	return records
 }
 
 // TestMemberThatLags has a member that does not know yet that there are users: what it
@@ -42,9 +51,9 @@ func TestMemberThatLags(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	s, addr := serve(t, Config{}, store)
-	require.False(t, s.auth.current().Enabled())
+	require.False(t, s.users.Current().Enabled())
 	switchOn(t, store)
-	require.False(t, s.auth.current().Enabled(), "it is not told")
+	require.False(t, s.users.Current().Enabled(), "it is not told")
 	conn, ctx, key := dial(t, addr), within(t), []byte("a")
 	kv, leases := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
 	for name, call := range map[string]func() error{
@@ -90,7 +99,7 @@ func TestReadOfMemberThatLags(t *testing.T) {
 			s, addr := serve(t, Config{}, store)
 			learn := func() {
 				switchOn(t, store)
-				s.RecordsChanged(authTable)
+				s.RecordsChanged(auth.Table)
 			}
 			store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 				learn()
@@ -100,7 +109,7 @@ func TestReadOfMemberThatLags(t *testing.T) {
 				learn()
 				return evaluate.Result{Revision: fakeRevision}, emit(kvs...)
 			}
-			require.False(t, s.auth.current().Enabled())
+			require.False(t, s.users.Current().Enabled())
 			requireRPC(t, rpctypes.ErrGRPCUserEmpty, call(within(t), pb.NewKVClient(dial(t, addr))))
 		})
 	}

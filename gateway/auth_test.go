@@ -40,23 +40,19 @@ func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	must(nil, s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission("a", p) }))
 	must(client.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "alice", Role: "a"}))
 	must(client.AuthEnable(ctx, &pb.AuthEnableRequest{}))
-	s.auth.forget()
+	s.users.Invalidate()
 }
 
 // revoke takes alice's role without this server being told, as where it lags.
 func (f *fakeStore) revoke(t *testing.T) {
 	t.Helper()
-	version, rows, err := f.Records(authTable)
+	version, rows, err := f.Records(auth.Table)
 	require.NoError(t, err)
 	st, err := auth.Load(version, rows)
 	require.NoError(t, err)
 	writes, err := st.RevokeRole("alice", "a")
 	require.NoError(t, err)
-	var records []mvcc.RecordWrite
-	for _, w := range writes {
-		records = append(records, mvcc.RecordWrite(w))
-	}
-	_, err = f.WriteRecords(t.Context(), authTable, version, records)
+	_, err = f.WriteRecords(t.Context(), auth.Table, version, toRecords(writes))
 	require.NoError(t, err)
 }
 
@@ -111,7 +107,7 @@ func TestRevokedWhereItLags(t *testing.T) {
 			require.NoError(t, call(ctx, pb.NewKVClient(conn)))
 			before := done
 			store.revoke(t)
-			require.True(t, s.auth.current().Enabled(), "it has read the table before the change")
+			require.True(t, s.users.Current().Enabled(), "it has read the table before the change")
 			requireRPC(t, rpctypes.ErrGRPCPermissionDenied, call(ctx, pb.NewKVClient(conn)))
 			require.Equal(t, before, done)
 		})
@@ -121,58 +117,11 @@ func TestRevokedWhereItLags(t *testing.T) {
 // TestUnreadableUsers lets nobody in when users and roles can not be read.
 func TestUnreadableUsers(t *testing.T) {
 	store := newFakeStore()
-	_, err := store.WriteRecords(t.Context(), authTable, 0, []mvcc.RecordWrite{{Key: "meta", Value: []byte("?")}})
+	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "meta", Value: []byte("?")}})
 	require.NoError(t, err)
 	_, addr := serve(t, Config{}, store)
 	_, err = pb.NewKVClient(dial(t, addr)).Range(within(t), &pb.RangeRequest{Key: []byte("a")})
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
-}
-
-// TestAuthWhenOff costs a request nothing that could be measured: no allocation, and
-// no look at its metadata.
-func TestAuthWhenOff(t *testing.T) {
-	s, _ := serve(t, Config{}, newFakeStore())
-	s.auth.current()
-	ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.TokenFieldNameGRPC, "x"))
-	require.Zero(t, testing.AllocsPerRun(100, func() {
-		by, err := s.auth.asker(ctx)
-		if err != nil || by.Enabled() || by.tableVersion().Version != 0 {
-			t.Error("somebody was asked for")
-		}
-	}))
-}
-
-// TestTokenFromElsewhere has a member that lags take the token of a user whom it does
-// not know yet.
-func TestTokenFromElsewhere(t *testing.T) {
-	store := newFakeStore()
-	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost}, store)
-	client := pb.NewAuthClient(dial(t, addr))
-	populate(t, s, client)
-	lagging := s.auth.current()
-	version, rows, err := store.Records(authTable)
-	require.NoError(t, err)
-	st, err := auth.Load(version, rows)
-	require.NoError(t, err)
-	writes, err := st.ChangePassword("alice", nil)
-	require.NoError(t, err)
-	var records []mvcc.RecordWrite
-	for _, w := range writes {
-		records = append(records, mvcc.RecordWrite(w))
-	}
-	_, err = store.WriteRecords(t.Context(), authTable, version, records)
-	require.NoError(t, err)
-	now, err := s.auth.now(t.Context())
-	require.NoError(t, err)
-	token, err := s.auth.tokens.Issue(now, "alice")
-	require.NoError(t, err)
-
-	ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.TokenFieldNameGRPC, token))
-	_, err = s.auth.as(ctx, lagging)
-	require.ErrorIs(t, err, auth.ErrInvalidAuthToken)
-	by, err := s.auth.asker(ctx)
-	require.NoError(t, err)
-	require.Equal(t, "alice", by.who.User)
 }
 
 // passwordStore lets nobody be authenticated until goOn is closed.

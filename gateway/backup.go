@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -36,7 +37,7 @@ type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.Cr
 
 // Create sends what the client does not have of a checkpoint.
 func (s *backupServer) Create(stream backupStream) error {
-	if err := s.permitted(stream.Context(), admin); err != nil {
+	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	start := s.clock.Now()

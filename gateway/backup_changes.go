@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -14,7 +15,7 @@ type changesStream = grpc.ServerStreamingServer[backuppb.ChangesResponse]
 // Changes sends the changes after a mark.
 func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream) error {
 	ctx := stream.Context()
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return err
 	}
 	after := backup.Mark{Revision: r.After.GetRevision(), Sum: r.After.GetSum(), Lineage: r.After.GetLineage()}

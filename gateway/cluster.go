@@ -6,6 +6,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -25,7 +26,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 			return nil, toGRPC(err)
 		}
 	}
-	if err := s.permitted(ctx, somebody); err != nil {
+	if err := s.permitted(ctx, users.Known); err != nil {
 		return nil, err
 	}
 	return &pb.MemberListResponse{Header: s.memberHeader(), Members: membersOf(members)}, nil
@@ -37,7 +38,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 	if err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	added, members, err := s.store.MemberAdd(ctx, urls, r.IsLearner)
@@ -49,7 +50,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 
 // MemberRemove removes a member, which then stops by itself.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	members, err := s.store.MemberRemove(ctx, r.ID)
@@ -61,7 +62,7 @@ func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 
 // MemberUpdate changes a member's peer URLs.
 func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	urls, err := member.ParseURLs(r.PeerURLs)
@@ -77,7 +78,7 @@ func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 
 // MemberPromote makes a learner, which must have caught up, a voter.
 func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	members, err := s.store.MemberPromote(ctx, r.ID)

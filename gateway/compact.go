@@ -5,17 +5,18 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // Compact drops history. A physical compaction is answered when what it freed
 // has been deleted; that wait has no bound but the client's.
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
-	by, err := s.auth.asker(ctx)
+	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	res, err := s.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, admin)
+	res, err := s.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
 	if err != nil {
 		return nil, err
 	}

@@ -17,12 +17,20 @@
 // and reads from 8 if its objects are in memory, else from 7. One *member.Member (storage/member)
 // contains 4 to 7 of a process.
 //
-// In this package the methods of the API have files (range.go, write.go, lease.go, ...), and each does
-// the same: check the request (validate.go), translate it (translate.go), call the [Store], fill
-// the header (header.go). errors.go alone turns errors into etcd's. A connection comes in through
-// door.go, which separates gRPC from HTTP and TLS from plain text. A call passes unary_call.go, by way of
-// async_call.go if it is a short one for keys; docs/architecture.md lists the steps of such a put.
-// JSON (json.go), locks and elections make calls over a connection in memory (loopback.go).
+// # Files and packages
+//
+// This package has the methods of the API (range.go, write.go, watch.go, lease.go, auth.go, ...). Each
+// checks its request (validate.go) and its caller (gateway/users), translates the request
+// (translate.go), calls the [Store], and fills the header (header.go). Only errors.go turns errors into
+// etcd's. Three requests show how the parts are joined:
+//
+//	a put    gateway/connmux -> gateway/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
+//	a watch  gateway/connmux -> gateway/transport -> interceptor.go -> watch.go -> gateway/users -> [8]
+//	a login  gateway/connmux -> gateway/transport -> unary_call.go -> admit.go -> auth.go -> gateway/users
+//
+// docs/architecture.md lists the functions of a put. HTTP requests pass http.go and gateway/httpaccess,
+// and reach gateway/health, gateway/pages or gateway/jsonapi. JSON, locks and elections call this server
+// again, over gateway/loopback. None of these packages imports this one.
 //
 // # Promises to clients
 //

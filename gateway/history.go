@@ -47,14 +47,14 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	}
 	ctx := stream.Context()
 	read := &pb.RangeRequest{Key: r.Key, RangeEnd: r.RangeEnd, Serializable: r.Serializable}
-	by, err := s.streamAs(ctx, read)
+	by, err := s.users.CheckStream(ctx, read)
 	if err != nil {
-		return err
+		return toGRPC(err)
 	}
-	req.Visible = Caller{by}.Visible
+	req.Visible = by.Visible
 	send := func(msg *historypb.VersionsResponse) error {
-		if err := s.stillMayRead(ctx, by, read); err != nil {
-			return err
+		if err := s.users.RecheckStream(ctx, by, read); err != nil {
+			return toGRPC(err)
 		}
 		return stream.Send(msg)
 	}
@@ -129,7 +129,7 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 		return rpctypes.ErrGRPCPermissionDenied
 	}
 	return s.history.tell(ctx, &req, func(h *historypb.Head) error {
-		if by.by.Version() == 0 && s.auth.current().Version() > 0 {
+		if s.users.PredatesUsers(by) {
 			return rpctypes.ErrGRPCPermissionDenied // There were no users when the request began.
 		}
 		return begin(h)

@@ -33,7 +33,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	if m == nil {
 		return ctx, nil // gRPC answers that there is no such method.
 	}
-	ctx = s.callers.restore(ctx, info.Header)
+	ctx = s.loopback.RestorePeer(ctx, info.Header)
 	version := "unknown"
 	if vs := info.Header[rpctypes.MetadataClientAPIVersionKey]; len(vs) > 0 {
 		version = vs[0]

@@ -1,11 +1,8 @@
 package gateway
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -47,27 +44,23 @@ func openWebSocket(t *testing.T, url string, header http.Header) *websocket.Conn
 	return conn
 }
 
-func TestJSONIsMadeAtTheFirstRequest(t *testing.T) {
+func TestJSONIsCountedLikeAnyCall(t *testing.T) {
 	s, addr := serve(t, Config{}, newFakeStore())
 	require.NoError(t, put(t, addr))
-	require.Nil(t, s.json.conn.conn)
-	require.Nil(t, s.inner.conn)
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
 	require.Equal(t, http.StatusOK, code, body)
 	var r pb.PutResponse
 	require.NoError(t, protojson.Unmarshal([]byte(body), &r))
 	requireHeader(t, r.Header)
-	require.NotNil(t, s.json.conn.conn)
-	require.Nil(t, s.inner.conn)
-	require.InDelta(t, 2, testutil.ToFloat64(s.metrics.methods[pb.KV_Put_FullMethodName].started), 0, "it is counted like any call")
+	require.InDelta(t, 2, testutil.ToFloat64(s.metrics.methods[pb.KV_Put_FullMethodName].started), 0)
 }
 
 func TestJSONAfterTheEnd(t *testing.T) {
 	s := New(Config{}, newFakeStore())
 	s.Close()
-	_, err := s.json.conn.dial()
-	require.ErrorIs(t, err, errLoopbackClosed)
-	_, err = (&lockServer{Server: s}).Unlock(t.Context(), nil)
+	code, _ := ask(s, http.MethodPost, "/v3/kv/put")
+	require.Equal(t, http.StatusServiceUnavailable, code)
+	_, err := (&lockServer{Server: s}).Unlock(t.Context(), nil)
 	require.Error(t, err)
 }
 
@@ -93,7 +86,7 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 // A message is bounded, and not the body that it is in: a watch may go on for ever.
 func TestJSONIsBounded(t *testing.T) {
 	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
-	limit := jsonGrowth * (1000 + recvOverhead)
+	limit := 2 * (1000 + recvOverhead)
 	padded := func(n int) string {
 		body := `{"key":"aw==","range_end":"` + strings.Repeat("!", n)
 		return body
@@ -171,56 +164,6 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 		_ = resp.Body.Close()
 		require.Equal(t, c.code, resp.StatusCode, "%v", c.header)
 		require.Equal(t, c.code == http.StatusOK, puts.Load() > before, "%v", c.header)
-	}
-}
-
-func TestWebSocketMessagesAreBounded(t *testing.T) {
-	s := New(Config{}, newFakeStore())
-	defer s.Close()
-	got := make(chan string, 2)
-	url := serveWebSockets(t, s, 100, func(_ http.ResponseWriter, r *http.Request) {
-		for lines := bufio.NewScanner(r.Body); lines.Scan(); {
-			got <- lines.Text()
-		}
-		close(got)
-	})
-	conn := openWebSocket(t, url, nil)
-	for _, n := range []int{100, 101} {
-		require.NoError(t, conn.WriteMessage(websocket.TextMessage, bytes.Repeat([]byte("x"), n)))
-	}
-	_, _, err := conn.ReadMessage()
-	require.True(t, websocket.IsCloseError(err, websocket.CloseMessageTooBig), "%v", err)
-	require.Len(t, <-got, 100)
-	require.Empty(t, <-got)
-}
-
-func serveWebSockets(t *testing.T, s *Server, limit int64, handler http.HandlerFunc) (url string) {
-	t.Helper()
-	h := newHTTPServer(webSockets(s, limit, handler))
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	go func() { _ = h.Serve(l) }()
-	t.Cleanup(func() { _ = h.Close() })
-	return "ws://" + l.Addr().String() + "/"
-}
-
-// A token is where browsers can put it.
-func TestWebSocketTokens(t *testing.T) {
-	for _, header := range []http.Header{
-		{"Sec-Websocket-Protocol": {"Bearer, secret"}},
-		{"Sec-Websocket-Protocol": {"Bearer,secret"}},
-		{"Cookie": {"token=secret"}},
-	} {
-		got := make(chan string, 1)
-		s := New(Config{}, newFakeStore())
-		defer s.Close()
-		url := serveWebSockets(t, s, 100, func(_ http.ResponseWriter, r *http.Request) {
-			got <- r.Header.Get("Authorization")
-		})
-		conn := openWebSocket(t, url, header)
-		require.Equal(t, "Bearer secret", <-got)
-		_, _, err := conn.ReadMessage()
-		require.True(t, websocket.IsCloseError(err, websocket.CloseNormalClosure), "%v", err)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
@@ -26,9 +27,9 @@ type leaseServer struct {
 
 // LeaseGrant makes a lease, with the client's ID or one of ours.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	by, err := s.auth.asker(ctx)
+	by, err := s.users.Identify(ctx)
 	if err == nil {
-		err = somebody(by)
+		err = users.Known(by)
 	}
 	if err != nil {
 		return nil, toGRPC(err)
@@ -41,13 +42,13 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		if r.ID == 0 && !lost {
 			id = rand.Int64() // Never negative, as etcd's are not.
 		}
-		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, somebody)
+		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Known)
 		switch {
 		case err == nil:
 			return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: id, TTL: res.TTL}, nil
 		case r.ID != 0:
 			return nil, err
-		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // do returns the sentinel.
+		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
 			// Nobody else knows the ID: the lease was granted by the try that was lost with its leader.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
@@ -65,15 +66,15 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 
 // LeaseRevoke ends a lease and deletes its keys, all at one revision.
 func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	by, err := s.auth.asker(ctx)
+	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	res, err := s.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(by asker) error {
-		if err := somebody(by); err != nil {
+	res, err := s.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(by Caller) error {
+		if err := users.Known(by); err != nil {
 			return err
 		}
-		return s.mayTouchLease(ctx, by, r.ID)
+		return s.users.CheckLease(ctx, by, r.ID)
 	})
 	if err != nil {
 		return nil, err
@@ -83,12 +84,12 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 
 // LeaseTimeToLive tells what remains of a lease, -1 of one that is not there.
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	if err := s.permitted(ctx, somebody); err != nil {
+	if err := s.permitted(ctx, users.Known); err != nil {
 		return nil, err
 	}
 	info, err := s.store.LeaseTimeToLive(ctx, r.ID, r.Keys)
 	if err == nil && r.Keys {
-		err = s.permitted(ctx, func(by asker) error { return by.mayRead(info.Keys) })
+		err = s.permitted(ctx, func(by Caller) error { return by.CheckLeaseKeys(info.Keys) })
 	}
 	if errors.Is(err, lease.ErrNotFound) {
 		return &pb.LeaseTimeToLiveResponse{Header: s.header(0), ID: r.ID, TTL: -1}, nil
@@ -107,12 +108,12 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 
 // LeaseLeases lists the leases.
 func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	if err := s.permitted(ctx, somebody); err != nil {
+	if err := s.permitted(ctx, users.Known); err != nil {
 		return nil, err
 	}
 	ids, err := s.store.Leases(ctx)
 	if err == nil {
-		err = s.permitted(ctx, func(by asker) error { return s.maySeeLeases(by, ids) })
+		err = s.permitted(ctx, func(by Caller) error { return s.users.CheckLeaseList(by, ids) })
 	}
 	if err != nil {
 		return nil, toGRPC(err)
@@ -161,7 +162,7 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 		// The header is from before the renewal: a client must not see a
 		// renewal at a revision at which the lease was gone already.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
-		if err := s.permitted(stream.Context(), func(by asker) error { return s.mayRenewLease(by, r.ID) }); err != nil {
+		if err := s.permitted(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err
 		}
 		resp.TTL, err = s.store.LeaseRenew(stream.Context(), r.ID)

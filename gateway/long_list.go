@@ -63,7 +63,7 @@ type longList struct {
 
 // sendLong answers a range with a longList.
 func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *share) (*longList, error) {
-	by, err := s.auth.asker(ctx)
+	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
@@ -73,9 +73,10 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *share)
 	}
 	defer l.part.drop()
 	op := toRange(r)
-	_, err = s.readAs(ctx, by, r.Serializable, mayList(r), func(checked member.TableVersion) (evaluate.Result, error) {
-		return s.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
-	})
+	err = toGRPC(s.users.Read(ctx, by, r.Serializable, mayList(r), func(checked member.TableVersion) error {
+		_, err := s.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
+		return err
+	}))
 	switch {
 	case l.padded:
 		err = errPadded

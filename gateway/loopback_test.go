@@ -38,8 +38,9 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
 	store := newFakeStore()
+	const callerKey = "pebbledash-caller"
 	type call struct{ name, token, version string }
-	calls, goOn := make(chan call), make(chan struct{})
+	calls, ids, goOn := make(chan call), make(chan string, 4), make(chan struct{})
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		first := func(key string) string {
 			if vs := metadata.ValueFromIncomingContext(ctx, key); len(vs) > 0 {
@@ -47,6 +48,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 			}
 			return ""
 		}
+		ids <- first(callerKey)
 		calls <- call{callerOf(ctx), first("token"), first("client-api-version")}
 		<-goOn
 		return evaluate.Result{Revision: fakeRevision}, nil
@@ -54,7 +56,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	s, addr := serve(t, Config{TLS: serverTLS}, store)
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	go func() { _ = s.serveMode(plain, modePlain) }()
+	go func() { _ = s.ServeEither(plain, serverTLS) }()
 
 	locks := lockpb.NewLockClient(dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))))
 	ctx := metadata.AppendToOutgoingContext(within(t), "token", "secret", "client-api-version", "3.7", "other", "x")
@@ -66,9 +68,10 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	require.Equal(t, call{"gateway", "secret", "3.7"}, <-calls)
 
 	// While that goes on its name can't be borrowed.
-	id := callerID(t, s)
+	id := <-ids
+	require.NotEmpty(t, id)
 	kv := pb.NewKVClient(dial(t, plain.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials())))
-	conn, err := s.json.conn.dial()
+	conn, err := s.loopback.Untrusted()
 	require.NoError(t, err)
 	for _, kv := range []pb.KVClient{kv, pb.NewKVClient(conn)} {
 		go func() {
@@ -78,20 +81,14 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	}
 	close(goOn)
 	require.NoError(t, <-unlocked)
-	s.callers.peers.Range(func(any, any) bool {
-		t.Error("a caller is left")
-		return false
-	})
-}
 
-func callerID(t *testing.T, s *Server) (id string) {
-	t.Helper()
-	s.callers.peers.Range(func(key, _ any) bool {
-		id = key.(string)
-		return false
-	})
-	require.NotEmpty(t, id)
-	return id
+	// After the call the server has forgotten the caller.
+	conn, err = s.loopback.Trusted()
+	require.NoError(t, err)
+	go func() {
+		_, _ = pb.NewKVClient(conn).DeleteRange(metadata.AppendToOutgoingContext(ctx, callerKey, id), &pb.DeleteRangeRequest{Key: []byte("k")})
+	}()
+	require.Equal(t, "nobody", (<-calls).name)
 }
 
 // TestCallsThatWaitKeepNobodyOut: locks that wait for others, and what browsers wait for,

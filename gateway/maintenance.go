@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
 // maintenanceServer serves etcd's Maintenance service for those who may: all of it for
@@ -20,7 +22,7 @@ type maintenanceServer struct {
 
 // Status tells how this member is doing.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	if err := s.permitted(ctx, somebody); err != nil {
+	if err := s.permitted(ctx, users.Known); err != nil {
 		return nil, err
 	}
 	st := s.store.Status()
@@ -51,7 +53,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 // gives space back by itself. Cron jobs that defragment etcd go on working, and who
 // compacts, defragments and disarms the alarm has the space.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	s.defragmented.Do(func() {
@@ -65,7 +67,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 
 // Hash hashes the whole store.
 func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	hash, revision, err := s.store.Hash(ctx)
@@ -77,7 +79,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 
 // HashKV hashes the keys as they were at a revision.
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	h, err := s.store.HashKV(ctx, r.Revision)
@@ -94,7 +96,7 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 
 // MoveLeader hands leadership to another member; to the leader it is done already.
 func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	leader := s.headers.raft.Leader()
@@ -117,7 +119,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 // Downgrade refuses: another version can not read this store in place. To
 // cancel what can not be begun is no error, as in etcd.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	switch r.Action {

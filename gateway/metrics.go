@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -29,9 +31,6 @@ type serverMetrics struct {
 	methods map[string]*methodMetrics
 
 	keepAliveReceive, keepAliveSend prometheus.Counter
-	healthSuccess, healthFailures   prometheus.Counter
-	healthcheck                     *prometheus.GaugeVec
-	healthchecks                    *prometheus.CounterVec
 	alarms                          *prometheus.GaugeVec
 	requestSeconds                  *prometheus.HistogramVec
 	stalledStreams                  prometheus.Counter
@@ -75,7 +74,7 @@ var requestTypes = map[string]string{
 // keyedMethods are the methods that are counted by resource.
 var keyedMethods = []string{"Range", "RangeStream", "Put", "DeleteRange", "Txn"}
 
-func newServerMetrics(cfg *Config, c *codec, d *door) *serverMetrics {
+func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority *users.Authority) *serverMetrics {
 	reg := cfg.Registerer
 	auto := promauto.With(reg)
 	auto.NewGauge(prometheus.GaugeOpts{
@@ -94,6 +93,10 @@ func newServerMetrics(cfg *Config, c *codec, d *door) *serverMetrics {
 		Namespace: "etcd", Subsystem: "server", Name: "quota_backend_bytes",
 		Help: "Current backend storage quota size in bytes.",
 	}).Set(float64(cfg.QuotaBytes))
+	_ = reg.Register(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Namespace: "etcd_debugging", Subsystem: "auth", Name: "revision",
+		Help: "The current revision of auth store.",
+	}, func() float64 { return float64(authority.Current().Revision()) }))
 	counter := func(namespace, subsystem, name, help string, labels ...string) *prometheus.CounterVec {
 		return auto.NewCounterVec(prometheus.CounterOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: name, Help: help,
@@ -106,16 +109,6 @@ func newServerMetrics(cfg *Config, c *codec, d *door) *serverMetrics {
 		}, []string{"server_id", "alarm_type"}),
 		clientRequests: counter("etcd", "server", "client_requests_total",
 			"The total number of client requests per client version.", "type", "client_api_version"),
-		healthSuccess: counter("etcd", "server", "health_success",
-			"The total number of successful health checks.").WithLabelValues(),
-		healthFailures: counter("etcd", "server", "health_failures",
-			"The total number of failed health checks.").WithLabelValues(),
-		healthchecks: counter("etcd", "server", "healthchecks_total",
-			"The total number of each kind of healthcheck.", "type", "name", "status"),
-		healthcheck: auto.NewGaugeVec(prometheus.GaugeOpts{
-			Namespace: "etcd", Subsystem: "server", Name: "healthcheck",
-			Help: "The result of each kind of healthcheck.",
-		}, []string{"type", "name"}),
 		requestSeconds: auto.NewHistogramVec(prometheus.HistogramOpts{
 			Namespace: "etcd", Subsystem: "server", Name: "request_duration_seconds",
 			Help:    "Response latency distribution in seconds for each type.",
@@ -146,18 +139,18 @@ func newServerMetrics(cfg *Config, c *codec, d *door) *serverMetrics {
 			Namespace: "pebbledash", Subsystem: "gateway", Name: name, Help: help,
 		}, func() float64 { return float64(value()) })
 	}
-	gauge("connections", "Client connections.", d.entrance.Open)
+	gauge("connections", "Client connections.", conns.Open)
 	gauge("connections_limit", "Limit of connections.", func() int { return cfg.MaxConnections })
-	gauge("pending_connections", "Client connections whose protocol is not known yet.", d.entrance.Pending)
+	gauge("pending_connections", "Client connections whose protocol is not known yet.", conns.Pending)
 	gauge("pending_connections_limit", "Limit of pending_connections.", func() int { return cfg.MaxPendingConnections })
 	count := func(name, help string, value func() int64) {
 		auto.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: "pebbledash", Subsystem: "gateway", Name: name, Help: help,
 		}, func() float64 { return float64(value()) })
 	}
-	count("refused_connections_total", "Client connections that were closed because there were too many.", d.entrance.Refused)
+	count("refused_connections_total", "Client connections that were closed because there were too many.", conns.Refused)
 	count("dropped_connections_total",
-		"Client connections with an unknown protocol that were closed to make room.", d.entrance.Dropped)
+		"Client connections with an unknown protocol that were closed to make room.", conns.Dropped)
 	return m
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -129,7 +130,7 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 
 // again does something until nobody has changed the migrations meanwhile.
 func (s *migrationServer) again(ctx context.Context, do func(context.Context, migrations) error) error {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
@@ -205,7 +206,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	_, users, err := s.store.RecordsNow(ctx, authTable)
+	_, accounts, err := s.store.RecordsNow(ctx, auth.Table)
 	switch {
 	case err != nil:
 		return "", err
@@ -213,7 +214,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 		return fmt.Sprintf("come to revision %d", revision), nil
 	case len(leases) > 0:
 		return fmt.Sprintf("%d leases", len(leases)), nil
-	case len(users) > 0:
+	case len(accounts) > 0:
 		return "users or roles", nil
 	}
 	return "", nil
@@ -221,7 +222,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 
 // Status tells how far the migration is, with everything that was acknowledged.
 func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
-	if err := s.permitted(ctx, admin); err != nil {
+	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	revision, err := s.store.ReadIndex(ctx)
@@ -260,7 +261,7 @@ func (m *migrations) mustBeFrom(clusterID uint64) error {
 // Mirror takes batches over, one after another.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
 	// Once before anything is taken, and below for each batch.
-	if err := s.permitted(stream.Context(), admin); err != nil {
+	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	select {
@@ -276,7 +277,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 			return nil
 		}
 		if err == nil {
-			err = s.permitted(ctx, admin)
+			err = s.permitted(ctx, users.Admin)
 		}
 		if err != nil {
 			return err
@@ -386,7 +387,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 
 // takeUsers gives the cluster the source's users and roles, unless it has them.
 func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row) error {
-	version, there, err := s.store.RecordsNow(ctx, authTable)
+	version, there, err := s.store.RecordsNow(ctx, auth.Table)
 	if err != nil {
 		return err
 	}
@@ -407,7 +408,7 @@ func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row
 	if len(there) > 0 {
 		return status.Error(codes.FailedPrecondition, "pebbledash: the cluster has other users than the source")
 	}
-	_, err = s.store.WriteRecords(ctx, authTable, version, writes)
+	_, err = s.store.WriteRecords(ctx, auth.Table, version, writes)
 	return err
 }
 

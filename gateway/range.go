@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -29,14 +30,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	by, err := s.auth.asker(ctx)
-	if err != nil {
-		return nil, toGRPC(err)
-	}
-	op := toRange(r)
-	res, err := s.readAs(ctx, by, r.Serializable, mayList(r), func(checked member.TableVersion) (evaluate.Result, error) {
-		return s.store.Read(ctx, &op, r.Serializable, checked)
-	})
+	res, err := s.read(ctx, new(toRange(r)), r.Serializable, mayList(r))
 	if err != nil {
 		return nil, err
 	}
@@ -48,8 +42,8 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 }
 
 // mayList is the rule for a range.
-func mayList(r *pb.RangeRequest) rule {
-	return func(by asker) error { return by.CheckRange(by.who, r.Key, r.RangeEnd) }
+func mayList(r *pb.RangeRequest) users.Rule {
+	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
 }
 
 // streamError marks an error of sending, which is the client's and not the
@@ -67,17 +61,17 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	if err := checkRangeStream(r); err != nil {
 		return err
 	}
-	by, err := s.streamAs(stream.Context(), r)
+	by, err := s.users.CheckStream(stream.Context(), r)
 	if err != nil {
-		return err
+		return toGRPC(err)
 	}
 	op := toRange(r)
 
 	part := listPart{pool: &s.codec.buffers, most: s.cfg.StreamChunkBytes}
 	defer part.drop()
 	send := func(end listEnd) error {
-		if err := s.stillMayRead(stream.Context(), by, r); err != nil {
-			return streamError{err}
+		if err := s.users.RecheckStream(stream.Context(), by, r); err != nil {
+			return streamError{toGRPC(err)}
 		}
 		if err := stream.SendMsg(part.chunk(end)); err != nil {
 			return streamError{err}
@@ -99,7 +93,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	if err == nil {
 		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
 	}
-	if err == nil && by.who.Revision != 0 && by.who.Revision != s.auth.current().Revision() {
+	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
 		err = rpctypes.ErrGRPCAuthOldRevision // as in etcd, though all has been sent
 	}
 	var sending streamError

@@ -1,6 +1,9 @@
 package gateway
 
-import "github.com/pebbledash/pebbledash/storage/alarm"
+import (
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/auth"
+)
 
 // RecordsChanged is told of every change of the cluster's records (member.Config). It
 // does not wait.
@@ -8,8 +11,8 @@ func (s *Server) RecordsChanged(table string) {
 	switch table {
 	case alarm.Table:
 		s.alarms.load()
-	case authTable:
-		s.auth.forget()
+	case auth.Table:
+		s.users.Invalidate()
 	}
 }
 
@@ -17,5 +20,5 @@ func (s *Server) RecordsChanged(table string) {
 // for those before.
 func (s *Server) ReadRecords() {
 	s.alarms.load()
-	s.auth.forget()
+	s.users.Invalidate()
 }

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
 // SearchFunc answers a search from the keys that visible allows.
@@ -21,16 +22,16 @@ type searchServer struct {
 
 // Find searches the keys that the caller may read.
 func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
-	by, err := s.server.streamAs(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: r.Serializable})
-	if errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
-		if _, unknown := by.User(by.who.User); unknown == nil {
+	by, err := s.server.users.CheckStream(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: r.Serializable})
+	if errors.Is(err, auth.ErrPermissionDenied) {
+		if _, unknown := by.State.User(by.User()); unknown == nil {
 			err = nil // A user need not be allowed to read everything.
 		}
 	}
 	if err != nil {
-		return nil, err
+		return nil, toGRPC(err)
 	}
-	return s.server.Find(ctx, Caller{by}, r)
+	return s.server.Find(ctx, by, r)
 }
 
 // Find searches the keys that an authenticated caller may read. It returns errors of gRPC.
@@ -45,7 +46,7 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	if by.by.Version() == 0 && s.auth.current().Version() > 0 {
+	if s.users.PredatesUsers(by) {
 		return nil, rpctypes.ErrGRPCPermissionDenied // There were no users when the request began.
 	}
 	return found, nil

@@ -4,29 +4,32 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
-	"log"
 	"log/slog"
 	"math"
 	"net"
 	"net/http"
 	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/connmux"
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
+	"github.com/pebbledash/pebbledash/gateway/loopback"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/gateway/pages"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -38,10 +41,6 @@ const (
 	// would send pings to estimate what is right and go up to 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
-
-	httpHeaderTimeout = 30 * time.Second
-	httpIdleTimeout   = 2 * time.Minute
-	httpHeaderBytes   = 64 << 10
 )
 
 // Server serves etcd's protocol from a Store.
@@ -57,31 +56,24 @@ type Server struct {
 	tracer  *tracer
 	codec   *codec
 
-	door *door
-	// grpc serves clients, loops the calls of our own, over loopbacks. What those take is
-	// bounded by the calls that they are for; a bound of the streams of a connection would
-	// let those that wait keep out all others, for all come over the same.
-	grpc   grpcServer
-	loops  *grpc.Server
-	health *health.Server
-	// http serves what is not gRPC on the clients' ports, ops what the listeners of
-	// metrics have.
-	http, ops *http.Server
-	pages     *Pages
-	alarms    *alarms
-	quota     *quota
-	history   *historyServer
+	mux *connmux.Mux
+	// grpc serves clients, and inner serves the calls over loopback. inner has no limit on streams: all
+	// its calls share two connections, so waiting locks would keep out the rest. The clients' calls that
+	// they serve bound them.
+	grpc     grpcServer
+	inner    *grpc.Server
+	loopback *loopback.Loopback
+	health   *health.Server
+	// http serves clientPages on the client ports, behind access. ops serves opsPages on the metrics
+	// listeners.
+	http, ops             *http.Server
+	clientPages, opsPages *pages.Mux
+	access                *httpaccess.Policy
 
-	// auth knows who may do what.
-	auth   *authority
-	logins logins
-
-	// access is before the pages of http, of which json is one. inner carries the
-	// calls of which locks and elections are made, for callers.
-	access  *access
-	json    *jsonGateway
-	inner   *loopback
-	callers callers
+	users   *users.Authority
+	alarms  *alarms
+	quota   *quota
+	history *historyServer
 
 	resourceWatches resourceWatches
 
@@ -117,18 +109,23 @@ func New(cfg Config, store Store) *Server {
 		stopping: make(chan struct{}),
 	}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
-	s.json, s.inner = newJSONGateway(s), newLoopback(s, true)
-	s.auth = newAuthority(&cfg, store, s.stopping)
-	s.door = newDoor(&cfg, s.stopping)
-	s.metrics = newServerMetrics(&cfg, s.codec, s.door)
+	s.loopback = loopback.New(
+		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
+		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow))
+	s.users = newAuthority(&cfg, store, s.stopping)
+	s.mux = connmux.New(connmux.Config{
+		TLS: cfg.TLS, OnlyGRPC: cfg.Transport == TransportGRPCGo,
+		MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections, Logger: cfg.Logger, Clock: cfg.Clock,
+	})
+	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.users)
 	s.tracer = newTracer(&cfg)
 	s.alarms = newAlarms(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
 	s.quota = newQuota(&cfg, store, s.alarms)
 	s.grpc = s.newGRPCServer()
-	s.loops = grpc.NewServer(s.options()...)
+	s.inner = grpc.NewServer(s.options(loopback.Credentials())...)
 	watch, migration := newWatchServer(s), newMigrationServer(s)
 	s.history = newHistoryServer(s)
-	for _, g := range [...]grpcServer{s.grpc, s.loops} {
+	for _, g := range [...]grpcServer{s.grpc, s.inner} {
 		pb.RegisterKVServer(g, admittedKV{&kvServer{Server: s}})
 		pb.RegisterWatchServer(g, watch)
 		pb.RegisterLeaseServer(g, &leaseServer{Server: s})
@@ -149,33 +146,17 @@ func New(cfg Config, store Store) *Server {
 		s.enableAsync(t)
 	}
 
-	metrics := s.metricsHandler()
-	s.access = newAccess(s, s.clientPages(metrics))
-	s.http = newHTTPServer(http.HandlerFunc(s.serveHTTP))
-	s.http.ConnState = s.door.connState
-	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
-	s.pages = s.opsPages(metrics)
-	s.ops = s.newOpsServer()
+	s.initHTTP()
 	s.background.Go(s.watchLeader)
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
 		s.background.Go(s.watchMembers)
 	}
-	s.background.Go(func() { _ = s.http.Serve(httpListener{s.door}) })
+	s.background.Go(func() { _ = s.http.Serve(s.mux.HTTPListener()) })
 	return s
 }
 
 // QuotaReached says whether what frees space should not have to wait.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
-
-func newHTTPServer(handler http.Handler) *http.Server {
-	return &http.Server{
-		Handler:           handler,
-		ReadHeaderTimeout: httpHeaderTimeout,
-		IdleTimeout:       httpIdleTimeout,
-		MaxHeaderBytes:    httpHeaderBytes,
-		ErrorLog:          log.New(io.Discard, "", 0), // Clients' mistakes are not ours to log.
-	}
-}
 
 // grpcServer is what serves gRPC.
 type grpcServer interface {
@@ -188,11 +169,11 @@ type grpcServer interface {
 
 func (s *Server) newGRPCServer() grpcServer {
 	if s.cfg.Transport == TransportGRPCGo {
-		return grpc.NewServer(append(s.options(),
+		return grpc.NewServer(append(s.options(s.mux),
 			grpc.MaxConcurrentStreams(s.cfg.MaxConcurrentStreams), grpc.NumStreamWorkers(s.cfg.StreamWorkers))...)
 	}
 	return transport.New(transport.Config{
-		Credentials:       s.door,
+		Credentials:       s.mux,
 		HandshakeTimeout:  s.cfg.HandshakeTimeout,
 		Codec:             s.codec,
 		Sharing:           s.codec.unmarshalSharing,
@@ -213,9 +194,9 @@ func (s *Server) newGRPCServer() grpcServer {
 }
 
 // options are grpc-go's.
-func (s *Server) options() []grpc.ServerOption {
+func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
-		grpc.Creds(s.door),
+		grpc.Creds(creds),
 		grpc.ForceServerCodecV2(s.codec),
 		experimental.BufferPool(&s.codec.buffers),
 		grpc.InTapHandle(s.tap),
@@ -241,28 +222,16 @@ func (s *Server) options() []grpc.ServerOption {
 // Serve serves gRPC and HTTP on l, over TLS if Config.TLS is set, until the
 // server stops; then it returns nil. It may be called for several listeners.
 func (s *Server) Serve(l net.Listener) error {
-	if s.cfg.TLS != nil {
-		return s.serveMode(l, modeSecure)
-	}
-	return s.serveMode(l, modePlain)
+	return s.serveGRPC(s.mux.Listener(l))
 }
 
 // ServeEither is Serve for a listener on which some clients speak TLS, as config has it,
 // and others do not.
 func (s *Server) ServeEither(l net.Listener, config *tls.Config) error {
-	return s.serveDoor(&doorListener{Listener: l, door: s.door, mode: modeEither, tls: ServerTLS(config)})
+	return s.serveGRPC(s.mux.EitherListener(l, config))
 }
 
-// serveMode is Serve for a listener that says itself what it takes.
-// REQUIRES: Config.TLS is set, unless mode is modePlain.
-func (s *Server) serveMode(l net.Listener, mode mode) error {
-	if mode != modePlain && s.cfg.TLS == nil {
-		return errors.New("gateway: a secure listener needs a TLS configuration")
-	}
-	return s.serveDoor(s.door.listener(l, mode))
-}
-
-func (s *Server) serveDoor(l net.Listener) error {
+func (s *Server) serveGRPC(l net.Listener) error {
 	err := s.grpc.Serve(l)
 	if errors.Is(err, grpc.ErrServerStopped) {
 		return nil
@@ -304,9 +273,8 @@ func (s *Server) Close() {
 	s.grpc.Stop()
 	_ = s.http.Close()
 	_ = s.ops.Close()
-	s.json.conn.close()
-	s.inner.close()
-	s.loops.Stop()
+	s.loopback.Close()
+	s.inner.Stop()
 	s.background.Wait()
 }
 
@@ -315,9 +283,8 @@ func (s *Server) beginStop() {
 		s.health.Shutdown()
 		close(s.stopping)
 		s.endLifetime()
-		s.json.conn.shut()
-		s.inner.shut()
-		s.door.entrance.Close()
+		s.loopback.Shutdown()
+		s.mux.Close()
 	})
 }
 

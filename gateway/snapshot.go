@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
 // snapshotChunk is how much of a snapshot is in a message; etcd has half of it.
@@ -15,7 +17,7 @@ const snapshotChunk = 64 << 10
 // Snapshot sends a backup in etcd's file format. The checksum at its end is a message
 // of its own, as etcd has it.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	if err := s.permitted(stream.Context(), admin); err != nil {
+	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
 	}
 	start := s.clock.Now()

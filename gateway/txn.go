@@ -4,9 +4,6 @@ import (
 	"context"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
-	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // Txn runs a transaction. A read-only transaction bypasses the log; any other is a write (write.go).
@@ -17,15 +14,8 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	if err := checkTxn(r, s.cfg.MaxTxnOps); err != nil {
 		return nil, err
 	}
-	by, err := s.auth.asker(ctx)
-	if err != nil {
-		return nil, toGRPC(err)
-	}
 	call := toTxn(r)
-	may := func(by asker) error { return s.mayTxn(ctx, by, r) }
-	res, err := s.readAs(ctx, by, call.serializable, may, func(checked member.TableVersion) (evaluate.Result, error) {
-		return s.store.Read(ctx, &call.txn, call.serializable, checked)
-	})
+	res, err := s.read(ctx, &call.txn, call.serializable, func(by Caller) error { return s.users.CheckRequest(ctx, by, r) })
 	if err != nil {
 		return nil, err
 	}

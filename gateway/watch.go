@@ -411,8 +411,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	if r.StartRevision < 0 {
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted))
 	}
-	if reason := ws.server.mayWatch(ws.rpc.Context(), key, end); reason != "" {
-		return ws.refuse(reason)
+	// The stream's credentials are checked for each new watch. As in etcd, a running watch is not checked again.
+	if err := ws.server.permitted(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
+		return ws.refuse(err.Error())
 	}
 	switch {
 	case len(end) > 0 && !fromKey && string(key) >= string(end):

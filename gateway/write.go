@@ -14,7 +14,7 @@ import (
 // A write is a Put, a DeleteRange, or a Txn that may change keys. Each of its steps exists once:
 //
 //  1. prepareWrite checks the request, identifies the caller and translates the request.
-//  2. mayWrite checks the caller's permissions.
+//  2. users.Authority.CheckRequest checks the caller's permissions.
 //  3. quota.fits checks the quotas.
 //  4. The store evaluates, logs and applies the operation.
 //  5. writeResponse builds the response.
@@ -39,11 +39,11 @@ func typed[R any](resp any, err error) (R, error) {
 
 // write runs a write and waits for its response.
 func (s *Server) write(ctx context.Context, req any) (any, error) {
-	op, by, err := s.prepareWrite(ctx, req, s.auth.asker)
+	op, by, err := s.prepareWrite(ctx, req, s.users.Identify)
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.doAs(ctx, by, op, func(by asker) error { return s.mayWrite(ctx, by, req) })
+	res, err := s.doAs(ctx, by, op, func(by Caller) error { return s.users.CheckRequest(ctx, by, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -53,8 +53,8 @@ func (s *Server) write(ctx context.Context, req any) (any, error) {
 // prepareWrite checks and translates a write. It blocks only if identify does. As in etcd, a
 // malformed request is reported first, then a bad token, then a request that is too large.
 func (s *Server) prepareWrite(
-	ctx context.Context, req any, identify func(context.Context) (asker, error),
-) (op evaluate.Op, by asker, err error) {
+	ctx context.Context, req any, identify func(context.Context) (Caller, error),
+) (op evaluate.Op, by Caller, err error) {
 	var tooLarge error
 	switch r := req.(type) {
 	case *pb.PutRequest:
@@ -115,9 +115,6 @@ func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 		defer cancel()
 	}
 	res, err = s.store.Do(bounded, op, checked)
-	if err == nil || errors.Is(err, evaluate.ErrRecordsChanged) {
-		return res, err
-	}
 	if errors.Is(err, evaluate.ErrMirroring) {
 		return res, s.errMigrating()
 	}
@@ -125,5 +122,5 @@ func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 		// It was our patience that ended, not the client's.
 		return res, rpctypes.ErrGRPCTimeout
 	}
-	return res, toGRPC(err)
+	return res, err
 }

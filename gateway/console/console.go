@@ -19,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -190,7 +191,7 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	return gateway.HasForeignOrigin(r)
+	return httpaccess.HasForeignOrigin(r)
 }
 
 // errForbidden says that whoever asks may not see something.

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 )
 
 // caller is a user of the store who asks.
@@ -49,7 +50,7 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 // and no page can set its header.
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if _, proxied := r.Header[proxiedUser]; !proxied && gateway.HasForeignOrigin(r) {
+		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "pages of other sites may not ask", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
 			next.ServeHTTP(w, r)

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
-	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/connmux"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
@@ -51,7 +51,7 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 		case slices.ContainsFunc(urls[i+1:], at):
 			listener.Either = tlsConfig
 		case options.Secure(u):
-			listener.Listener = tls.NewListener(l, gateway.ServerTLS(tlsConfig))
+			listener.Listener = tls.NewListener(l, connmux.ServerTLS(tlsConfig))
 		}
 		opened = append(opened, listener)
 	}

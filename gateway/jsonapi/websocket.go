@@ -1,4 +1,4 @@
-package gateway
+package jsonapi
 
 import (
 	"bytes"
@@ -31,7 +31,7 @@ const (
 
 // webSockets serves next over WebSockets to who asks for one. No message may be
 // longer than limit.
-func webSockets(s *Server, limit int64, next http.Handler) http.Handler {
+func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{
 		ReadBufferSize:  webSocketBuffer,
 		WriteBufferSize: webSocketBuffer,
@@ -39,7 +39,7 @@ func webSockets(s *Server, limit int64, next http.Handler) http.Handler {
 		// too. etcd lets all in.
 		CheckOrigin: func(r *http.Request) bool {
 			origin := r.Header.Get("Origin")
-			return origin == "" || s.access.origin(origin)
+			return origin == "" || h.cfg.AllowsOrigin(origin)
 		},
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -53,20 +53,20 @@ func webSockets(s *Server, limit int64, next http.Handler) http.Handler {
 		}
 		conn, err := upgrader.Upgrade(w, r, header)
 		if err != nil {
-			s.log.Debug("a client could not open a WebSocket", slog.Any("err", err))
+			h.cfg.Logger.Debug("a client could not open a WebSocket", slog.Any("error", err))
 			return
 		}
 		defer conn.Close()
 		conn.SetReadLimit(limit)
-		serveWebSocket(s, conn, r, next)
+		serveWebSocket(h.lifetime, conn, r, next)
 	})
 }
 
-func serveWebSocket(s *Server, conn *websocket.Conn, r *http.Request, next http.Handler) {
+func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Request, next http.Handler) {
 	// Nobody else ends a connection that HTTP's server has given away.
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	stop := context.AfterFunc(s.lifetime, func() {
+	stop := context.AfterFunc(lifetime, func() {
 		cancel()
 		_ = conn.NetConn().SetDeadline(clock.Real{}.Now().Add(webSocketGrace))
 	})

@@ -1,9 +1,11 @@
-package gateway
+package jsonapi
 
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net/http"
+	"strings"
 	"sync"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -17,11 +19,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// jsonPath is where etcd's API is served as JSON; jsonAlias is what it was once
-// called.
+// Path is where the API is served. alias is its older name.
 const (
-	jsonPath  = "/v3/"
-	jsonAlias = "/v3beta/"
+	Path  = "/v3/"
+	alias = "/v3beta/"
 )
 
 // jsonGrowth is how many bytes of JSON may stand for one of the message: twice the
@@ -35,42 +36,54 @@ type bodyError string
 
 func (e bodyError) Error() string { return string(e) }
 
-// jsonGateway serves etcd's API as JSON over HTTP, by grpc-gateway, as etcd does: a
-// request becomes a call to this server. Who calls is known by the token in the
-// Authorization header, and not by a certificate. What it needs is made at the first
-// request.
-type jsonGateway struct {
-	server *Server
-	conn   *loopback
+// Config configures a Handler.
+type Config struct {
+	// Dial returns the connection to the gRPC server.
+	Dial func() (*grpc.ClientConn, error)
+	// MaxMessageBytes is the size of the largest protobuf message that the server reads.
+	MaxMessageBytes int
+	// AllowsOrigin reports whether web pages of an origin may open WebSockets.
+	AllowsOrigin func(origin string) bool
+	Logger       *slog.Logger
+}
 
+// A Handler serves the requests below Path.
+type Handler struct {
+	cfg      Config
+	lifetime context.Context //nolint:containedctx // It is the server's.
+
+	// once sets handler, or err.
 	once    sync.Once
 	handler http.Handler
 	err     error
 }
 
-func newJSONGateway(s *Server) *jsonGateway {
-	return &jsonGateway{server: s, conn: newLoopback(s, false)}
+// New returns a Handler. Its WebSockets end with lifetime.
+func New(lifetime context.Context, cfg Config) *Handler {
+	return &Handler{cfg: cfg, lifetime: lifetime}
+}
+
+// ResolveAlias moves a request for the API's older path to Path.
+func ResolveAlias(r *http.Request) {
+	if rest, ok := strings.CutPrefix(r.URL.Path, alias); ok {
+		r.URL.Path = Path + rest
+	}
 }
 
 // ServeHTTP implements http.Handler.
-func (g *jsonGateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	g.once.Do(g.init)
-	if g.err != nil {
-		http.Error(w, g.err.Error(), http.StatusServiceUnavailable)
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	h.once.Do(h.init)
+	if h.err != nil {
+		http.Error(w, h.err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	g.handler.ServeHTTP(w, r)
+	h.handler.ServeHTTP(w, r)
 }
 
-// maxMessage bounds the JSON of one message.
-func (g *jsonGateway) maxMessage() int64 {
-	return jsonGrowth * int64(g.server.cfg.MaxRequestBytes+recvOverhead)
-}
-
-func (g *jsonGateway) init() {
-	conn, err := g.conn.dial()
+func (h *Handler) init() {
+	conn, err := h.cfg.Dial()
 	if err != nil {
-		g.err = err
+		h.err = err
 		return
 	}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, boundedMarshaler{&runtime.HTTPBodyMarshaler{
@@ -89,12 +102,12 @@ func (g *jsonGateway) init() {
 		lockpb.RegisterLockHandler,
 		electionpb.RegisterElectionHandler,
 	} {
-		if g.err = register(g.server.lifetime, mux, conn); g.err != nil {
+		if h.err = register(h.lifetime, mux, conn); h.err != nil {
 			return
 		}
 	}
-	limit := g.maxMessage()
-	g.handler = webSockets(g.server, limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
+	h.handler = h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.Body = &boundedBody{ReadCloser: r.Body, max: limit, left: limit}
 		mux.ServeHTTP(w, r)
 	}))

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"bufio"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -24,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"github.com/pebbledash/pebbledash/gateway/connmux"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -122,7 +122,7 @@ func testOnePort(t *testing.T, by Transport) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		served := make(chan error, 1)
-		go func() { served <- s.serveMode(l, modeEither) }()
+		go func() { served <- s.ServeEither(l, serverTLS) }()
 		addr := l.Addr().String()
 		require.NoError(t, put(t, addr))
 		require.NoError(t, put(t, addr, secure))
@@ -149,7 +149,7 @@ func testOnePort(t *testing.T, by Transport) {
 	})
 	t.Run("TLS listener", func(t *testing.T) {
 		s := New(Config{Transport: by}, newFakeStore())
-		l, err := tls.Listen("tcp", "127.0.0.1:0", ServerTLS(serverTLS))
+		l, err := tls.Listen("tcp", "127.0.0.1:0", connmux.ServerTLS(serverTLS))
 		require.NoError(t, err)
 		served := make(chan error, 1)
 		go func() { served <- s.Serve(l) }()
@@ -161,38 +161,6 @@ func testOnePort(t *testing.T, by Transport) {
 		s.Close()
 		require.NoError(t, <-served)
 	})
-	t.Run("no configuration", func(t *testing.T) {
-		s := New(Config{Transport: by}, newFakeStore())
-		t.Cleanup(s.Close)
-		require.Error(t, s.serveMode(nil, modeSecure))
-	})
-}
-
-// TestSniff has clients that speak one byte at a time.
-func TestSniff(t *testing.T) {
-	_, addr := serve(t, Config{}, newFakeStore())
-	speak := func(text string) *bufio.Reader {
-		c, err := net.Dial("tcp", addr)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = c.Close() })
-		require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second))) //nolint:forbidigo // A socket's deadline.
-		for i := range len(text) {
-			_, err = c.Write([]byte{text[i]})
-			require.NoError(t, err)
-		}
-		return bufio.NewReader(c)
-	}
-	for _, text := range []string{"GET /version HTTP/1.0\r\n\r\n", "PROPFIND / HTTP/1.0\r\n\r\n", "PRI * HTTP/1.0\r\n\r\n"} {
-		line, err := speak(text).ReadString('\n')
-		require.NoError(t, err, text)
-		require.Contains(t, line, "HTTP/1.")
-	}
-	// gRPC's transport answers with a SETTINGS frame: three bytes of length and
-	// a type of 4.
-	frame := make([]byte, 4)
-	_, err := io.ReadFull(speak(http2Preface+"\x00\x00\x00\x04\x00\x00\x00\x00\x00"), frame)
-	require.NoError(t, err)
-	require.EqualValues(t, 4, frame[3])
 }
 
 func TestSilentConnections(t *testing.T) {
@@ -211,24 +179,24 @@ func TestSilentConnections(t *testing.T) {
 		require.LessOrEqual(t, n, int64(100), "at most gRPC's SETTINGS")
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "still open") // A reset is as good as an end.
 	}
-	pending := func() bool { return s.door.entrance.Pending() == 2 }
+	pending := func() bool { return s.mux.Connections().Pending() == 2 }
 	first := open("")
-	require.Eventually(t, func() bool { return s.door.entrance.Pending() == 1 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 }, 20*time.Second, time.Millisecond)
 	second := open("")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
 	// There is no room for a third: it gets that of the oldest.
 	require.NoError(t, put(t, addr))
 	ended(first)
-	third := open(http2Preface[:5])
+	third := open("PRI *")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
-	require.Zero(t, s.door.entrance.Refused())
+	require.Zero(t, s.mux.Connections().Refused())
 
 	// gRPC would wait for the silent ones for as long as they may take.
 	s.Stop(within(t))
 	ended(second)
 	ended(third)
-	require.Zero(t, s.door.entrance.Pending())
-	require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Zero(t, s.mux.Connections().Pending())
+	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 }
 
 func TestTooManyConnections(t *testing.T) {
@@ -238,12 +206,12 @@ func TestTooManyConnections(t *testing.T) {
 	require.NoError(t, err)
 	_, _, err = get(t, "http://"+addr+"/version", nil)
 	require.Error(t, err)
-	require.Positive(t, s.door.entrance.Refused())
+	require.Positive(t, s.mux.Connections().Refused())
 	require.NoError(t, first.Close())
-	require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 	_, _, err = get(t, "http://"+addr+"/version", nil)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond, "HTTP connections leave too")
+	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond, "HTTP connections leave too")
 }
 
 func TestHandshakeTimeout(t *testing.T) {
@@ -251,11 +219,11 @@ func TestHandshakeTimeout(t *testing.T) {
 	c, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	require.Eventually(t, func() bool { return s.door.entrance.Pending() == 1 || s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 || s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 	require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second))) //nolint:forbidigo // A socket's deadline.
 	_, err = c.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
-	require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 }
 
 // TestClientsOnNetHTTP: a client that offers HTTP/2 and HTTP/1.1 gets calls, pages and JSON on one connection.
@@ -285,10 +253,10 @@ func TestClientsOnNetHTTP(t *testing.T) {
 				require.Equal(t, http.StatusOK, resp.StatusCode, c.path)
 				require.Contains(t, string(body), c.want)
 				require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
-				require.Equal(t, 1, s.door.entrance.Open())
+				require.Equal(t, 1, s.mux.Connections().Open())
 			}
 			s.Stop(within(t))
-			require.Eventually(t, func() bool { return s.door.entrance.Open() == 0 }, 20*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 		})
 	}
 }

@@ -1,0 +1,19 @@
+// Package connmux lets gRPC and HTTP share the client ports, with or without TLS. It also bounds the
+// connections (pkg/entrance).
+//
+// The gRPC server accepts every connection and asks its transport credentials for a handshake. Those
+// credentials are the [Mux]. It does the TLS handshake, reads the first bytes, and passes a connection
+// that is not HTTP/2 to the HTTP server. So gRPC keeps its own transport, over TLS too.
+//
+// A client that offers both HTTP/2 and HTTP/1.1 may be curl, a gRPC client on net/http, or a proxy
+// that sends both kinds of requests. It gets HTTP/2, and gateway/transport serves its pages too.
+// grpc-go cannot do that. With it, net/http gets such a connection and passes the calls on, as in etcd.
+//
+// # Invariants
+//
+//  1. The first bytes inside TLS decide the protocol, and the server that gets the connection reads
+//     them again.
+//  2. A connection counts against the limits until it is closed, whichever server has it.
+//
+// All methods of a Mux may be called concurrently.
+package connmux

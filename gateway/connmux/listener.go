@@ -1,0 +1,56 @@
+package connmux
+
+import (
+	"crypto/tls"
+	"net"
+)
+
+// Listener wraps l for the gRPC server. Its connections speak TLS if Config.TLS is set.
+func (m *Mux) Listener(l net.Listener) net.Listener {
+	return &listener{Listener: l, mux: m, tls: m.tls}
+}
+
+// EitherListener is Listener for a port on which some clients speak TLS, with config, and others do not.
+func (m *Mux) EitherListener(l net.Listener, config *tls.Config) net.Listener {
+	return &listener{Listener: l, mux: m, tls: ServerTLS(config), tlsOptional: true}
+}
+
+// HTTPListener returns the listener for the HTTP server, whose ConnState must be the Mux's.
+func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
+
+type listener struct {
+	net.Listener
+	mux *Mux
+	// tls secures the connections. It is nil for plain text, and if Listener has TLS itself.
+	tls *tls.Config
+	// tlsOptional lets the first byte decide between TLS and plain text.
+	tlsOptional bool
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if guest, ok := l.mux.entrance.Enter(c); ok {
+			return &conn{Conn: c, raw: c, guest: guest, tlsOptional: l.tlsOptional, tls: l.tls}, nil
+		}
+		_ = c.Close()
+	}
+}
+
+// httpListener is where the HTTP server gets its connections.
+type httpListener struct{ mux *Mux }
+
+func (l httpListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.mux.http:
+		return c, nil
+	case <-l.mux.stopping:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l httpListener) Close() error   { return nil }
+func (l httpListener) Addr() net.Addr { return &net.TCPAddr{} }

@@ -1,0 +1,198 @@
+package connmux
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/credentials"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
+)
+
+// http2Preface is what an HTTP/2 client says first.
+const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+
+// tlsHandshake is the first byte of a TLS client's first record.
+const tlsHandshake = 0x16
+
+var (
+	errNotOurs  = errors.New("connmux: the connection is not from a listener of the Mux")
+	errNoClient = errors.New("connmux: a Mux has no client side")
+)
+
+// Config configures a Mux.
+type Config struct {
+	// TLS, if set, secures the connections of Listener.
+	TLS *tls.Config
+	// OnlyGRPC is set if the gRPC server cannot serve pages.
+	OnlyGRPC bool
+	// MaxConnections bounds the connections of all listeners, and MaxPending those whose protocol is
+	// not known yet.
+	MaxConnections, MaxPending int
+
+	Logger *slog.Logger
+	Clock  clock.Clock
+}
+
+// A Mux passes each connection to the gRPC server or to the HTTP server. It implements gRPC's
+// TransportCredentials.
+type Mux struct {
+	tls      *tls.Config
+	http     chan net.Conn
+	stopping chan struct{}
+	log      *slog.Logger
+	clock    clock.Clock
+	// failed throttles the log of failed handshakes.
+	failed throttle.Throttle
+
+	onlyGRPC bool
+	// mixed maps a tls.Conn that net/http serves because of onlyGRPC to its conn.
+	mixed sync.Map
+
+	// entrance bounds the connections. A connection is pending until gRPC has set it up or the HTTP
+	// server has it. gRPC waits for pending connections when it stops.
+	entrance *entrance.Entrance
+}
+
+var _ credentials.TransportCredentials = (*Mux)(nil)
+
+// New returns a Mux.
+func New(cfg Config) *Mux {
+	m := &Mux{
+		http:     make(chan net.Conn),
+		stopping: make(chan struct{}),
+		onlyGRPC: cfg.OnlyGRPC,
+		log:      cfg.Logger,
+		clock:    cfg.Clock,
+		entrance: entrance.New(entrance.Config{
+			MaxOpen: cfg.MaxConnections, MaxPending: cfg.MaxPending, Clock: cfg.Clock, Logger: cfg.Logger,
+		}),
+	}
+	if cfg.TLS != nil {
+		m.tls = ServerTLS(cfg.TLS)
+	}
+	return m
+}
+
+// Close closes the pending connections and the listener of HTTP. It must be called only once.
+func (m *Mux) Close() {
+	close(m.stopping)
+	m.entrance.Close()
+}
+
+// Connections returns the counts of connections.
+func (m *Mux) Connections() *entrance.Entrance { return m.entrance }
+
+// ServerHandshake makes a connection ready for gRPC, or hands it to the HTTP
+// server. The deadline that gRPC has set bounds it.
+func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	c, ok := accepted.(*conn)
+	if !ok {
+		return nil, nil, errNotOurs
+	}
+	secure := c.tls != nil
+	if c.tlsOptional {
+		first := make([]byte, 1)
+		if _, err := io.ReadFull(c, first); err != nil {
+			return nil, nil, err
+		}
+		c.peeked = first
+		secure = first[0] == tlsHandshake
+	}
+	var info credentials.AuthInfo
+	t, isTLS := c.raw.(*tls.Conn) // The listener is a TLS listener.
+	if secure && !isTLS {
+		t = tls.Server(&peekedConn{Conn: c.raw, peeked: c.peeked}, c.tls)
+		c.Conn, c.peeked = t, nil
+	}
+	if t != nil {
+		if err := t.HandshakeContext(context.WithValue(context.Background(), connKey{}, c)); err != nil {
+			m.handshakeFailed(c, err)
+			return nil, nil, err
+		}
+		info = credentials.TLSInfo{
+			State:          t.ConnectionState(),
+			CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+		}
+	}
+	if c.offersBoth && m.onlyGRPC {
+		m.mixed.Store(t, c)
+		return nil, nil, m.passToHTTP(c, t) // net/http speaks HTTP/2 only on a bare tls.Conn.
+	}
+
+	isGRPC, err := c.sniff()
+	if err != nil {
+		return nil, nil, err
+	}
+	if isGRPC {
+		return c, info, nil
+	}
+	var hc net.Conn = &httpConn{peekedConn{Conn: c.Conn, peeked: c.peeked}, c}
+	if t != nil {
+		hc = &secureHTTPConn{hc, t}
+	}
+	return nil, nil, m.passToHTTP(c, hc)
+}
+
+// passToHTTP gives c to the HTTP server, wrapped in as. It returns the error that ends gRPC's handshake.
+func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
+	c.passedToHTTP = true
+	c.guest.Settle()
+	_ = c.Conn.SetDeadline(time.Time{}) // The HTTP server notices a closed connection.
+	select {
+	case m.http <- as:
+		return credentials.ErrConnDispatched
+	case <-m.stopping:
+		return io.EOF
+	}
+}
+
+// ConnState frees the place of a mixed connection that the HTTP server has closed.
+func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
+	if state != http.StateClosed {
+		return
+	}
+	if mixed, ok := m.mixed.LoadAndDelete(c); ok {
+		mixed.(*conn).guest.Leave()
+	}
+}
+
+// handshakeFailed says who could not come in, and why: the client itself is told
+// little more than that.
+func (m *Mux) handshakeFailed(c net.Conn, err error) {
+	if errors.Is(err, io.EOF) {
+		return // It went away, as probes of the port do.
+	}
+	if skipped, ok := m.failed.Allow(m.clock.Now()); ok {
+		m.log.Warn("a client's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
+			slog.Any("error", err), slog.Int("suppressed", skipped))
+	}
+}
+
+// ClientHandshake is not for a door.
+func (m *Mux) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return nil, nil, errNoClient
+}
+
+// Info names the protocol.
+func (m *Mux) Info() credentials.ProtocolInfo {
+	if m.tls == nil {
+		return credentials.ProtocolInfo{SecurityProtocol: "insecure"}
+	}
+	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
+}
+
+// Clone returns the door itself: there is one.
+func (m *Mux) Clone() credentials.TransportCredentials { return m }
+
+// OverrideServerName does nothing, as for any server.
+func (m *Mux) OverrideServerName(string) error { return nil }

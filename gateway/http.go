@@ -1,0 +1,165 @@
+package gateway
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
+
+	"github.com/pebbledash/pebbledash/gateway/health"
+	"github.com/pebbledash/pebbledash/gateway/httpaccess"
+	"github.com/pebbledash/pebbledash/gateway/jsonapi"
+	"github.com/pebbledash/pebbledash/gateway/pages"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// initHTTP builds the two HTTP servers. The client ports have what etcd's have. The metrics listeners
+// have no JSON API, but more checks behind /readyz, and the pages of a Kubernetes component.
+func (s *Server) initHTTP() {
+	cfg := &s.cfg
+	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
+	checker := health.New(probeTarget{s}, cfg.Registerer, s.log)
+	etcd := pages.Etcd{
+		ServerVersion: cfg.ServerVersion, ClusterVersion: cfg.ClusterVersion, StorageVersion: cfg.StorageVersion,
+		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{})),
+		Status:    s.store.Status,
+		Profiling: cfg.Profiling,
+	}
+
+	s.clientPages = pages.NewMux(etcd)
+	checker.Install(s.clientPages)
+	if !cfg.DisableJSON {
+		s.clientPages.Handle(jsonapi.Path, jsonapi.New(s.lifetime, jsonapi.Config{
+			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.log,
+		}))
+	}
+	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))
+	s.http.ConnState = s.mux.ConnState
+	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
+
+	s.opsPages = pages.NewMux(etcd)
+	checker.Install(s.opsPages, s.storeChecks()...)
+	checker.InstallHealthz(s.opsPages)
+	if cfg.Admission != nil {
+		s.opsPages.Handle("/debug/flowcontrol/", cfg.Admission.Handler())
+	}
+	s.ops = pages.NewServer(s.opsPages)
+	connections := entrance.LimitHTTP(s.ops)
+	promauto.With(cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_gateway_metrics_connections", Help: "Open connections of --listen-metrics-urls.",
+	}, func() float64 { return float64(connections.Open()) })
+}
+
+// Ops returns the pages of the metrics listeners. Pages may be added until ServeOps is called.
+func (s *Server) Ops() *pages.Mux { return s.opsPages }
+
+// CheckHost reports whether a request has TLS or a host of Config.HostWhitelist. If not, it answers
+// the request.
+func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
+	return s.access.CheckHost(w, r)
+}
+
+const grpcContentType = "application/grpc"
+
+// serveHTTP serves the HTTP requests of the client ports.
+func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	if s.cfg.Transport == TransportGRPCGo && r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), grpcContentType) {
+		s.serveGRPCOverHTTP(w, r)
+		return
+	}
+	jsonapi.ResolveAlias(r)
+	if !s.access.CheckHost(w, r) {
+		return
+	}
+	if s.ignoresCommonName(r) {
+		http.Error(w, "CommonName of client sending a request against gateway will be ignored and not used as expected", http.StatusBadRequest)
+		return
+	}
+	if s.access.CheckOrigin(w, r) {
+		s.clientPages.ServeHTTP(w, r)
+	}
+}
+
+// serveGRPCOverHTTP serves a gRPC call on a connection that connmux has given to net/http.
+func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
+	// grpc-go calls no tap on this path.
+	md := metadata.MD{}
+	for name, values := range r.Header {
+		md.Set(name, values...)
+	}
+	if _, err := s.tap(r.Context(), &tap.Info{FullMethodName: r.URL.Path, Header: md}); err != nil {
+		w.Header().Set("Content-Type", grpcContentType)
+		w.Header().Set("Grpc-Status", strconv.Itoa(int(status.Code(err))))
+		w.Header().Set("Grpc-Message", status.Convert(err).Message())
+		return
+	}
+	s.inner.ServeHTTP(w, r) // Not s.grpc: GracefulStop cannot drain such a call.
+}
+
+// ignoresCommonName reports whether a JSON request has a certificate that would identify a user over
+// gRPC. The JSON API ignores certificates.
+func (s *Server) ignoresCommonName(r *http.Request) bool {
+	if r.TLS == nil || !s.cfg.CommonNames || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.users.Current().Enabled() {
+		return false
+	}
+	return slices.ContainsFunc(r.TLS.VerifiedChains, func(chain []*x509.Certificate) bool {
+		return len(chain) > 0 && chain[0].Subject.CommonName != ""
+	})
+}
+
+// storeChecks returns the store's own readiness checks, if it has any.
+func (s *Server) storeChecks() (checks []health.Check) {
+	if checker, ok := s.store.(interface{ Checks() []member.Check }); ok {
+		for _, c := range checker.Checks() {
+			checks = append(checks, health.Check{Name: c.Name, Run: c.Run})
+		}
+	}
+	return checks
+}
+
+// healthKey is the key that probes read. It need not exist.
+var healthKey = []byte("health")
+
+// probeTarget implements health.Member.
+type probeTarget struct{ *Server }
+
+func (p probeTarget) Alive() error    { return toGRPC(p.store.Alive(healthKey)) }
+func (p probeTarget) HasLeader() bool { return p.headers.raft.Leader() != 0 }
+func (p probeTarget) IsLearner() bool { return p.store.Status().IsLearner }
+
+func (p probeTarget) Alarms() (names []string) {
+	for _, a := range p.alarms.now.Load().members() {
+		names = append(names, a.Alarm.String())
+	}
+	return names
+}
+
+func (p probeTarget) Read(ctx context.Context, serializable bool) error {
+	if p.lifetime.Err() != nil {
+		return errors.New("the member is stopping")
+	}
+	if p.cfg.Serving != nil {
+		select {
+		case <-p.cfg.Serving:
+		default:
+			return errors.New("the member does not serve clients yet")
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.RequestTimeout)
+	defer cancel()
+	_, err := p.store.Read(ctx, &evaluate.Range{Key: healthKey, Limit: 1, KeysOnly: true}, serializable, member.TableVersion{})
+	return toGRPC(err)
+}

@@ -1,0 +1,137 @@
+package httpaccess
+
+import (
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
+)
+
+// wildcard stands for all origins, or all hosts.
+const wildcard = "*"
+
+// Config configures a Policy.
+type Config struct {
+	// Origins and Hosts are the allowed ones. An empty list, or "*", allows all.
+	Origins, Hosts []string
+
+	Logger *slog.Logger
+	Clock  clock.Clock
+}
+
+// A Policy allows requests by their origin and host.
+type Policy struct {
+	origins, hosts []string
+	// protection refuses changes that a page of another origin requests; it is nil if all origins are
+	// allowed. CORS is not enough: a browser sends a form without a preflight, and only hides the response.
+	protection *http.CrossOriginProtection
+
+	log                          *slog.Logger
+	clock                        clock.Clock
+	refusedHosts, refusedOrigins throttle.Throttle
+}
+
+// New returns a Policy. It logs invalid origins.
+func New(cfg Config) *Policy {
+	p := &Policy{hosts: cfg.Hosts, log: cfg.Logger, clock: cfg.Clock}
+	for _, o := range cfg.Origins {
+		p.origins = append(p.origins, withoutPort(o))
+	}
+	if p.AllowsOrigin(wildcard) {
+		return p
+	}
+	p.protection = http.NewCrossOriginProtection()
+	for _, o := range p.origins {
+		if err := p.protection.AddTrustedOrigin(o); err != nil {
+			p.log.Warn("--cors names an invalid origin", slog.String("origin", o), slog.Any("error", err))
+		}
+	}
+	return p
+}
+
+// withoutPort returns an origin as browsers write it: without the default port of its scheme.
+func withoutPort(origin string) string {
+	if host, ok := strings.CutSuffix(origin, ":80"); ok && strings.HasPrefix(host, "http://") {
+		return host
+	}
+	if host, ok := strings.CutSuffix(origin, ":443"); ok && strings.HasPrefix(host, "https://") {
+		return host
+	}
+	return origin
+}
+
+func allowed(list []string, one string) bool {
+	return len(list) == 0 || slices.Contains(list, wildcard) || slices.Contains(list, one)
+}
+
+// AllowsOrigin reports whether web pages of an origin may send requests.
+func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, withoutPort(origin)) }
+
+// CheckOrigin sets the CORS headers, and reports whether the request is to be served. If not, it has
+// refused the request or answered a preflight.
+func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
+	origin := r.Header.Get("Origin")
+	if p.AllowsOrigin(wildcard) {
+		origin = wildcard
+	}
+	if p.AllowsOrigin(origin) {
+		h := w.Header()
+		h.Add("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE")
+		h.Add("Access-Control-Allow-Origin", origin)
+		h.Add("Access-Control-Allow-Headers", "accept, content-type, authorization")
+	} else if p.protection.Check(r) != nil {
+		p.refuseOrigin(w, origin)
+		return false
+	}
+	if r.Method == http.MethodOptions {
+		w.WriteHeader(http.StatusOK)
+		return false
+	}
+	return true
+}
+
+// CheckHost reports whether a request has TLS or an allowed host. If not, it refuses the request.
+func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
+	if host := hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
+		p.refuseHost(w, host)
+		return false
+	}
+	return true
+}
+
+// HasForeignOrigin reports whether a request names an origin other than its own host.
+func HasForeignOrigin(r *http.Request) bool {
+	origin := r.Header.Get("Origin")
+	_, host, ok := strings.Cut(origin, "://")
+	return origin != "" && (!ok || host != r.Host)
+}
+
+func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
+	if skipped, ok := p.refusedHosts.Allow(p.clock.Now()); ok {
+		p.log.Warn("refused an HTTP request for a host that --host-whitelist does not name",
+			slog.String("host", host), slog.Int("suppressed", skipped))
+	}
+	http.Error(w, "pebbledash: without TLS the server does not accept this host name; --host-whitelist names the accepted ones",
+		http.StatusMisdirectedRequest)
+}
+
+func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
+	if skipped, ok := p.refusedOrigins.Allow(p.clock.Now()); ok {
+		p.log.Warn("refused a request from a web page whose origin --cors does not name",
+			slog.String("origin", origin), slog.Int("suppressed", skipped))
+	}
+	http.Error(w, "pebbledash: web pages of this origin may not use the server; --cors names the accepted origins", http.StatusForbidden)
+}
+
+// hostname returns the host of a request, without the port.
+func hostname(r *http.Request) string {
+	host, _, err := net.SplitHostPort(r.Host)
+	if err != nil {
+		return r.Host
+	}
+	return host
+}

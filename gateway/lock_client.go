@@ -1,0 +1,115 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// callAs returns a client of this server that acts for the caller of ctx, until end is called. The client
+// outlives ctx, so that it can clean up after a cancelled call. bound ends with ctx, or when the server stops.
+func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, end func(), err error) {
+	conn, err := s.loopback.Trusted()
+	if err != nil {
+		return nil, nil, nil, rpctypes.ErrGRPCStopped
+	}
+	ctx, release := s.loopback.ActFor(ctx)
+	bound, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(s.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
+	client = clientv3.NewCtxClient(context.WithoutCancel(ctx))
+	client.KV = firmKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
+	client.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(conn), client, time.Second)
+	client.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(conn), client)
+	end = func() {
+		stop()
+		cancel(nil)
+		_ = client.Close() // It only reports that its context has ended.
+		release()
+	}
+	return client, bound, end, nil
+}
+
+// firmKV sees transactions through, also if the caller has left: it is a transaction
+// that takes a place in a queue, and who doesn't know whether it has one can't give it
+// up. The server bounds how long it takes.
+type firmKV struct{ clientv3.KV }
+
+// Txn implements clientv3.KV.
+func (kv firmKV) Txn(ctx context.Context) clientv3.Txn {
+	return &firmTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
+}
+
+// maxPlaceTries bounds how often a place in a queue is asked for.
+const maxPlaceTries = 3
+
+// firmTxn asks again for a place in a queue if the leader was lost meanwhile: a caller that has its place
+// already is told so, and keeps it.
+type firmTxn struct {
+	clientv3.Txn
+	takesPlace bool
+}
+
+// If implements clientv3.Txn. Only a transaction that takes a place requires that a key is not there.
+func (t *firmTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
+	if len(cs) == 1 {
+		c := cs[0].GetCompare()
+		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
+		t.takesPlace = ok && created.CreateRevision == 0 && c.Result == pb.Compare_EQUAL
+	}
+	t.Txn = t.Txn.If(cs...)
+	return t
+}
+
+// Then implements clientv3.Txn.
+func (t *firmTxn) Then(ops ...clientv3.Op) clientv3.Txn {
+	t.Txn = t.Txn.Then(ops...)
+	return t
+}
+
+// Else implements clientv3.Txn.
+func (t *firmTxn) Else(ops ...clientv3.Op) clientv3.Txn {
+	t.Txn = t.Txn.Else(ops...)
+	return t
+}
+
+// Commit implements clientv3.Txn.
+func (t *firmTxn) Commit() (*clientv3.TxnResponse, error) {
+	for try := 1; ; try++ {
+		r, err := t.Txn.Commit()
+		if !t.takesPlace || try == maxPlaceTries || !errors.Is(err, rpctypes.ErrLeaderChanged) {
+			return r, err
+		}
+	}
+}
+
+// asCaller does a call by calls in the name of its caller (callAs).
+func asCaller[R any](
+	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
+) (*R, error) {
+	client, ctx, end, err := s.callAs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer end()
+	r, err := do(ctx, client)
+	return r, because(ctx, err)
+}
+
+// because translates the error of a call that callAs served. etcd's client strips the gRPC status from
+// errors, which makes them Unknown. Temporary errors get their code back, so that clients retry.
+func because(bound context.Context, err error) error {
+	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is our own.
+		return rpctypes.ErrGRPCStopped
+	}
+	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok &&
+		(e.Code() == codes.Unavailable || e.Code() == codes.DeadlineExceeded || e.Code() == codes.ResourceExhausted) {
+		return status.Error(e.Code(), e.Error())
+	}
+	return err
+}

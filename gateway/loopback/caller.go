@@ -1,0 +1,68 @@
+package loopback
+
+import (
+	"context"
+	"net"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+)
+
+const (
+	// callerKey is the metadata that names the caller for whom a trusted call acts.
+	callerKey = "pebbledash-caller"
+	// forwardedFor is the metadata to which grpc-gateway appends the address of its client.
+	forwardedFor = "x-forwarded-for"
+)
+
+// forwarded is the metadata that ActFor passes on: the token and the client's version.
+var forwarded = []string{
+	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
+}
+
+// ActFor returns a context for calls on the trusted connection. They have the token, certificate and
+// address of the caller of ctx, until release is called.
+func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, release func()) {
+	md := metadata.MD{}
+	for _, key := range forwarded {
+		md.Set(key, metadata.ValueFromIncomingContext(ctx, key)...)
+	}
+	release = func() {}
+	if p, ok := peer.FromContext(ctx); ok {
+		id := strconv.FormatUint(l.lastCaller.Add(1), 10)
+		l.callers.Store(id, p)
+		release = func() { l.callers.Delete(id) }
+		md.Set(callerKey, id)
+	}
+	return metadata.NewOutgoingContext(ctx, md), release
+}
+
+// RestorePeer gives an incoming call over a Loopback the peer of its original caller. An untrusted call
+// gets only the address, by which admission tells clients apart. Other calls are left as they are.
+func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.Context {
+	ids, addresses := header[callerKey], header[forwardedFor]
+	if len(ids) == 0 && len(addresses) == 0 {
+		return ctx
+	}
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return ctx
+	}
+	info, ok := p.AuthInfo.(authInfo)
+	switch {
+	case !ok:
+	case !info.trusted && len(addresses) > 0:
+		// The client has written all addresses but the last.
+		list := addresses[len(addresses)-1]
+		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
+		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})
+	case info.trusted && len(ids) > 0:
+		if caller, ok := l.callers.Load(ids[0]); ok {
+			return peer.NewContext(ctx, caller.(*peer.Peer))
+		}
+	}
+	return ctx
+}

@@ -1,0 +1,143 @@
+package loopback
+
+import (
+	"context"
+	"errors"
+	"math"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/test/bufconn"
+)
+
+const (
+	// bufferBytes is how much a connection holds in one direction.
+	bufferBytes = 64 << 10
+	// idleTimeout is how long an unused connection stays open.
+	idleTimeout = 5 * time.Minute
+)
+
+// ErrClosed is returned for a connection after Shutdown.
+var ErrClosed = errors.New("gateway: the server has stopped")
+
+// A Loopback has two connections from a server to itself, a trusted and an untrusted one.
+type Loopback struct {
+	serve   func(net.Listener)
+	options []grpc.DialOption
+
+	// callers maps the value of callerKey to the caller's *peer.Peer, while its call lasts.
+	callers    sync.Map
+	lastCaller atomic.Uint64
+
+	// mu guards the fields below. No other lock is taken while it is held.
+	mu sync.Mutex
+	// conns has the connections that were made, by whether they are trusted.
+	conns  map[bool]*grpc.ClientConn
+	closed bool
+}
+
+// New returns a Loopback. For each connection it calls serve, which must start a goroutine that
+// serves the listener with Credentials.
+func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
+	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
+}
+
+// Trusted returns the connection for calls whose metadata the server has written itself.
+func (l *Loopback) Trusted() (*grpc.ClientConn, error) { return l.dial(true) }
+
+// Untrusted returns the connection for calls whose metadata comes from a client.
+func (l *Loopback) Untrusted() (*grpc.ClientConn, error) { return l.dial(false) }
+
+func (l *Loopback) dial(trusted bool) (*grpc.ClientConn, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return nil, ErrClosed
+	}
+	if cc := l.conns[trusted]; cc != nil {
+		return cc, nil
+	}
+	pipe := bufconn.Listen(bufferBytes)
+	cc, err := grpc.NewClient("passthrough:///loopback", append([]grpc.DialOption{
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return pipe.DialContext(ctx) }),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32), grpc.MaxCallSendMsgSize(math.MaxInt32)),
+		grpc.WithIdleTimeout(idleTimeout),
+	}, l.options...)...)
+	if err != nil {
+		return nil, err
+	}
+	l.conns[trusted] = cc
+	l.serve(&listener{pipe, trusted})
+	return cc, nil
+}
+
+// Shutdown makes Trusted and Untrusted fail. Calls on existing connections go on.
+func (l *Loopback) Shutdown() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+}
+
+// Close closes the connections.
+// REQUIRES: Shutdown was called.
+func (l *Loopback) Close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, cc := range l.conns {
+		_ = cc.Close()
+	}
+	clear(l.conns)
+}
+
+type listener struct {
+	*bufconn.Listener
+	trusted bool
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &serverConn{c, l.trusted}, nil
+}
+
+type serverConn struct {
+	net.Conn
+	trusted bool
+}
+
+// authInfo marks the peer of a call over a Loopback.
+type authInfo struct {
+	credentials.CommonAuthInfo
+	trusted bool
+}
+
+// AuthType implements credentials.AuthInfo.
+func (authInfo) AuthType() string { return "loopback" }
+
+// Credentials returns the transport credentials for the server of a Loopback. They accept no other
+// connections.
+func Credentials() credentials.TransportCredentials {
+	return serverCredentials{insecure.NewCredentials()}
+}
+
+type serverCredentials struct {
+	credentials.TransportCredentials
+}
+
+func (c serverCredentials) Clone() credentials.TransportCredentials { return c }
+
+func (serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	own, ok := c.(*serverConn)
+	if !ok {
+		return nil, nil, errors.New("loopback: the connection is not from a Loopback")
+	}
+	return c, authInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, own.trusted}, nil
+}

@@ -1,0 +1,64 @@
+package pages
+
+import (
+	"io"
+	"log"
+	"net/http"
+	"slices"
+	"time"
+)
+
+const (
+	headerTimeout  = 30 * time.Second
+	idleTimeout    = 2 * time.Minute
+	maxHeaderBytes = 64 << 10
+)
+
+// A Mux has the pages of one kind of listener.
+type Mux struct {
+	mux   *http.ServeMux
+	paths []string
+}
+
+// NewMux returns a Mux with etcd's pages.
+func NewMux(etcd Etcd) *Mux {
+	m := &Mux{mux: http.NewServeMux()}
+	etcd.install(m)
+	return m
+}
+
+// Handle adds a page, or all pages below a path that ends with a slash.
+// REQUIRES: the Mux serves no requests yet.
+func (m *Mux) Handle(path string, handler http.Handler) {
+	m.mux.Handle(path, handler)
+	m.paths = append(m.paths, path)
+}
+
+// Paths returns the paths of all pages.
+func (m *Mux) Paths() []string { return slices.Clone(m.paths) }
+
+// ServeHTTP implements http.Handler.
+func (m *Mux) ServeHTTP(w http.ResponseWriter, r *http.Request) { m.mux.ServeHTTP(w, r) }
+
+// GetOnly returns a handler that refuses all methods but GET.
+func GetOnly(serve http.HandlerFunc) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet {
+			w.Header().Set("Allow", http.MethodGet)
+			http.Error(w, "Method Not Allowed", http.StatusMethodNotAllowed)
+			return
+		}
+		serve(w, r)
+	})
+}
+
+// NewServer returns an HTTP server with limits on headers and idle connections.
+func NewServer(handler http.Handler) *http.Server {
+	return &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: headerTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		ErrorLog:          log.New(io.Discard, "", 0), // It would log the mistakes of clients.
+	}
+}

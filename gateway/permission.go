@@ -1,0 +1,71 @@
+package gateway
+
+import (
+	"context"
+	"net/http"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// These functions call gateway/users and translate its errors to gRPC.
+
+func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Authority {
+	mint := cfg.Tokens
+	if mint == nil {
+		mint, _ = auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock}) // This specification is valid.
+	}
+	return users.New(users.Config{
+		Store: store, Tokens: mint(store.Status().MemberID, store), CommonNames: cfg.CommonNames,
+		BcryptCost: cfg.BcryptCost, Stopping: stopping, Logger: cfg.Logger, Clock: cfg.Clock,
+	})
+}
+
+// permitted checks a call against the users that this member has applied.
+func (s *Server) permitted(ctx context.Context, may users.Rule) error {
+	return toGRPC(s.users.Check(ctx, may))
+}
+
+// doAs runs a change, if the rule permits it.
+func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
+	err = s.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
+		res, err = s.do(ctx, op, checked)
+		return err
+	})
+	return res, toGRPC(err)
+}
+
+// read runs a range or a read-only transaction, if the rule permits it.
+func (s *Server) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
+	by, err := s.users.Identify(ctx)
+	if err == nil {
+		err = s.users.Read(ctx, by, serializable, may, func(checked member.TableVersion) (err error) {
+			res, err = s.store.Read(ctx, op, serializable, checked)
+			return err
+		})
+	}
+	return res, toGRPC(err)
+}
+
+// Caller is the sender of a request.
+type Caller = users.Caller
+
+// Caller identifies the sender of an HTTP request. The error is a gRPC status.
+func (s *Server) Caller(r *http.Request) (Caller, error) {
+	by, err := s.users.IdentifyHTTP(r, s.logIn)
+	return by, toGRPC(err)
+}
+
+// logIn calls Authenticate over the loopback, so that admission and metrics apply.
+func (s *Server) logIn(ctx context.Context, name, password string) (string, error) {
+	conn, err := s.loopback.Trusted()
+	if err != nil {
+		return "", err
+	}
+	resp, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})
+	return resp.GetToken(), err
+}

@@ -1,0 +1,186 @@
+package users
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// Store is the part of *member.Member that an Authority uses.
+type Store interface {
+	Records(table string) (version int64, rows map[string][]byte, err error)
+	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
+	ReadIndex(ctx context.Context) (revision int64, err error)
+	LeaseKeys(id int64) ([][]byte, error)
+}
+
+// Config configures an Authority.
+type Config struct {
+	Store  Store
+	Tokens auth.Tokens
+	// CommonNames makes the common name of a client's certificate its user name, if it sends no token.
+	CommonNames bool
+	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
+	BcryptCost int
+	// Stopping is closed when the server begins to stop.
+	Stopping <-chan struct{}
+
+	Logger *slog.Logger
+	Clock  clock.Clock
+}
+
+// An Authority caches the users and roles of a store, and checks requests against them.
+type Authority struct {
+	cfg    Config
+	logins logins
+
+	// state is nil if the table has changed since it was read. changes counts these changes.
+	state   atomic.Pointer[auth.State]
+	changes atomic.Uint64
+	// mu is held while the table is read. It is taken before the store's locks.
+	mu sync.Mutex
+}
+
+// New returns an Authority. It reads the store at the first request.
+func New(cfg Config) *Authority {
+	cfg.BcryptCost = bcryptCost(cfg.BcryptCost, cfg.Logger)
+	return &Authority{cfg: cfg}
+}
+
+// Invalidate drops the cached users and roles. It must be called after each change of auth.Table.
+func (a *Authority) Invalidate() {
+	a.changes.Add(1)
+	a.state.Store(nil)
+}
+
+// Current returns the users and roles that this member has applied.
+func (a *Authority) Current() *auth.State {
+	if st := a.state.Load(); st != nil {
+		return st
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for {
+		before := a.changes.Load()
+		version, rows, err := a.cfg.Store.Records(auth.Table)
+		st := a.load(version, rows, err)
+		if err == nil {
+			a.state.Store(st)
+		}
+		if a.changes.Load() == before {
+			return st
+		}
+		a.state.Store(nil) // The read may have missed a concurrent change.
+	}
+}
+
+// latest is Current with every change that was acknowledged before the call.
+func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
+	version, rows, err := a.cfg.Store.RecordsNow(ctx, auth.Table)
+	if err != nil {
+		return nil, err
+	}
+	if st := a.state.Load(); st != nil && st.Version() == version {
+		return st, nil
+	}
+	return a.load(version, rows, nil), nil
+}
+
+// load decodes the table. After an error it returns a state that permits nothing.
+func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
+	st, bad := auth.Load(version, rows)
+	if err = errors.Join(err, bad); err != nil {
+		a.cfg.Logger.Error("cannot read users and roles, refusing requests", slog.Any("error", err))
+		return auth.Closed(version)
+	}
+	return st
+}
+
+// Check applies a rule with the users that this member has applied. That is enough for requests that
+// show only this member's data, and for those that etcd does not check again either.
+func (a *Authority) Check(ctx context.Context, may Rule) error {
+	by, err := a.Identify(ctx)
+	if err != nil {
+		return err
+	}
+	return may(by)
+}
+
+// Write calls write if the rule permits it. write passes checked to the store. If it then returns
+// evaluate.ErrRecordsChanged, Write repeats both steps with the latest users.
+func (a *Authority) Write(ctx context.Context, by Caller, may Rule, write func(checked member.TableVersion) error) error {
+	return a.run(ctx, by, false, may, write)
+}
+
+// Read is Write for a read. read may return evaluate.ErrRecordsChanged only if it has sent nothing to
+// the client.
+func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, read func(checked member.TableVersion) error) error {
+	return a.run(ctx, by, serializable, func(by Caller) error {
+		err := may(by)
+		if err == nil && by.Identity.Revision > by.State.Revision() {
+			err = auth.ErrAuthOldRevision // The token is from another cluster. As in etcd, it may still write.
+		}
+		return err
+	}, read)
+}
+
+// run implements Write and Read. Unless final is set, a refusal is checked once more with the latest
+// users, because this member may not have applied the permission yet.
+func (a *Authority) run(ctx context.Context, by Caller, final bool, may Rule, do func(checked member.TableVersion) error) error {
+	for ; ; final = true {
+		var err error
+		if by.State.Enabled() {
+			err = may(by)
+		}
+		if err == nil {
+			if err = do(by.TableVersion()); !errors.Is(err, evaluate.ErrRecordsChanged) {
+				return err
+			}
+		} else if final {
+			return err
+		}
+		if by, err = a.IdentifyLatest(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// Change changes users or roles for an administrator. change returns the writes, and is called again
+// after a concurrent change.
+func (a *Authority) Change(ctx context.Context, change func(*auth.State) ([]auth.Write, error)) error {
+	for {
+		by, err := a.IdentifyLatest(ctx)
+		if err == nil {
+			err = Admin(by)
+		}
+		if err != nil {
+			return err
+		}
+		writes, err := change(by.State)
+		if err != nil || len(writes) == 0 {
+			return err
+		}
+		if err = a.write(ctx, by.State, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
+			return err
+		}
+	}
+}
+
+// write changes the table, if it still has the version of st.
+func (a *Authority) write(ctx context.Context, st *auth.State, writes []auth.Write) error {
+	rows := make([]mvcc.RecordWrite, len(writes))
+	for i, w := range writes {
+		rows[i] = mvcc.RecordWrite(w)
+	}
+	_, err := a.cfg.Store.WriteRecords(ctx, auth.Table, st.Version(), rows)
+	return err
+}

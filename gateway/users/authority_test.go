@@ -1,0 +1,226 @@
+package users
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/crypto/bcrypt"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// fakeStore has one table, and one lease with the key "b". It does not call Invalidate, so its
+// Authority lags until a test does.
+type fakeStore struct {
+	version int64
+	rows    map[string][]byte
+	// waits counts the calls that would wait for other members.
+	waits int
+}
+
+func (f *fakeStore) Records(string) (int64, map[string][]byte, error) {
+	return f.version, maps.Clone(f.rows), nil
+}
+
+func (f *fakeStore) RecordsNow(_ context.Context, table string) (int64, map[string][]byte, error) {
+	f.waits++
+	return f.Records(table)
+}
+
+func (f *fakeStore) WriteRecords(_ context.Context, _ string, version int64, writes []mvcc.RecordWrite) (int64, error) {
+	if version != f.version {
+		return 0, evaluate.ErrRecordsChanged
+	}
+	for _, w := range writes {
+		if f.rows[w.Key] = w.Value; w.Value == nil {
+			delete(f.rows, w.Key)
+		}
+	}
+	f.version++
+	return f.version, nil
+}
+
+func (f *fakeStore) ReadIndex(context.Context) (int64, error) {
+	f.waits++
+	return 1, nil
+}
+
+func (*fakeStore) LeaseKeys(int64) ([][]byte, error) { return [][]byte{[]byte("b")}, nil }
+func (*fakeStore) TimeOf(uint64) (time.Time, bool)   { return clock.Real{}.Now(), true }
+func (*fakeStore) TokenKeys(uint64) [][]byte         { return [][]byte{[]byte("key")} }
+func (*fakeStore) HaveTokenKeys() bool               { return true }
+
+func newAuthority(t *testing.T) (*Authority, *fakeStore) {
+	t.Helper()
+	mint, err := auth.NewMint(auth.TokenConfig{Spec: "simple", Clock: clock.Real{}})
+	require.NoError(t, err)
+	store := &fakeStore{rows: map[string][]byte{}}
+	return New(Config{
+		Store: store, Tokens: mint(1, store), BcryptCost: bcrypt.MinCost, Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
+	}), store
+}
+
+type change = func(*auth.State) ([]auth.Write, error)
+
+// apply changes the store, and does not tell the Authority.
+func apply(t *testing.T, a *Authority, changes ...change) {
+	t.Helper()
+	for _, change := range changes {
+		st, err := a.latest(t.Context())
+		require.NoError(t, err)
+		writes, err := change(st)
+		require.NoError(t, err)
+		require.NoError(t, a.write(t.Context(), st, writes))
+	}
+}
+
+func grant(key string) change {
+	return func(st *auth.State) ([]auth.Write, error) {
+		return st.GrantPermission("role", &auth.Permission{Type: auth.ReadWrite, Key: []byte(key)})
+	}
+}
+
+// enable adds root and alice, who may read and write "a", and turns authentication on.
+func enable(t *testing.T, a *Authority) {
+	t.Helper()
+	hash, err := a.HashPassword(t.Context(), "password")
+	require.NoError(t, err)
+	apply(t, a,
+		func(st *auth.State) ([]auth.Write, error) { return st.AddUser(auth.Root, hash, false) },
+		func(st *auth.State) ([]auth.Write, error) { return st.GrantRole(auth.Root, auth.Root) },
+		func(st *auth.State) ([]auth.Write, error) { return st.AddUser("alice", hash, false) },
+		func(st *auth.State) ([]auth.Write, error) { return st.AddRole("role") },
+		grant("a"),
+		func(st *auth.State) ([]auth.Write, error) { return st.GrantRole("alice", "role") },
+		func(st *auth.State) ([]auth.Write, error) { return st.Enable(NewSecret()) },
+	)
+	a.Invalidate()
+	require.True(t, a.Current().Enabled())
+}
+
+func withToken(ctx context.Context, token string) context.Context {
+	return metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.TokenFieldNameGRPC, token))
+}
+
+func logIn(t *testing.T, a *Authority, name string) context.Context {
+	t.Helper()
+	token, err := a.Authenticate(t.Context(), name, "password")
+	require.NoError(t, err)
+	return withToken(t.Context(), token)
+}
+
+// While authentication is off, Identify allocates nothing and ignores the metadata.
+func TestAuthWhenOff(t *testing.T) {
+	a, _ := newAuthority(t)
+	a.Current()
+	ctx := withToken(t.Context(), "x")
+	require.Zero(t, testing.AllocsPerRun(100, func() {
+		if by, err := a.Identify(ctx); err != nil || by.State.Enabled() || by.TableVersion().Version != 0 {
+			t.Error("the token was checked")
+		}
+	}))
+}
+
+// A member that lags accepts a token for a password that it has not applied yet.
+func TestTokenFromElsewhere(t *testing.T) {
+	a, _ := newAuthority(t)
+	enable(t, a)
+	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.ChangePassword("alice", nil) })
+	latest, err := a.latest(t.Context())
+	require.NoError(t, err)
+	token, err := a.cfg.Tokens.Issue(latest, "alice")
+	require.NoError(t, err)
+
+	ctx := withToken(t.Context(), token)
+	_, err = a.TryIdentify(ctx)
+	require.ErrorIs(t, err, auth.ErrInvalidAuthToken)
+	by, err := a.Identify(ctx)
+	require.NoError(t, err)
+	require.Equal(t, "alice", by.User())
+}
+
+// On a member that lags, a new permission works and a revoked one does not.
+func TestWriteUsesTheLatestUsers(t *testing.T) {
+	a, store := newAuthority(t)
+	enable(t, a)
+	ctx := logIn(t, a, "alice")
+	put := func(key string) error {
+		by, err := a.Identify(ctx)
+		require.NoError(t, err)
+		may := func(by Caller) error { return a.CheckRequest(ctx, by, &pb.PutRequest{Key: []byte(key)}) }
+		return a.Write(ctx, by, may, func(checked member.TableVersion) error {
+			if checked.Version < store.version {
+				return evaluate.ErrRecordsChanged
+			}
+			return nil
+		})
+	}
+	require.NoError(t, put("a"))
+	require.ErrorIs(t, put("b"), auth.ErrPermissionDenied)
+	apply(t, a, grant("b"), func(st *auth.State) ([]auth.Write, error) { return st.RevokePermission("role", []byte("a"), nil) })
+	require.NoError(t, put("b"))
+	require.ErrorIs(t, put("a"), auth.ErrPermissionDenied)
+}
+
+// The reader of a connection uses TryIdentify, and must not wait for other members.
+func TestTryIdentifyNeverWaits(t *testing.T) {
+	a, store := newAuthority(t)
+	enable(t, a)
+	alice, root := logIn(t, a, "alice"), logIn(t, a, auth.Root)
+	check := func(ctx context.Context, identify func(context.Context) (Caller, error)) error {
+		by, err := identify(ctx)
+		if err != nil {
+			return err
+		}
+		return a.CheckRequest(ctx, by, &pb.PutRequest{Key: []byte("a"), Lease: 1})
+	}
+	store.waits = 0
+	require.NoError(t, check(root, a.TryIdentify))
+	require.ErrorIs(t, check(alice, a.TryIdentify), errWouldBlock)
+	a.Invalidate()
+	require.ErrorIs(t, check(root, a.TryIdentify), errWouldBlock)
+	require.Zero(t, store.waits)
+	require.ErrorIs(t, check(alice, a.Identify), auth.ErrPermissionDenied, "the lease has the key b")
+	require.Equal(t, 1, store.waits)
+}
+
+func TestPasswordOverHTTPIsComparedOnce(t *testing.T) {
+	a, _ := newAuthority(t)
+	enable(t, a)
+	logins := 0
+	identify := func(password string) (Caller, error) {
+		r := httptest.NewRequest(http.MethodGet, "/", nil)
+		r.SetBasicAuth("alice", password)
+		return a.IdentifyHTTP(r, func(ctx context.Context, name, password string) (string, error) {
+			logins++
+			return a.Authenticate(ctx, name, password)
+		})
+	}
+	for range 3 {
+		by, err := identify("password")
+		require.NoError(t, err)
+		require.True(t, by.MayRead([]byte("a"), nil))
+		require.False(t, by.MayRead([]byte("b"), nil))
+	}
+	require.Equal(t, 1, logins)
+	_, err := identify("guess")
+	require.ErrorIs(t, err, auth.ErrAuthFailed)
+
+	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.ChangePassword("alice", nil) })
+	a.Invalidate()
+	_, err = identify("password")
+	require.Error(t, err, "the cached token outlives its password")
+}

@@ -1,0 +1,125 @@
+package users
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// jsonHeader marks the metadata of a call that arrived as JSON. As in etcd, the certificate of such a
+// call identifies no user, because it may be a proxy's.
+const jsonHeader = "grpcgateway-accept"
+
+// errWouldBlock is returned by TryIdentify, and by checks of its callers, instead of blocking.
+var errWouldBlock = errors.New("users: the check would block")
+
+// A Caller is the sender of a request.
+type Caller struct {
+	// Identity is zero while authentication is off, and for a caller without credentials.
+	Identity auth.Identity
+	// State has the users and roles with which the caller was identified.
+	State *auth.State
+
+	nonblocking bool
+}
+
+// User returns the user name. It is empty while authentication is off.
+func (c Caller) User() string { return c.Identity.User }
+
+// TableVersion returns the version of c.State, for the store to compare.
+func (c Caller) TableVersion() member.TableVersion {
+	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
+}
+
+// Identify returns the caller of a gRPC call. It checks an invalid token again with the latest users,
+// because this member may not have applied the user or the password yet.
+func (a *Authority) Identify(ctx context.Context) (Caller, error) {
+	by, err := a.identify(ctx, a.Current())
+	if err == nil {
+		return by, nil
+	}
+	st, failed := a.latest(ctx)
+	if failed != nil || st.Version() == by.State.Version() {
+		return by, err
+	}
+	return a.identify(ctx, st)
+}
+
+// TryIdentify is Identify without blocking, and checks of its Caller do not block either. They fail
+// instead, so an error is not final: Identify decides.
+func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
+	st := a.state.Load()
+	if st == nil {
+		return Caller{}, errWouldBlock
+	}
+	by, err := a.identify(ctx, st)
+	by.nonblocking = true
+	return by, err
+}
+
+// IdentifyLatest is Identify with every change of users that was acknowledged before the call.
+func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
+	st, err := a.latest(ctx)
+	if err != nil {
+		return Caller{}, err
+	}
+	return a.identify(ctx, st)
+}
+
+// PredatesUsers reports whether the caller was identified before the first change of users and roles,
+// and this member has applied that change since.
+func (a *Authority) PredatesUsers(by Caller) bool {
+	return by.State.Version() == 0 && a.Current().Version() > 0
+}
+
+func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error) {
+	by := Caller{State: st}
+	if !st.Enabled() {
+		return by, nil
+	}
+	tokens := metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC)
+	if len(tokens) == 0 {
+		tokens = metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameSwagger)
+	}
+	if len(tokens) > 0 {
+		var ok bool
+		by.Identity, ok = a.cfg.Tokens.Verify(st, strings.TrimPrefix(tokens[0], "Bearer "))
+		if !ok {
+			return by, auth.ErrInvalidAuthToken
+		}
+		return by, nil
+	}
+	if name, ok := a.commonName(ctx); ok {
+		by.Identity = auth.Identity{User: name, Revision: st.Revision()}
+	}
+	return by, nil
+}
+
+// commonName returns the common name of the client's verified certificate, if it identifies a user.
+func (a *Authority) commonName(ctx context.Context) (string, bool) {
+	if !a.cfg.CommonNames {
+		return "", false
+	}
+	p, ok := peer.FromContext(ctx)
+	if !ok || len(metadata.ValueFromIncomingContext(ctx, jsonHeader)) > 0 {
+		return "", false
+	}
+	info, ok := p.AuthInfo.(credentials.TLSInfo)
+	if !ok {
+		return "", false
+	}
+	for _, chain := range info.State.VerifiedChains {
+		if len(chain) > 0 {
+			return chain[0].Subject.CommonName, true
+		}
+	}
+	return "", false
+}

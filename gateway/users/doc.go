@@ -1,0 +1,19 @@
+// Package users identifies the caller of a request and checks its permissions. It also logs users in,
+// and writes changes of users and roles. storage/auth defines users, roles and tokens; package gateway
+// serves etcd's Auth service with this package, and translates its errors to gRPC.
+//
+// A request is checked against the users and roles that this member has applied, which may be stale.
+// So the request carries the version of their table to the store (member.TableVersion). If a newer
+// version exists, the store refuses the request, and it is checked again ([Authority.Write]).
+//
+// # Invariants
+//
+//  1. A write or linearizable read that begins after a revocation was acknowledged is refused, on every
+//     member. That includes a member that does not know yet that authentication is on.
+//  2. A revocation does not stop a write that was checked before it. As in etcd, it does not end
+//     watches either.
+//  3. If users and roles cannot be read, every request is refused.
+//  4. While authentication is off, a check allocates nothing and reads no metadata.
+//
+// All methods may be called concurrently.
+package users

@@ -1,0 +1,123 @@
+package users
+
+import (
+	"context"
+	"crypto/sha256"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"github.com/pebbledash/pebbledash/storage/auth"
+)
+
+// A LogIn exchanges a password for a token. It calls Authenticate within the limits of gateway/admission.
+type LogIn func(ctx context.Context, name, password string) (token string, err error)
+
+// IdentifyHTTP returns the caller of an HTTP request. It uses a token or a password in the Authorization
+// header, or else the common name of the certificate.
+func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
+	ctx := r.Context()
+	md := metadata.MD{}
+	if name, password, ok := r.BasicAuth(); ok && a.Current().Enabled() {
+		token, err := a.tokenFor(ctx, name, password, logIn)
+		if err != nil {
+			return Caller{}, err
+		}
+		md.Set(rpctypes.TokenFieldNameGRPC, token)
+	} else if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
+		md.Set(rpctypes.TokenFieldNameGRPC, token)
+	}
+	ctx = metadata.NewIncomingContext(ctx, md)
+	if r.TLS != nil {
+		ctx = peer.NewContext(ctx, &peer.Peer{AuthInfo: credentials.TLSInfo{State: *r.TLS}})
+	}
+	by, err := a.Identify(ctx)
+	if err == nil {
+		err = Known(by)
+	}
+	if err == nil && by.State.Enabled() {
+		_, err = by.State.User(by.User()) // A certificate or a JSON Web Token outlives its user.
+	}
+	if err == nil && by.State.Enabled() && by.Identity.Revision < by.State.Revision() {
+		err = auth.ErrAuthOldRevision // Such a token permits nothing, so every list would be empty.
+	}
+	return by, err
+}
+
+// IsKnown reports whether a request comes from a user, or with a verified certificate.
+func (c Caller) IsKnown(r *http.Request) bool {
+	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+}
+
+// MaySeeValues reports whether the response to a request may contain values of keys. The caller must
+// be known, or be on this machine. In that case the host must not be a DNS name, which a foreign web
+// page could have pointed here.
+func (c Caller) MaySeeValues(r *http.Request) bool {
+	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
+}
+
+// isLocal reports whether a request comes from a loopback address.
+func isLocal(r *http.Request) bool {
+	from, err := netip.ParseAddrPort(r.RemoteAddr)
+	return err == nil && from.Addr().Unmap().IsLoopback()
+}
+
+// isAddress reports whether host is an IP address or localhost.
+func isAddress(host string) bool {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
+	return err == nil || strings.EqualFold(host, "localhost")
+}
+
+// tokenFor returns a token for a password. Browsers and kubectl send the password with each request,
+// and comparing it is slow, so tokens are reused while they are valid.
+func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
+	key := sha256.Sum256([]byte(name + "\x00" + password))
+	if token, ok := a.logins.get(key); ok {
+		// A JSON Web Token stays valid after a change of users and roles, but permits nothing.
+		st := a.Current()
+		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
+			return token, nil
+		}
+	}
+	token, err := logIn(ctx, name, password)
+	if err != nil {
+		return "", err
+	}
+	a.logins.put(key, token)
+	return token, nil
+}
+
+// maxLogins bounds the cached tokens. A user whose token was dropped is logged in again.
+const maxLogins = 256
+
+// logins caches tokens by a hash of name and password.
+type logins struct {
+	mu     sync.Mutex
+	tokens map[[sha256.Size]byte]string
+}
+
+func (l *logins) get(key [sha256.Size]byte) (string, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	token, ok := l.tokens[key]
+	return token, ok
+}
+
+func (l *logins) put(key [sha256.Size]byte, token string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.tokens == nil || len(l.tokens) >= maxLogins {
+		l.tokens = map[[sha256.Size]byte]string{}
+	}
+	l.tokens[key] = token
+}

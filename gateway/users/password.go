@@ -1,0 +1,104 @@
+package users
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+)
+
+// maxPassword is bcrypt's limit on the bytes of a password.
+const maxPassword = 72
+
+// bcryptCost returns the cost that passwords are hashed with.
+func bcryptCost(cost int, log *slog.Logger) int {
+	if cost == 0 {
+		return bcrypt.DefaultCost
+	}
+	if cost < bcrypt.MinCost || cost > bcrypt.MaxCost {
+		log.Warn("the bcrypt cost is out of range, using the default",
+			slog.Int("cost", cost), slog.Int("default", bcrypt.DefaultCost))
+		return bcrypt.DefaultCost
+	}
+	return cost
+}
+
+// HashPassword hashes a new password. Hashing is slow on purpose, so it first checks that the caller
+// is an administrator.
+func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, error) {
+	if len(password) > maxPassword {
+		return nil, bcrypt.ErrPasswordTooLong
+	}
+	if err := a.Check(ctx, Admin); err != nil {
+		return nil, err
+	}
+	return bcrypt.GenerateFromPassword([]byte(password), a.cfg.BcryptCost)
+}
+
+// Authenticate checks a password and returns a token. If users or roles change meanwhile, it checks
+// again.
+func (a *Authority) Authenticate(ctx context.Context, name, password string) (token string, err error) {
+	for {
+		st, err := a.latest(ctx)
+		if err != nil {
+			return "", err
+		}
+		hash, err := st.Credentials(name)
+		if err == nil && !a.isPassword(password, hash) {
+			err = auth.ErrAuthFailed
+		}
+		if err != nil {
+			if st.Enabled() {
+				a.cfg.Logger.Warn("authentication failed", slog.String("user", name), slog.Any("error", err))
+			}
+			return "", err
+		}
+		if st.NeedsSecret() {
+			// The users come from a snapshot. A concurrent login may write the secret first.
+			if err := a.write(ctx, st, st.GiveSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
+				return "", err
+			}
+			continue
+		}
+		token, err := a.cfg.Tokens.Issue(st, name)
+		if err != nil {
+			return "", err
+		}
+		after, err := a.latest(ctx)
+		if err != nil {
+			return "", err
+		}
+		if after.Revision() == st.Revision() {
+			return token, nil
+		}
+	}
+}
+
+// isPassword reports whether a password matches a hash. After a mismatch it waits as long again, and
+// keeps its seat (gateway/admission). So wrong guesses use at most half of the CPU that passwords may
+// have. Cancelling the call does not end the wait, or a guesser could skip it.
+func (a *Authority) isPassword(password string, hash []byte) bool {
+	start := a.cfg.Clock.Now()
+	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
+		return true
+	}
+	if took := a.cfg.Clock.Since(start); took > 0 {
+		select {
+		case <-a.cfg.Clock.After(took):
+		case <-a.cfg.Stopping:
+		}
+	}
+	return false
+}
+
+// NewSecret returns a random secret for the cluster's tokens.
+func NewSecret() []byte {
+	secret := make([]byte, 32)
+	_, _ = rand.Read(secret) // It never fails.
+	return secret
+}

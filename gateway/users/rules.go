@@ -1,0 +1,190 @@
+package users
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/storage/auth"
+)
+
+// A request needs permission to read the keys that it returns or compares, and to write the keys that
+// it changes. To attach a key to a lease, it needs permission to write all keys of the lease.
+
+// A Rule returns an error unless it permits the caller's request.
+type Rule func(by Caller) error
+
+// Known permits every identified user.
+func Known(by Caller) error {
+	if by.State.Enabled() && by.Identity.Revision == 0 {
+		return auth.ErrUserEmpty
+	}
+	return nil
+}
+
+// Admin permits administrators.
+func Admin(by Caller) error { return by.State.CheckAdmin(by.Identity) }
+
+// CheckRange checks that the caller may read the keys from key to end, or the one key if end is empty.
+func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.Identity, key, end) }
+
+// MayRead reports whether CheckRange passes.
+func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
+
+// Visible is MayRead for one key, with the signature that member.VersionsRequest needs.
+func (c Caller) Visible(key []byte) (bool, error) { return c.MayRead(key, nil), nil }
+
+// CheckRequest checks a Put, a DeleteRange or a Txn. A transaction needs the permissions for both
+// branches.
+func (a *Authority) CheckRequest(ctx context.Context, by Caller, req any) error {
+	if !by.State.Enabled() {
+		return nil
+	}
+	switch r := req.(type) {
+	case *pb.PutRequest:
+		return a.checkPut(ctx, by, r)
+	case *pb.DeleteRangeRequest:
+		return checkDelete(by, r)
+	default:
+		return a.checkTxn(ctx, by, req.(*pb.TxnRequest))
+	}
+}
+
+func (a *Authority) checkPut(ctx context.Context, by Caller, r *pb.PutRequest) error {
+	if err := by.State.CheckPut(by.Identity, r.Key); err != nil {
+		return err
+	}
+	if r.Lease != 0 {
+		if err := a.CheckLease(ctx, by, r.Lease); err != nil {
+			return err
+		}
+	}
+	if r.PrevKv {
+		return by.CheckRange(r.Key, nil)
+	}
+	return nil
+}
+
+func checkDelete(by Caller, r *pb.DeleteRangeRequest) error {
+	if err := by.State.CheckDelete(by.Identity, r.Key, r.RangeEnd); err != nil {
+		return err
+	}
+	if r.PrevKv {
+		return by.CheckRange(r.Key, r.RangeEnd)
+	}
+	return nil
+}
+
+func (a *Authority) checkTxn(ctx context.Context, by Caller, r *pb.TxnRequest) error {
+	for _, c := range r.GetCompare() {
+		if err := by.CheckRange(c.Key, c.RangeEnd); err != nil {
+			return err
+		}
+	}
+	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
+		for _, op := range branch {
+			if err := a.checkOp(ctx, by, op); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (a *Authority) checkOp(ctx context.Context, by Caller, op *pb.RequestOp) error {
+	switch u := op.GetRequest().(type) {
+	case *pb.RequestOp_RequestRange:
+		return by.CheckRange(u.RequestRange.GetKey(), u.RequestRange.GetRangeEnd())
+	case *pb.RequestOp_RequestPut:
+		return a.checkPut(ctx, by, u.RequestPut)
+	case *pb.RequestOp_RequestDeleteRange:
+		return checkDelete(by, u.RequestDeleteRange)
+	case *pb.RequestOp_RequestTxn:
+		return a.checkTxn(ctx, by, u.RequestTxn)
+	}
+	return nil
+}
+
+// CheckLease checks that the caller may write all keys of a lease, because revoking it deletes them.
+// It misses a key that is attached after the check.
+func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
+	if Admin(by) == nil {
+		return nil
+	}
+	if by.nonblocking {
+		return errWouldBlock
+	}
+	if _, err := a.cfg.Store.ReadIndex(ctx); err != nil {
+		return err
+	}
+	return a.CheckRenewal(by, id)
+}
+
+// CheckRenewal is CheckLease with the keys that this member has applied.
+func (a *Authority) CheckRenewal(by Caller, id int64) error {
+	if err := Known(by); err != nil {
+		return err
+	}
+	if Admin(by) == nil {
+		return nil
+	}
+	keys, err := a.cfg.Store.LeaseKeys(id)
+	for _, key := range keys {
+		if err == nil {
+			err = by.State.CheckPut(by.Identity, key)
+		}
+	}
+	return err
+}
+
+// CheckLeaseList checks that the caller may read all keys of the leases.
+func (a *Authority) CheckLeaseList(by Caller, ids []int64) error {
+	if Admin(by) == nil {
+		return nil
+	}
+	for _, id := range ids {
+		keys, err := a.cfg.Store.LeaseKeys(id)
+		if err == nil {
+			err = by.CheckLeaseKeys(keys)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckLeaseKeys checks that the caller may read these keys of a lease.
+func (c Caller) CheckLeaseKeys(keys [][]byte) error {
+	if Admin(c) == nil {
+		return nil
+	}
+	for _, key := range keys {
+		if err := c.CheckRange(key, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckStream identifies and checks the caller of a streamed range. A stream cannot start again when
+// users change, so a linearizable one is checked with the latest users.
+func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
+	by, err := a.Identify(ctx)
+	if err == nil && by.State.Version() > 0 && !r.Serializable {
+		by, err = a.IdentifyLatest(ctx)
+	}
+	if err == nil {
+		err = by.CheckRange(r.Key, r.RangeEnd)
+	}
+	return by, err
+}
+
+// RecheckStream must be called before each message of such a stream. CheckStream skips the latest users
+// while this member knows of none, and the read may since have waited for the first ones.
+func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
+	if !a.PredatesUsers(by) {
+		return nil
+	}
+	return a.Check(ctx, func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) })
+}
