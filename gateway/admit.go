@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -205,10 +206,10 @@ var _ wireMessage = (*heldAnswer)(nil)
 
 // holdUntilSent encodes r, and puts a buffer without bytes behind: when gRPC frees
 // it, the answer has been sent.
-func holdUntilSent(r *pb.RangeResponse, pool *bufferPool, v admission.Visit) *heldAnswer {
+func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	mark := pool.Get(1 << minPooled) // Smaller ones are not given back.
+	mark := pool.Get(bufferpool.MinBytes) // Smaller ones are not given back.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: gRPC does not free what it has begun to send when the connection
@@ -223,7 +224,7 @@ func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 // markPool gets the mark back.
 type markPool struct {
 	answer *heldAnswer
-	pool   *bufferPool
+	pool   *bufferpool.Pool
 }
 
 func (p *markPool) Get(length int) *[]byte { return p.pool.Get(length) }

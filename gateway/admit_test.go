@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -197,7 +198,7 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	list, put := &pb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")}, &pb.PutRequest{Key: []byte("/registry/pods/a/b")}
 	v := l.Arrive(pb.KV_Range_FullMethodName, list)
 	require.True(t, v.Inside())
-	answer := holdUntilSent(&pb.RangeResponse{Count: 1}, new(bufferPool), v)
+	answer := holdUntilSent(&pb.RangeResponse{Count: 1}, new(bufferpool.Pool), v)
 	defer answer.timer.Stop()
 	next := l.Arrive(pb.KV_Put_FullMethodName, put)
 	require.False(t, next.Inside())

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 // A wireMessage is an answer that is encoded already. It lets many streams
@@ -22,7 +24,7 @@ type wireMessage interface {
 // of what is received and sent.
 type codec struct {
 	sent, received atomic.Int64
-	buffers        bufferPool
+	buffers        bufferpool.Pool
 }
 
 var _ encoding.CodecV2 = (*codec)(nil)

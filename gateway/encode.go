@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -45,7 +46,7 @@ func sizeRange(r *pb.RangeResponse) int {
 
 // encodeRange encodes a RangeResponse; if stream is set, as the one field of a
 // RangeStreamResponse.
-func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferPool) (mem.BufferSlice, int) {
+func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.BufferSlice, int) {
 	size := sizeRange(r)
 	total := size
 	if stream {
@@ -89,7 +90,7 @@ const maxNumber = 1 + 10
 
 // listWriter writes fields into chunks.
 type listWriter struct {
-	pool *bufferPool
+	pool *bufferpool.Pool
 	out  mem.BufferSlice
 	// b is what has been written to chunk, and shares its memory.
 	chunk *[]byte

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 // firstPart is the size of the buffer that a list begins with: most are short.
@@ -15,7 +16,7 @@ const firstPart = 4 << 10
 // that was copied to once, from where the store has them. The zero listPart with a pool and a size
 // is empty.
 type listPart struct {
-	pool *bufferPool
+	pool *bufferpool.Pool
 	// most is how many bytes it takes, unless they are one key and its value.
 	most int
 	// b is what was written, in the memory of buffer.

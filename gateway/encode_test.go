@@ -109,19 +109,6 @@ func TestCodecTakesItsOwnOnly(t *testing.T) {
 	require.EqualValues(t, len(data), c.received.Load())
 }
 
-func TestBufferPool(t *testing.T) {
-	p := new(bufferPool)
-	for _, n := range []int{0, 1, 1024, 1025, 2048, 2049, 1 << 20, 1<<20 + 1} {
-		b := p.Get(n)
-		require.Len(t, *b, n)
-		p.Put(b)
-	}
-	for _, b := range [][]byte{nil, make([]byte, 3000), make([]byte, 1<<21), make([]byte, 16)} {
-		p.Put(&b)
-		require.Len(t, *p.Get(2500), 2500, "what is not the pool's must not come out of it")
-	}
-}
-
 func BenchmarkEncodeRange(b *testing.B) {
 	r := &pb.RangeResponse{Header: &pb.ResponseHeader{ClusterId: 1 << 60, MemberId: 1 << 61, Revision: 12345678, RaftTerm: 3}}
 	for range 250 {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -15,7 +16,7 @@ import (
 // from member 0. It tries the URLs in order until one accepts the call. The errors are those of
 // Transport.Call.
 func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
-	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferPool)}
+	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: a payload of %d bytes", ErrNotSent, len(payload))
 	}

@@ -2,8 +2,6 @@ package peer
 
 import (
 	"fmt"
-	"math/bits"
-	"sync"
 
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
@@ -60,42 +58,4 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	data.Ref()
 	m.buffers = append(m.buffers[:0], data...)
 	return nil
-}
-
-// minPooled and maxPooled are the binary logarithms of the smallest and the largest pooled size.
-// gRPC does not return smaller buffers, and larger ones are rare.
-const (
-	minPooled = 11
-	maxPooled = 21
-)
-
-// bufferPool keeps buffers in tiers of powers of two. Unlike gRPC's pool it does not zero them,
-// because every user overwrites its buffer.
-type bufferPool struct {
-	tiers [maxPooled + 1]sync.Pool
-}
-
-var _ mem.BufferPool = (*bufferPool)(nil)
-
-// Get returns a buffer of the given length, with undefined contents.
-func (p *bufferPool) Get(length int) *[]byte {
-	tier := bits.Len(uint(max(length, 1) - 1))
-	if tier < minPooled || tier > maxPooled {
-		b := make([]byte, length)
-		return &b
-	}
-	if b, ok := p.tiers[tier].Get().(*[]byte); ok {
-		*b = (*b)[:length]
-		return b
-	}
-	b := make([]byte, length, 1<<tier)
-	return &b
-}
-
-// Put takes a buffer back, if it is the pool's.
-func (p *bufferPool) Put(b *[]byte) {
-	tier := bits.Len(uint(cap(*b))) - 1
-	if tier >= minPooled && tier <= maxPooled && cap(*b) == 1<<tier {
-		p.tiers[tier].Put(b)
-	}
 }

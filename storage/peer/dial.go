@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/experimental"
 
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -53,7 +54,7 @@ type dialer struct {
 	origin  Origin
 	timeout time.Duration
 	clock   clock.Clock
-	buffers *bufferPool
+	buffers *bufferpool.Pool
 }
 
 // line is the connection under a stream that this member has asked for: a link or a callback.

@@ -6,6 +6,8 @@ import (
 	"math"
 
 	"google.golang.org/grpc/mem"
+
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 // Limits on the data of a stream.
@@ -74,7 +76,7 @@ func (r *record) appendHead(b []byte) []byte {
 }
 
 // encode builds a frame from one or more records.
-func encode(records []record, pool *bufferPool) mem.BufferSlice {
+func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	small, large := 0, 0
 	for i := range records {
 		small += maxRecordHead

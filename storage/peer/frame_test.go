@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/mem"
+
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 func randomRecord(rng *rand.Rand) record {
@@ -58,7 +60,7 @@ func split(rng *rand.Rand, b []byte, longest int) *message {
 func TestFramesRoundTrip(t *testing.T) {
 	for seed := range uint64(100) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		var pool bufferPool
+		var pool bufferpool.Pool
 		want := make([]record, 1+rng.IntN(30))
 		for i := range want {
 			want[i] = randomRecord(rng)
@@ -80,7 +82,7 @@ func TestFramesRoundTrip(t *testing.T) {
 }
 
 func TestPayloadsDoNotOverlap(t *testing.T) {
-	var pool bufferPool
+	var pool bufferpool.Pool
 	frame := encode([]record{
 		{kind: recordRaft, payload: []byte("one")}, {kind: recordRaft, payload: []byte("two")},
 	}, &pool)
@@ -136,7 +138,7 @@ func TestAnnouncedLengthAllocatesNothing(t *testing.T) {
 func FuzzFrame(f *testing.F) {
 	for seed := range uint64(30) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		var pool bufferPool
+		var pool bufferpool.Pool
 		f.Add(encode([]record{randomRecord(rng), randomRecord(rng)}, &pool).Materialize(), byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, b []byte, longest byte) {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
@@ -66,7 +67,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 		require.NoError(t, <-served)
 	})
 	return &rogue{
-		dialer: dialer{timeout: 10 * time.Second, clock: clock.Real{}, buffers: new(bufferPool)},
+		dialer: dialer{timeout: 10 * time.Second, clock: clock.Real{}, buffers: new(bufferpool.Pool)},
 		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: s, other: tr,
 	}
 }

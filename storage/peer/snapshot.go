@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/mem"
+
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 // The first byte of a snapshot's messages. It is part of the protocol, and should not be changed.
@@ -122,7 +124,7 @@ func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
 // snapshotSender sends the messages of a snapshot.
 type snapshotSender struct {
 	stream  stream
-	buffers *bufferPool
+	buffers *bufferpool.Pool
 }
 
 // send sends a copy of b. It returns io.EOF if the stream has ended; the stream's reader gets the

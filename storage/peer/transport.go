@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
@@ -158,7 +159,7 @@ type Transport struct {
 	log     *slog.Logger
 	clock   clock.Clock
 	metrics *metrics
-	buffers bufferPool
+	buffers bufferpool.Pool
 	calls   callPool
 	dialer  dialer
 	grpc    *grpc.Server
@@ -198,6 +199,7 @@ func New(cfg Config) *Transport {
 	t := &Transport{
 		cfg:      cfg,
 		log:      cfg.Logger,
+		buffers:  bufferpool.Pool{MaxBytes: 2 << 20},
 		clock:    cfg.Clock,
 		asks:     make(chan struct{}, cfg.MaxAsks),
 		snaps:    make(chan struct{}, cfg.MaxSnapshots),
