@@ -28,6 +28,7 @@ var notShown = map[string]string{
 	"evaluate.ErrDrain":          "asks the group to wait; it does",
 	"evaluate.ErrRecordsChanged": "who has checked or written by them does it again",
 	"group.ErrNoReplica":         "--force-new-cluster fails with it",
+	"member.ErrNoReports":        "only the console asks for reports",
 	"member.ErrLocked":           "opening fails with it",
 	"mvcc.ErrUnsettled":          "the member counts again",
 	"mvcc.ErrBulkDiffers":        "the member logs it",

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -124,9 +125,11 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// As many as etcd 3.7.4 shows, our own of migrations, backups and histories, and the 7 of locks and elections,
-	// which it shows when they are called.
-	require.Equal(t, 45+7+6+1, strings.Count(metrics, "\ngrpc_server_started_total{"))
+	// etcd 3.7.4 shows 45 methods, and the 7 of locks and elections once they are called. The others are our own.
+	all := strings.Count(metrics, "\ngrpc_server_started_total{")
+	own := regexp.MustCompile(`\ngrpc_server_started_total\{.*grpc_service="pebbledash`).FindAllString(metrics, -1)
+	require.NotEmpty(t, own)
+	require.Equal(t, 45+7, all-len(own))
 }
 
 // checkedStore knows more than etcd of what may be wrong.
