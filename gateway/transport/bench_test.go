@@ -51,7 +51,7 @@ func BenchmarkRequests(b *testing.B) {
 	}
 }
 
-// cpuTime is what this process has used of the processors: others may use them, too.
+// cpuTime returns this process's CPU time, which other processes do not affect.
 func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)

@@ -11,11 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestLastAnswerArrives: what was sent before the server has stopped is not taken back, whatever
-// the client still says while it reads that, and however late it does.
+// TestLastAnswerArrives: an answer that was sent before the server stopped arrives, however late the
+// client reads it and whatever it sends meanwhile.
 func TestLastAnswerArrives(t *testing.T) { testLastAnswer(t, true) }
 
-// TestLastAnswerNotTaken: a client that reads nothing of it keeps nobody from stopping.
+// TestLastAnswerNotTaken: a client that does not read the last answer does not block the stop.
 func TestLastAnswerNotTaken(t *testing.T) { testLastAnswer(t, false) }
 
 func testLastAnswer(t *testing.T, read bool) {
@@ -56,7 +56,7 @@ func testLastAnswer(t *testing.T, read bool) {
 	_, err = r.write(appendPing(nil, flagAck, []byte(closingPing)))
 	require.NoError(t, err)
 	require.Eventually(t, reached(stepEmpty), patience, tickly)
-	for i := range uint32(5) { // what the server would answer
+	for i := range uint32(5) { // frames that the server would answer
 		advance(srv, clk)
 		setting := appendSetting(nil, settingInitialWindow, maxWindow-i-1)
 		_, _ = r.write(appendPing(nil, 0, make([]byte, 8)), appendFrame(nil, len(setting), frameSettings, 0, 0), setting)
@@ -88,8 +88,7 @@ func testLastAnswer(t *testing.T, read bool) {
 	<-stopped
 }
 
-// TestClientStays: a client that has everything and does not close its connection keeps nobody from
-// stopping.
+// TestClientStays: a client that keeps its connection open after the last answer does not block the stop.
 func TestClientStays(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})

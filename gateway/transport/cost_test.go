@@ -16,15 +16,15 @@ import (
 	"google.golang.org/grpc"
 )
 
-// peers serves by grpc-go, to see what the same costs there; nothing is required then.
+// peers serves with grpc-go, to compare the costs. No limits are checked then.
 var peers = flag.Bool("peers", false, "let grpc-go serve what TestCosts sends, and hold it to nothing")
 
-// cost is what clients do that want too much, and what that may cost.
+// cost is a kind of abusive client, with the limit on its cost.
 type cost struct {
 	name string
-	// conns of them do it at once. Each may take so many KiB, of which the test's own end is a part.
+	// conns connections do it at once. Each may cost most KiB, including the test's own end.
 	conns, most int
-	// deaf clients do not read what is sent to them.
+	// deaf clients do not read.
 	deaf bool
 	next func(r *raw, i int) []byte
 }

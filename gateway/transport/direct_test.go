@@ -96,7 +96,7 @@ func TestDirect(t *testing.T) {
 	require.NoError(t, <-served)
 }
 
-// TestDirectEnds: who has a call is told when nobody waits for it any more, once.
+// TestDirectEnds: a call's handler is notified once when the client stops waiting.
 func TestDirectEnds(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})

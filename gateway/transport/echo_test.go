@@ -20,10 +20,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// echo is the service that tests call: it answers with what it is asked, or does what that
-// says.
+// echo is the test service. It echoes a request, or follows the instruction in it.
 type echo struct {
-	// entered is told of each call that waits, left of what has ended the wait.
+	// entered receives when a call starts to wait, and left receives the reason why the wait ended.
 	entered chan struct{}
 	left    chan error
 }
@@ -32,7 +31,7 @@ type echoServer interface{ isEcho() }
 
 func (*echo) isEcho() {}
 
-// What a call of Unary may ask for.
+// The instructions that a call of Unary may carry.
 const (
 	askFail   = "fail"
 	askDetail = "detail"

@@ -83,7 +83,7 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestWhoDoesNotReadIsNotRead: what waits to be sent is bounded, whatever it is.
+// TestWhoDoesNotReadIsNotRead: unsent frames of every kind are bounded.
 func TestWhoDoesNotReadIsNotRead(t *testing.T) {
 	srv, _ := run(t, Config{KeepaliveMinTime: 1})
 	for name, next := range map[string]func(r *raw) []byte{
@@ -110,7 +110,7 @@ func TestWhoDoesNotReadIsNotRead(t *testing.T) {
 // TestRapidReset: calls that the client gives up count as long as they run.
 func TestRapidReset(t *testing.T) {
 	srv, e := run(t, Config{})
-	e.entered, e.left = make(chan struct{}, 1<<20), make(chan error) // who leaves has to wait
+	e.entered, e.left = make(chan struct{}, 1<<20), make(chan error) // a handler that returns has to wait
 	r := dialRaw(t, srv, false)
 	_, err := r.push(awhile, 64<<20, func(i int) []byte {
 		if i%2 == 1 {
@@ -129,7 +129,7 @@ func TestRapidReset(t *testing.T) {
 	}
 }
 
-// TestRefusedStreams: a client that opens more streams than it may is told so.
+// TestRefusedStreams: streams beyond the limit are refused.
 func TestRefusedStreams(t *testing.T) {
 	srv, e := run(t, Config{MaxStreams: 10})
 	r := dialRaw(t, srv, false)
@@ -180,8 +180,8 @@ func connsOf(srv *Server) (all []*conn) {
 	return all
 }
 
-// TestUnfinishedMessages: what has come of messages that do not end is bounded, and a long
-// message that ends passes.
+// TestUnfinishedMessages: the memory of unfinished messages is bounded, and a long message that ends
+// passes.
 func TestUnfinishedMessages(t *testing.T) {
 	srv, _ := run(t, Config{MaxMessageBytes: 2 << 20})
 	r := dialRaw(t, srv, false)
@@ -289,8 +289,8 @@ func pass(srv *Server, clk *clock.Manual, ticks int) {
 	}
 }
 
-// TestSlowReader: a client that takes little at a time stays, however long it takes for what it is
-// sent, and one that then takes nothing goes.
+// TestSlowReader: a client that reads slowly stays connected, however long it takes. One that stops
+// reading is disconnected.
 func TestSlowReader(t *testing.T) {
 	const (
 		calls = 4

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	// patience is for how long a test waits for what must come, tickly how often it looks.
+	// patience bounds a test's waits, and tickly is the interval of polling.
 	patience = time.Minute
 	tickly   = time.Millisecond
 )
 
-// FuzzConnection has a client say anything. The server may not panic, what it says must be
-// readable, and nothing may be left of the connection.
+// FuzzConnection sends arbitrary bytes. The server must not panic, its output must parse, and the
+// connection must leave nothing behind.
 func FuzzConnection(f *testing.F) {
 	r := newEncoder()
 	whole, _ := r.call("hello")
@@ -76,7 +76,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 			}
 			mine := ours.decode(block, 1<<30)
 			if mine != nil || err != nil {
-				return // The other one also takes some of what the RFC does not.
+				return // The other implementation also accepts some input that the RFC forbids.
 			}
 			fields := ours.fields
 			for _, want := range got {

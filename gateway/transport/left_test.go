@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReceiverEndsWithHandler: who still receives when the handler has returned is told, though the
-// client says nothing more.
+// TestReceiverEndsWithHandler: a pending receive fails when the handler returns, even if the client sends
+// nothing more.
 func TestReceiverEndsWithHandler(t *testing.T) {
 	left := make(chan error, 1)
 	desc := grpc.ServiceDesc{ServiceName: "test.Left", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{

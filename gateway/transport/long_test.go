@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// TestLongRefusal: what answers a call with a long name does not end the connection, by which others
-// call too.
+// TestLongRefusal: the refusal of a call with a long name does not end the connection, which other calls
+// share.
 func TestLongRefusal(t *testing.T) {
 	_, e, address := serve(t, Config{})
 	c := dial(t, address)
@@ -29,8 +29,7 @@ func TestLongRefusal(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(<-waits))
 }
 
-// TestLastStreams: a connection answers up to the last number that a stream can have, and what began
-// long before that goes on.
+// TestLastStreams: a connection answers up to the greatest stream ID, and older streams continue.
 func TestLastStreams(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)

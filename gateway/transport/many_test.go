@@ -95,7 +95,7 @@ func advance(srv *Server, clk *clock.Manual) {
 	}
 }
 
-// TestSettingsOfManyCalls: settings cost no more than what they change.
+// TestSettingsOfManyCalls: the cost of a SETTINGS frame is proportional to its effect.
 func TestSettingsOfManyCalls(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)

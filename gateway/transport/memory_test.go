@@ -28,7 +28,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 			c.Serve()
 		}
 		if in := &calls[0].conn.in; in.buffer != nil {
-			clear(in.buffer[:in.from]) // as who reads the connection does with what comes next
+			clear(in.buffer[:in.from]) // as the connection's reader does with the next bytes
 		}
 	}, pathUnary)
 	l := listen(t)
@@ -48,8 +48,8 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	require.Equal(t, message("hello"), b)
 }
 
-// TestMessageIsKept: nobody writes to a message that a Direct handler has taken, however it has
-// come, nor has a message more memory than it needs.
+// TestMessageIsKept: a message that a Direct handler has taken is never overwritten, however it arrived,
+// and holds no more memory than it needs.
 func TestMessageIsKept(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
@@ -58,7 +58,7 @@ func TestMessageIsKept(t *testing.T) {
 		require.Len(t, calls, 1)
 		m := calls[0].Message()
 		if in := &calls[0].conn.in; in.buffer != nil {
-			clear(in.buffer[:in.from]) // as who reads the connection does with what comes next
+			clear(in.buffer[:in.from]) // as the connection's reader does with the next bytes
 		}
 		taken <- m
 		var answers Answers
@@ -167,7 +167,7 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "bytes of other answers")
 }
 
-// TestPostponedBound: calls that wait until the client takes its answers are bounded by what they hold.
+// TestPostponedBound: calls that wait for the client to read are bounded by their memory.
 func TestPostponedBound(t *testing.T) {
 	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
@@ -207,7 +207,7 @@ func TestPostponedBound(t *testing.T) {
 	}
 }
 
-// remembered is a codec that knows whether what it has encoded is still there.
+// remembered is a codec that tracks whether its encoded messages are still referenced.
 type remembered struct {
 	encoding.CodecV2
 	last *weak.Pointer[[1 << 20]byte]
@@ -219,7 +219,7 @@ func (r remembered) Marshal(any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(b[:])}, nil
 }
 
-// TestIdleConnectionKeepsNothing: what was sent is forgotten.
+// TestIdleConnectionKeepsNothing: a connection keeps no reference to sent messages.
 func TestIdleConnectionKeepsNothing(t *testing.T) {
 	var last weak.Pointer[[1 << 20]byte]
 	_, _, address := serve(t, Config{Codec: remembered{defaultCodec(), &last}})

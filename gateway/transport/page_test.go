@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPageComesOnce: what is not gRPC's is answered once, also if the answer still waits for the
-// client's window when the rest of the request comes.
+// TestPageComesOnce: a request that is not gRPC is answered once, even if the rest of it arrives while the
+// answer waits for the client's window.
 func TestPageComesOnce(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

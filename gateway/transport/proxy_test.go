@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// blank is an answer of so many zeros. All blanks share their memory.
+// blank is an answer of zeros. All blanks share their memory.
 type blank struct {
 	size int
 	read bool
@@ -97,7 +97,7 @@ type proxy struct {
 	streams map[uint32]seen
 }
 
-// seen is what a proxy has received on a stream.
+// seen holds the data that a proxy has received on a stream.
 type seen struct {
 	bytes, granted int
 	// end is the gRPC status, or the name of the reset's code.

@@ -89,7 +89,8 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	}
 }
 
-// requireInvariants counts everything anew, and checks that each wait has a cause. It notes the kinds of waits.
+// requireInvariants recounts everything, and checks that each wait has a cause. It notes the kinds of
+// waits.
 func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 	t.Helper()
 	c.mu.Lock()

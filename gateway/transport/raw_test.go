@@ -16,8 +16,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// raw is a client that speaks frames, over a pipe: nothing is buffered between it and the
-// server, so that what it could write is what the server has taken.
+// raw is a client that sends frames over an unbuffered pipe. So the server has read everything that the
+// client could write.
 type raw struct {
 	net.Conn
 	headers bytes.Buffer
@@ -25,8 +25,7 @@ type raw struct {
 	stream  uint32
 }
 
-// dialRaw connects one to srv, which has services and runs. What the server says is
-// discarded unless reads says that the test reads it.
+// dialRaw connects a raw client to a running server. The server's output is discarded unless reads is set.
 func dialRaw(t *testing.T, srv *Server, reads bool) *raw {
 	t.Helper()
 	client, server := net.Pipe()
@@ -43,8 +42,8 @@ func newEncoder() *raw {
 	return r
 }
 
-// newRaw begins to speak HTTP/2. What the server says after it has begun, too, is discarded,
-// unless the test reads it.
+// newRaw starts HTTP/2 on a connection. After the handshake, the server's output is discarded unless reads
+// is set.
 func newRaw(t *testing.T, client net.Conn, reads bool) *raw {
 	t.Helper()
 	r := newEncoder()
@@ -92,7 +91,7 @@ func (r *raw) call(value string) ([]byte, uint32) {
 	return append(h, data(id, flagEndStream, message(value))...), id
 }
 
-// message is an encoded BytesValue, with what stands before it.
+// message returns an encoded BytesValue with its gRPC prefix.
 func message(value string) []byte {
 	b := binary.AppendUvarint([]byte{1<<3 | 2}, uint64(len(value)))
 	b = append(b, value...)
@@ -107,8 +106,8 @@ func data(id uint32, flags byte, b []byte) []byte {
 // one that reads look so, which a test must be able to bear.
 const awhile = 500 * time.Millisecond
 
-// push writes what next returns until the server does not take it for so long, or ends the
-// connection, or has taken most bytes.
+// push writes the results of next until a write blocks for wait, the connection ends, or most bytes are
+// written.
 func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken int, err error) {
 	for i := 0; taken < most; i++ {
 		_ = r.SetWriteDeadline(now().Add(wait))
@@ -130,8 +129,7 @@ func run(t *testing.T, cfg Config) (*Server, *echo) {
 	return srv, e
 }
 
-// script is a connection whose client says something and leaves. What the server says is
-// looked at.
+// script is a connection whose client sends some bytes and leaves. It records the server's output.
 type script struct {
 	net.Conn
 	in *bytes.Reader
@@ -155,7 +153,7 @@ func (*script) SetWriteDeadline(time.Time) error { return nil }
 func (*script) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (*script) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 
-// check reads what the server has said as another implementation does.
+// check parses the server's output with another implementation.
 func (s *script) check(t *testing.T) (frames []http2.Frame) {
 	t.Helper()
 	s.mu.Lock()

@@ -153,7 +153,7 @@ func TestMessagesAreBounded(t *testing.T) {
 	}
 }
 
-// TestGracefulStop: what was begun is answered, and then the connection ends.
+// TestGracefulStop: started calls are answered, and then the connection ends.
 func TestGracefulStop(t *testing.T) {
 	srv, _, address := serve(t, Config{})
 	c := dial(t, address)
@@ -184,7 +184,7 @@ func TestGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestStopEndsGracefulStop: who has no time left cuts off what is still under way.
+// TestStopEndsGracefulStop: Stop cuts off the calls that a graceful stop still waits for.
 func TestStopEndsGracefulStop(t *testing.T) {
 	srv, e, address := serve(t, Config{})
 	c := dial(t, address)
@@ -201,7 +201,7 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestArrivals: a handler that is told when something has come misses no message, and not the end.
+// TestArrivals: a handler that uses arrival notifications misses neither a message nor the end.
 func TestArrivals(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&grpc.ServiceDesc{ServiceName: "test.Echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStopWaitsOnce: to end a TLS connection whose client reads nothing takes seconds: those of all
-// together.
+// TestStopWaitsOnce: closing a TLS connection whose client does not read takes seconds. Stop waits for all
+// of them concurrently.
 func TestStopWaitsOnce(t *testing.T) {
 	from := httptest.NewTLSServer(nil) // which has a certificate
 	defer from.Close()

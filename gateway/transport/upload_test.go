@@ -34,7 +34,7 @@ func TestUploadsGivenUp(t *testing.T) {
 	require.LessOrEqual(t, c.large.waiting.Len(), 1)
 }
 
-// TestUploadsWaitTheirTurn: who sends more of a large message than it was permitted is reset.
+// TestUploadsWaitTheirTurn: a stream that sends more of a large message than its window allows is reset.
 func TestUploadsWaitTheirTurn(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -63,7 +63,7 @@ func TestUploadsWaitTheirTurn(t *testing.T) {
 	require.Equal(t, codeFlowControl, errorCode(binary.BigEndian.Uint32(code)))
 }
 
-// TestPaddedUploads: who pads a large message may send all of it.
+// TestPaddedUploads: a padded large message can be sent completely.
 func TestPaddedUploads(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWholeCallsDoNotWait: a call that has come whole is answered, however much has come of the
-// next one: also where nobody knows whether more is there, as over TLS.
+// TestWholeCallsDoNotWait: a complete call is answered, however much of the next one has arrived. This
+// also holds where the server cannot tell whether more data is waiting, as over TLS.
 func TestWholeCallsDoNotWait(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReaderGoesOnReading: who reads a connection does not write what others send: else nothing is
-// read of a client while it is sent a large list over TLS.
+// TestReaderGoesOnReading: a connection's reader does not write other goroutines' data. Otherwise it would
+// read nothing while a large list is sent over TLS.
 func TestReaderGoesOnReading(t *testing.T) {
 	const large = 8 << 20
 	begin := make(chan struct{})
@@ -63,8 +63,8 @@ func TestReaderGoesOnReading(t *testing.T) {
 	}
 }
 
-// TestWhoReadsNothingIsHeard: over TLS, too, a client that does not read what is sent to it can
-// give up a call and begin another.
+// TestWhoReadsNothingIsHeard: a client that does not read can still cancel a call and start another, also
+// over TLS.
 func TestWhoReadsNothingIsHeard(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -109,7 +109,7 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 		_, err := r.write(b, data(id, flagEndStream, message("hello")))
 		require.NoError(t, err)
 		done := <-ended
-		_, err = r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // Who reads waits for more now.
+		_, err = r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // The reader now waits for more.
 		require.NoError(t, err)
 		goOn <- struct{}{}
 		select {
@@ -120,8 +120,8 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 	}
 }
 
-// TestBeginsToWriteAfterLong: a connection on which nothing was sent for long is not taken for one whose
-// client reads nothing, when much is to be sent again and nobody has begun with that.
+// TestBeginsToWriteAfterLong: a connection that was idle for long is not mistaken for a stalled one when
+// much is queued and the writer has not started yet.
 func TestBeginsToWriteAfterLong(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
@@ -129,7 +129,7 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 	r := dialRaw(t, srv, false)
 	pass(srv, clk, int(2*srv.inTicks(srv.cfg.WriteTimeout)))
 	c := connsOf(srv)[0]
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Who will write has to wait for this goroutine.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // The writer has to wait for this goroutine.
 	c.mu.Lock()
 	out := c.outLocked()
 	for out.len() <= minMaxFrame {

@@ -38,8 +38,8 @@ func (r *rig) drainCount(b *testing.B, s *Stream) (events int) {
 	}
 }
 
-// BenchmarkFanOut is the CPU time from Publish to what Next returns, without the
-// switch between goroutines: one event that all watchers of a prefix get.
+// BenchmarkFanOut measures the CPU time from Publish to the return of Next, without goroutine switches,
+// for one event that all watchers of a prefix get.
 func BenchmarkFanOut(b *testing.B) {
 	for _, watchers := range []int{1, 100, 1000, 10_000} {
 		for _, perStream := range slices.Compact([]int{1, watchers}) {
@@ -71,7 +71,7 @@ func BenchmarkFanOut(b *testing.B) {
 	}
 }
 
-// BenchmarkDistinct is what an event costs among many watchers of other keys.
+// BenchmarkDistinct measures the cost of an event among many watchers of other keys.
 func BenchmarkDistinct(b *testing.B) {
 	for _, kind := range []string{"keys", "prefixes"} {
 		const watchers = 10_000
@@ -100,7 +100,7 @@ func BenchmarkDistinct(b *testing.B) {
 	}
 }
 
-// BenchmarkPublish is what the writer pays: nobody watches, or somebody does.
+// BenchmarkPublish measures the writer's cost, with and without a watcher.
 func BenchmarkPublish(b *testing.B) {
 	for _, watchers := range []int{0, 1} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) {

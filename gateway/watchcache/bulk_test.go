@@ -66,8 +66,7 @@ func TestBulk(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestBulkOfNobody: where no watcher wants the events nobody reads them, and the view is given
-// back.
+// TestBulkOfNobody: if no watcher wants the events, they are not read, and the view is released.
 func TestBulkOfNobody(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -83,14 +82,14 @@ func TestBulkOfNobody(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 	require.Empty(t, r.drain(s))
 
-	// Who comes later has them loaded.
+	// A later watcher causes them to be loaded.
 	r.add(s, "a", "c", 2)
 	require.Equal(t, []string{"a@2: 2:a=1 2:b=1", "a@4: 3:-a 3:-b 4:a=2 4:b=2", "a@5: 5:-a 5:-b"}, r.await(s, 3))
 	r.hub.resources.close()
 }
 
-// TestBulkBesideClose: what is published while the hub is being closed, and after that, keeps no
-// view of the store, which waits for them when it is closed.
+// TestBulkBesideClose: a publication during or after Close keeps no view, because the store waits for its
+// views when it closes.
 func TestBulkBesideClose(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -125,7 +124,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
 	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "they are not kept")
 
-	// From the store: the first revision, which is as large, and what follows.
+	// From the store: the first revision, which is as large, and the following ones.
 	r.hub.Restored(r.store.Revision())
 	past := r.hub.NewStream()
 	r.add(past, "a", "\x00", 1)
@@ -141,7 +140,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int{2, 2, 1}, chunks)
 
-	// What is compacted before it is read ends the watch, as in etcd.
+	// A compaction before the read ends the watch, as in etcd.
 	status, err = past.Next(t.Context(), &d)
 	for status == More && err == nil {
 		status, err = past.Next(t.Context(), &d)

@@ -289,7 +289,7 @@ func (b *both) counted(name string) (n float64) {
 	return n
 }
 
-// TestEquality: whether something is in memory or not, clients are told the same.
+// TestEquality: clients get the same responses whether or not the data is in memory.
 func TestEquality(t *testing.T) {
 	seed := *equalitySeed
 	if seed == 0 {
@@ -346,7 +346,8 @@ func TestEquality(t *testing.T) {
 	}
 }
 
-// TestLargeResource: what is listed again and again is kept, unless it is large, or becomes so.
+// TestLargeResource: a resource that is listed repeatedly is kept in memory, unless it is or becomes
+// large.
 func TestLargeResource(t *testing.T) {
 	b := newBoth(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{MaxBytes: 800_000})
 	defer b.close()

@@ -59,7 +59,7 @@ func TestHistory(t *testing.T) {
 	require.False(t, ok)
 	require.Equal(t, h.end.Load(), h.oldest()+5)
 
-	// What the store still had comes before, as far as there is room.
+	// Older events from the store are prepended, as far as there is room.
 	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), allEvents: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))
@@ -82,7 +82,7 @@ func TestHistory(t *testing.T) {
 	require.Empty(t, read(41))
 }
 
-// A revision that is larger than what is read at a time is not cut in two.
+// A revision that is larger than one read is not split.
 func TestReadHistory(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1", "p/b=2 p/c=2 p/d=2 p/e=2 p/f=2 p/g=2", "p/b=3 p/c=3 p/d=3 p/e=3 p/f=3 p/g=3", "p/a=4")
@@ -99,7 +99,7 @@ func TestReadHistory(t *testing.T) {
 		"p/@4: 4:p/b=3 4:p/c=3 4:p/d=3 4:p/e=3 4:p/f=3 4:p/g=3",
 		"p/@517: 5:p/a=4",
 	}, got)
-	// Most of what is read is not for it.
+	// Most events that are read are not for this watcher.
 	r.add(s, "p/g", "", 2)
 	require.Equal(t, []string{"p/g@3: 3:p/g=2", "p/g@517: 4:p/g=3"}, r.drain(s))
 	require.Positive(t, r.hub.caughtUpHistory.Load())

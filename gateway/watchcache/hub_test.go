@@ -99,8 +99,8 @@ func TestStart(t *testing.T) {
 	require.Len(t, r.drain(s), 5)
 }
 
-// What the store has acknowledged is not new to a watch that begins with the
-// present, even if Publish is still to come.
+// A watch from the present does not get changes that the store has already acknowledged, even if they are
+// published later.
 func TestStartBeforePublish(t *testing.T) {
 	r := newRig(t, Config{})
 	events := r.store.apply(change{"a", "1"})
@@ -118,8 +118,8 @@ func TestStartBeforePublish(t *testing.T) {
 	require.Equal(t, []string{"a@3: 3:a=2"}, r.drain(s))
 }
 
-// What can not be read yet is not read from the store: a change may still come
-// below what is shown already.
+// Revisions that are not closed are not read from the store, because a change may still appear below one
+// that is visible.
 func TestOpenRevisions(t *testing.T) {
 	r := &rig{t, newFakeStore(), NewHub(Config{})}
 	for i := range 4 {
@@ -146,8 +146,7 @@ func TestOpenRevisions(t *testing.T) {
 	require.Equal(t, []string{"a@5: 5:a=5", "progress 5"}, r.drain(s))
 }
 
-// A watcher that missed a snapshot's events reads them from the store, and only
-// what is closed.
+// A watcher that missed a snapshot's events reads them from the store, and only up to the closed revision.
 func TestOpenRevisionsAfterRestore(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -165,8 +164,8 @@ func TestOpenRevisionsAfterRestore(t *testing.T) {
 	require.Equal(t, []string{"a@6: 6:a=6"}, r.drain(s))
 }
 
-// Start may come when the store is ahead of what was published, or when some of
-// it was published from the log.
+// Start may be called when the store is ahead of the published revision, or when part of it was published
+// from the log.
 func TestPublishBeforeStart(t *testing.T) {
 	store := newFakeStore()
 	var published []*mvccpb.Event
@@ -224,7 +223,7 @@ func TestPreload(t *testing.T) {
 		store.events.Store(0)
 		r.hub.preload()
 		store.changes.Store(0)
-		// What does not fit is not read.
+		// Events that do not fit are not read.
 		require.Less(t, store.events.Load(), 2*(2*r.hub.window.events.Load()+16))
 		s := r.hub.NewStream()
 		_, ok := r.hub.window.find(c.first - 1)
@@ -243,7 +242,7 @@ func TestPreload(t *testing.T) {
 		store.revision.Store(1001)
 		store.mu.Unlock()
 	}
-	// What is compacted can not be preloaded.
+	// Compacted revisions cannot be preloaded.
 	store.compacted.Store(500)
 	hub := NewHub(Config{})
 	hub.Start(store, 1001)
@@ -411,7 +410,7 @@ func TestLogsFollowWindow(t *testing.T) {
 	require.Zero(t, r.hub.behind.Load())
 }
 
-// What the window has dropped is gone, also where nobody watches.
+// Events that the window has dropped are freed, even without watchers.
 func TestNobodyWatches(t *testing.T) {
 	hub, store := NewHub(Config{WindowBytes: 10 * eventOverhead}), newFakeStore()
 	hub.Start(store, 1)
@@ -429,7 +428,7 @@ func TestNobodyWatches(t *testing.T) {
 	require.Zero(t, hub.overruns.Load())
 }
 
-// The hub was overrun: everybody catches up, whatever they had read.
+// The hub was overrun, so every watcher catches up from where it was.
 func TestOverrun(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	idle, queued := r.hub.NewStream(), r.hub.NewStream()
@@ -507,7 +506,7 @@ func TestStoreFails(t *testing.T) {
 	require.ErrorIs(t, err, r.store.failing)
 }
 
-// The store jumped: what was not published is read from it.
+// The store jumped, so the unpublished events are read from it.
 func TestRestored(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -540,7 +539,7 @@ func TestPrevious(t *testing.T) {
 	require.Equal(t, want, r.drain(other))
 	require.EqualValues(t, 2, r.store.previous.Load(), "once each for a=3 and b=6, whatever the number of watchers")
 
-	// What the hub remembers must not survive a gap.
+	// The hub's memory of events must not survive a gap.
 	s.Remove(w)
 	other.Close()
 	r.put("a=7")
@@ -672,8 +671,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// Halfway through a pass, when the events are in the logs and the streams have
-// not been told, nobody may take himself for up to date.
+// Halfway through a pass the events are in the logs, but the streams have not been woken. No watcher may
+// count as up to date then.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()
@@ -692,7 +691,7 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.tell()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// The same when the hub was overrun, although somebody joins meanwhile.
+	// The same when the hub was overrun, although a watcher joins meanwhile.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

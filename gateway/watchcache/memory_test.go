@@ -24,15 +24,15 @@ func (s largeStore) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 
 func heapBytes() int64 {
 	runtime.GC()
-	runtime.GC() // what the first has let go of finally
+	runtime.GC() // frees what the first collection has finalized
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return int64(stats.HeapAlloc)
 }
 
-// TestMemoryWithPrevious: what is in memory is what the limits say, also when watchers
-// want previous values, as kube-apiserver does, and whether events know them or they are
-// read: of deletions they are all there is.
+// TestMemoryWithPrevious: memory stays within the limits when watchers want previous values, as
+// kube-apiserver does. This holds whether the events carry them or they are read. For deletions they are
+// the only values.
 func TestMemoryWithPrevious(t *testing.T) {
 	const window, limit = 8 << 20, 32 << 20
 	store := largeStore{newFakeStore(), make([]byte, 16<<10)}

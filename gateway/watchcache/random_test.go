@@ -23,11 +23,9 @@ var (
 	roundFlag = flag.Int("watchcache.rounds", 6, "how many seeds TestRandom runs")
 )
 
-// TestRandom lets streams with watchers that come, go and pause follow a writer
-// that bursts, compacts and jumps, and holds what each watcher is given against
-// the history: every event that it wants, once, in order, whole revisions, the
-// right previous values; progress never ahead of events nor back; and in the end
-// everything.
+// TestRandom runs streams whose watchers come, go and pause, and a writer that bursts, compacts and jumps.
+// Each watcher must get all its events once, in order, in whole revisions, with the right previous values.
+// Progress must never overtake events or go back.
 func TestRandom(t *testing.T) {
 	first := *seedFlag
 	if first == 0 {
@@ -114,7 +112,7 @@ func (m *model) finished() bool {
 	return m.done
 }
 
-// move tells those who wait that the revision has grown.
+// move wakes the waiters when the revision has grown.
 func (m *model) move(done bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -187,7 +185,7 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 	m.move(true)
 }
 
-// watched is what a client knows of one watcher.
+// watched is a client's state for one watcher.
 type watched struct {
 	watch Watch
 	// at is the place in the history of the first event that the watcher may
@@ -274,8 +272,8 @@ func (c *client) run(ctx context.Context) error {
 	}
 }
 
-// nobody says whether a request for progress is not going to be answered:
-// nobody watches, or somebody whose start is not reached.
+// nobody reports whether a progress request will stay unanswered: the stream has no watcher, or one whose
+// start revision is not reached.
 func (c *client) nobody() bool {
 	for w := range c.watches {
 		if w.start > c.m.store.Revision() {

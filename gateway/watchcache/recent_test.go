@@ -21,8 +21,7 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore: the smaller the store, the less is kept of what has happened to
-// it, but the hub is not overrun.
+// TestRecentEventsFollowTheStore: a smaller store keeps fewer recent events, but the hub is not overrun.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
@@ -56,7 +55,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.Less(t, hub.resources.eventBytes.Load(), int64(minRecentBytes))
 	require.Greater(t, hub.resources.eventBytes.Load(), int64(minRecentBytes/2))
 	require.Less(t, hub.attachments.bytes.Load(), int64(minRecentBytes))
-	// What changes seldom is there for longer.
+	// A resource that seldom changes keeps its events longer.
 	first, at := hub.resources.get([]byte("r/")), hub.resources.get([]byte("q/"))
 	require.Less(t, first.history.start, at.history.start)
 
@@ -75,7 +74,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
 }
 
-// TestObjectsOutliveEvents: objects have taken in what is dropped of the events.
+// TestObjectsOutliveEvents: events are applied to the objects before they are dropped.
 func TestObjectsOutliveEvents(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20})
 	hub.Publish(nil, 1)
@@ -93,7 +92,7 @@ func TestObjectsOutliveEvents(t *testing.T) {
 	require.EqualValues(t, 957, kv.ModRevision)
 }
 
-// TestObjectsOutliveTheirPast: what changes of a few keys have replaced does not cost them their place.
+// TestObjectsOutliveTheirPast: the replaced versions of a few keys do not push the objects out of memory.
 func TestObjectsOutliveTheirPast(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)

@@ -28,7 +28,7 @@ type fakeStore struct {
 	mu      sync.RWMutex
 	history []*mvccpb.Event
 	latest  map[string]*mvccpb.KeyValue
-	// failing is what Changes and Previous return.
+	// failing is the error that Changes and Previous return.
 	failing error
 }
 
@@ -210,7 +210,7 @@ func readLarge(ctx context.Context, s *Stream, d *Delivery) (err error) {
 	return err
 }
 
-// drain renders what Next gives until it is Idle.
+// drain renders the results of Next until it is Idle.
 func (r *rig) drain(s *Stream) []string {
 	r.t.Helper()
 	var out []string

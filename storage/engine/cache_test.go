@@ -36,7 +36,7 @@ func TestCacheFollowsMisses(t *testing.T) {
 		require.NoError(t, it.Close())
 		return db.Metrics().BlockCache.Size
 	}
-	// walks has each of several walks take so long.
+	// walks makes each of several walks take the given time.
 	walks := func(each time.Duration) int64 {
 		for range 5 {
 			walk()

@@ -70,9 +70,8 @@ func batches(t *testing.T, db *engine.DB) int {
 	return counts[0]
 }
 
-// TestLosingPower commits batches, some synced, loses power, and looks at what
-// is left: whole batches, from the first to some last one, and everything that
-// was acknowledged as durable.
+// TestLosingPower commits batches, some of them synced, and loses power. A prefix of whole batches must
+// remain, with all that were acknowledged as durable.
 func TestLosingPower(t *testing.T) {
 	for _, log := range []bool{true, false} {
 		t.Run(fmt.Sprintf("log=%t", log), func(t *testing.T) {
@@ -124,7 +123,7 @@ func losePower(t *testing.T, log bool, rng *rand.Rand) (lost int) {
 	return lost
 }
 
-// TestDurableReads reads only what a loss of power would keep.
+// TestDurableReads reads only data that would survive a power loss.
 func TestDurableReads(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	commitBatch(t, db, 0, rand.New(rand.NewPCG(1, 1)), false)
@@ -140,7 +139,7 @@ func TestDurableReads(t *testing.T) {
 	require.True(t, durable())
 }
 
-// TestFlushed waits to be told of a flush.
+// TestFlushed waits for the notification of a flush.
 func TestFlushed(t *testing.T) {
 	cfg := config(engine.NewMem(), false)
 	var flushes atomic.Int32
@@ -154,8 +153,7 @@ func TestFlushed(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestFailedLog fails a write to the log: Fatal is told, and whoever was
-// committing never hears that it was done.
+// TestFailedLog fails a write to the log: Fatal is called, and the commit never reports success.
 func TestFailedLog(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	var breakNow atomic.Bool
@@ -187,8 +185,7 @@ func TestFailedLog(t *testing.T) {
 	// The database is not closed: it may never come back from that.
 }
 
-// TestFailedValues fails each operation on a file of values: Fatal is told, and the
-// flush never ends.
+// TestFailedValues fails each operation on a file of values: Fatal is called, and the flush never ends.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	// flush flushes a large value while the at-th operation fails.
@@ -230,8 +227,7 @@ func TestFailedValues(t *testing.T) {
 	}
 }
 
-// TestDamagedFile reads from a table that was changed on disk: the read fails,
-// and Fatal is told.
+// TestDamagedFile reads from a table that was changed on disk: the read fails, and Fatal is called.
 func TestDamagedFile(t *testing.T) {
 	fs := engine.NewMem()
 	cfg := config(fs, false)

@@ -53,8 +53,7 @@ func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) er
 	wg.Wait()
 }
 
-// whole returns an error unless the rows of span b are those of one Replace, with or
-// without what was written behind it.
+// whole returns an error unless the rows of span b are those of one Replace, with or without later writes.
 func whole(it *pebble.Iterator) error {
 	rows, value := 0, ""
 	for ok := it.First(); ok; ok = it.Next() {
@@ -72,8 +71,8 @@ func whole(it *pebble.Iterator) error {
 	return nil
 }
 
-// TestReplaceIsSeenWhole: what Pebble shows in the middle of a Replace, which this test
-// waits for, is seen by nobody who comes through the DB.
+// TestReplaceIsSeenWhole: readers that use the DB never see the intermediate state that Pebble shows
+// during a Replace. The test waits for that state.
 func TestReplaceIsSeenWhole(t *testing.T) {
 	lower, upper := spanBounds('b')
 	opts := &engine.IterOptions{LowerBound: lower, UpperBound: upper}
@@ -121,8 +120,8 @@ func TestReplaceBesideFileIters(t *testing.T) {
 	})
 }
 
-// TestReplaceHoldsUpItsSpan: while rows are being replaced who reads them waits, as does
-// who fixes a view in files, and nobody else.
+// TestReplaceHoldsUpItsSpan: a Replace blocks readers of its rows and the creation of views of files, and
+// nothing else.
 func TestReplaceHoldsUpItsSpan(t *testing.T) {
 	lower, upper := spanBounds('b')
 	reads := map[string]func(db *engine.DB) (string, error){

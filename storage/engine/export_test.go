@@ -2,13 +2,13 @@ package engine
 
 import "github.com/cockroachdb/pebble/v2"
 
-// What tests tell a database's listener.
+// The events that tests send to a database's listener.
 type (
 	WriteStallBeginInfo = pebble.WriteStallBeginInfo
 	DiskSlowInfo        = pebble.DiskSlowInfo
 )
 
-// ListenerOf returns what is told of a database's events.
+// ListenerOf returns the listener for a database's events.
 func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
 // WithManifests returns cfg with other sizes: that at which the next manifest begins, and that from which a
@@ -30,5 +30,5 @@ var ShortManifest = shortManifest
 // NewDB returns a DB over an open Pebble.
 func NewDB(db *pebble.DB) *DB { return newDB(db) }
 
-// PebbleOf returns what is under a DB.
+// PebbleOf returns the Pebble database of a DB.
 func PebbleOf(db *DB) *pebble.DB { return db.pebble }

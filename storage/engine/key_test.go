@@ -109,8 +109,7 @@ func TestSplitVersion(t *testing.T) {
 	require.Len(t, version{"abc", 1, 1}.key(), 3+engine.MaxSuffix)
 }
 
-// FuzzSplitVersion takes any bytes apart: they are refused, or are the key of
-// what came out.
+// FuzzSplitVersion splits arbitrary bytes. They are refused, or the parts encode to the same key.
 func FuzzSplitVersion(f *testing.F) {
 	for _, key := range []string{"", "\x00", "\x09", "\x0d", "123456789\x09", "12345678\x09", "1234567890123\x0d", "a\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09"} {
 		f.Add([]byte(key))
@@ -126,7 +125,7 @@ func FuzzSplitVersion(f *testing.F) {
 			return // a sub revision of 0 that is written out: never made by us
 		}
 		again := engine.AppendVersion(bytes.Clone(prefix), main, sub)
-		again[n] = key[n] // what closes the prefix is 0 in every key of ours
+		again[n] = key[n] // the prefix's terminator is 0 in all our keys
 		require.Equal(t, key, again)
 	})
 }

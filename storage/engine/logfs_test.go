@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A write-ahead log is longer than what was written to it, and what is behind that is
-// nothing: neither after a clean end, nor where the process ended without one, whether the
-// log was new or is used again.
+// A write-ahead log is longer than its contents. The rest is never replayed: not after a clean close or a
+// crash, and not in a new or a recycled log.
 func TestLogsAreLong(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "db")
 	const memtable = 1 << 20

@@ -52,7 +52,7 @@ func TestMetrics(t *testing.T) {
 	require.Zero(t, tenths["pebbledash_engine_flushes_total"])
 }
 
-// TestFlushIsNoCompaction: what a flush writes is not counted as compacted as well.
+// TestFlushIsNoCompaction: flushed bytes are not also counted as compacted.
 func TestFlushIsNoCompaction(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	value := make([]byte, 100<<10)

@@ -33,8 +33,8 @@ func (w warned) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// An operation on a file that takes too long is told of while it lasts: of a log as of a
-// state, and on a file system that is given as on the default.
+// A slow file operation is reported while it lasts: for logs and states, and on a given or the default
+// file system.
 func TestSlowDisk(t *testing.T) {
 	for name, suffix := range map[string]string{"log": ".log", "state": ".sst"} {
 		t.Run(name, func(t *testing.T) {

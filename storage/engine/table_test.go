@@ -104,7 +104,7 @@ func TestReplace(t *testing.T) {
 			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, values(t, before), "what was open stays as it was")
 			require.NoError(t, before.Close())
 
-			// It took the files, and is durable, as is what was committed before.
+			// It took the files. It is durable, and so are earlier commits.
 			left, err := fs.List("in")
 			require.NoError(t, err)
 			require.Empty(t, left)
@@ -171,7 +171,7 @@ func TestReplaceOverMemtable(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceBesideCommits: who writes to another span need not stop.
+// TestReplaceBesideCommits: writes to another span continue.
 func TestReplaceBesideCommits(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
@@ -233,7 +233,7 @@ func TestTablesAreAsPebbles(t *testing.T) {
 	require.Equal(t, seen[0], seen[1])
 }
 
-// TestFileIter: what it sees does not change, and it holds no memtables.
+// TestFileIter: its view does not change, and it holds no memtables.
 func TestFileIter(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	set(t, db, 'a', 0, 100, "old")

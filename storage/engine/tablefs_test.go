@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// countingFS counts what is written to files, by the end of their names.
+// countingFS counts the bytes written to files, by the suffix of their names.
 type countingFS struct {
 	engine.FS
 	mu            sync.Mutex

@@ -101,7 +101,7 @@ func (b *bench) apply() {
 	b.entries = nil
 }
 
-// keys returns what the store holds, as "key=value@mod".
+// keys returns the store's contents as "key=value@mod".
 func (b *bench) keys() (out []string) {
 	b.t.Helper()
 	res, err := evaluate.Read(b.t.Context(), b.store, b.store.Revision(), &evaluate.Range{Key: []byte{0}, End: []byte{0}})
@@ -116,9 +116,8 @@ func put(key, value string) *evaluate.Put {
 	return &evaluate.Put{Key: []byte(key), Value: []byte(value)}
 }
 
-// A panic ends the request that it happens in. What that had changed by then is
-// gone, and the requests before and after it in the entry are as if it had not
-// been.
+// A panic fails only its own request. Its changes are undone, and the other requests of the entry do not
+// see them.
 func TestPanicIsContained(t *testing.T) {
 	b := newBench(t)
 	results, errs := b.entry(
@@ -138,7 +137,7 @@ func TestPanicIsContained(t *testing.T) {
 	require.Equal(t, []string{"a=1@2", "b=2@3"}, b.keys())
 	require.EqualValues(t, 3, b.store.Revision())
 
-	// The key that was lost is seen as lost by whoever comes next.
+	// The next request does not see the lost key.
 	results, errs = b.entry(&evaluate.DeleteRange{Key: []byte("lost")})
 	require.NoError(t, errs[0])
 	require.Zero(t, results[0].Deleted)
@@ -162,8 +161,8 @@ func TestReadInFlightDrains(t *testing.T) {
 	require.Equal(t, []string{"a=1@2", "b=2@3"}, b.keys())
 }
 
-// Requests see what is in flight, keys and ranges alike, and the answer shows
-// the revision that they saw.
+// Requests see the effects in flight, for keys and for ranges. The answer shows the revision that they
+// saw.
 func TestInFlightIsSeen(t *testing.T) {
 	b := newBench(t)
 	b.entry(put("a", "1"), put("c", "1"), put("d", "1"))

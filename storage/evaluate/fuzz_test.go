@@ -13,10 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// FuzzEvaluate lets the bytes decide which requests are evaluated, how many
-// share an entry, how many entries are in flight, when they are applied, which of
-// them raft refuses, and which requests panic. Every answer must be the model's,
-// and what is applied what the model was at that entry.
+// FuzzEvaluate lets the bytes decide which requests are evaluated, how many share an entry, how many
+// entries are in flight, when they are applied, which of them raft refuses, and which requests panic.
+// Every answer must be the model's, and the applied state must be the model's at that entry.
 //
 // storage/sim has a fuzz test of its own, of histories with crashes; here it is
 // about entries.
@@ -67,7 +66,7 @@ type fuzzHistory struct {
 	// entry in flight, the one that is built included, the state before it.
 	model  *sim.Model
 	before []*sim.Model
-	// open says that an entry is being built.
+	// open is set while an entry is being built.
 	open bool
 }
 
@@ -157,7 +156,7 @@ func (h *fuzzHistory) apply(n int) {
 
 func (h *fuzzHistory) applyAll() { h.apply(len(h.s.flight)) }
 
-// applied is the model of what is applied.
+// applied returns the model of the applied state.
 func (h *fuzzHistory) applied() *sim.Model {
 	if len(h.before) > 0 {
 		return h.before[0]
@@ -195,7 +194,7 @@ func (h *fuzzHistory) panic() {
 	require.Equal(h.t, h.model.Revision(), h.s.revision)
 }
 
-// read reads what is applied, at its head and at a revision before.
+// read reads the applied state, at its head and at an earlier revision.
 func (h *fuzzHistory) read() {
 	m := h.applied()
 	require.Equal(h.t, m.Revision(), h.s.store.Revision())

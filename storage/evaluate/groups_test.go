@@ -30,8 +30,7 @@ func TestGroupsDataDriven(t *testing.T) {
 	})
 }
 
-// groupScript is several groups, each with its Evaluator and what it has in
-// flight, and a MultiGroup.
+// groupScript is several groups, each with its Evaluator and its entries in flight, and a MultiGroup.
 type groupScript struct {
 	tb     testing.TB
 	table  *route.Table
@@ -44,7 +43,7 @@ type groupScript struct {
 	// leases are those that are applied, with the groups that have joined.
 	leases   map[int64][]mvcc.GroupID
 	panicked int
-	// mirroring says that another cluster is mirrored, taken what a mirror has taken.
+	// mirroring is set while another cluster is mirrored. taken is the part that the mirror has taken.
 	mirroring bool
 	taken     []int64
 }
@@ -88,9 +87,8 @@ func newGroupScript(tb testing.TB) *groupScript {
 	return s
 }
 
-// TestMultiGroupShowsNoMore: what a group has applied and nobody is shown yet, the answer to
-// a transaction of other groups that changed nothing does not show, and no revision is
-// taken twice for it.
+// TestMultiGroupShowsNoMore: a transaction that changes nothing does not show a revision that another
+// group has applied but no client has seen. No revision is taken twice for it.
 func TestMultiGroupShowsNoMore(t *testing.T) {
 	s := newGroupScript(t)
 	batch := s.space.Store(s.table.Of([]byte("/r/pods/a"))).NewBatch()
@@ -159,8 +157,8 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return out
 
-	// apply group=ID applies everything in flight in the group, and shows what it
-	// has changed: events with their revisions, and leases.
+	// apply group=ID applies everything in flight in the group, and shows the changes: events with their
+	// revisions, and leases.
 	case "apply":
 		g := s.group(t, d)
 		var out []string
@@ -212,7 +210,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		s.space.SetCompacted(s.compacted)
 		return ""
 
-	// read answers ranges, and txns of ranges, from what is applied in all groups.
+	// read answers ranges, and txns of ranges, from the applied state of all groups.
 	case "read":
 		return s.do(t, d.Input, func(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 			if r, ok := op.(*evaluate.Range); ok {
@@ -377,8 +375,8 @@ func (b beside) Err() error {
 	return b.Context.Err()
 }
 
-// Another group takes a revision while a transaction reads what it has changed. If the transaction
-// fails then, no revision is missing. If not, it has the next one, and so has all that it shows.
+// Another group takes a revision while a transaction reads its own changes. If the transaction then fails,
+// no revision is missing. Otherwise it gets the next revision, and so do all its results.
 func TestRevisionIsTakenLast(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
@@ -469,8 +467,8 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	require.EqualValues(t, 2, res.Responses[3].Count, "the count is of all")
 }
 
-// A revision that is not greater than what evaluation stands on is not taken: the epoch has
-// ended, and nobody was told yet.
+// A revision is not taken unless it is greater than the one that evaluation is based on. This happens when
+// the epoch has ended and the group does not know yet.
 func TestRevisionsGrow(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)

@@ -54,8 +54,8 @@ func TestOthersHaveTheirTurn(t *testing.T) {
 	})
 }
 
-// TestRangesOfATransaction: each sees what those before it have deleted and put, and what is
-// in flight, in spans of every kind.
+// TestRangesOfATransaction: each range sees the earlier deletions and puts, and the effects in flight, for
+// spans of every kind.
 func TestRangesOfATransaction(t *testing.T) {
 	b := newBench(t)
 	b.entry(put("b", "1"), put("a", "1"), put("d", "1"))
@@ -102,7 +102,7 @@ func TestLimit(t *testing.T) {
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestUnsettled: while an entry is half written, nobody can say how many keys a lease has.
+// TestUnsettled: while an entry is half written, the number of a lease's keys is unknown.
 func TestUnsettled(t *testing.T) {
 	const keys = 50
 	b := newBench(t)
@@ -143,8 +143,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// TestCountsTakeNoRevision: what a transaction deletes is counted before its first step takes a
-// revision: others may have taken the next by then, and it would be missing.
+// TestCountsTakeNoRevision: a transaction counts the keys that it deletes before its first step takes a
+// revision. Otherwise others might take the next one meanwhile, and leave a gap.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 3

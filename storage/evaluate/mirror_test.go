@@ -26,7 +26,7 @@ func (s *groupScript) mirror(op *evaluate.Mirror) (evaluate.Result, []evaluate.G
 	return res, effects, err
 }
 
-// history is what a mirror of a model has to bring.
+// history returns the revisions that a mirror of a model must copy.
 func history(m *sim.Model) (all []evaluate.MirrorRevision) {
 	for _, e := range m.History() {
 		if n := len(all); n == 0 || all[n-1].Revision != e.Kv.ModRevision {
@@ -42,8 +42,8 @@ func history(m *sim.Model) (all []evaluate.MirrorRevision) {
 	return all
 }
 
-// TestMirror has groups mirror random histories of a model, in random batches of which
-// some come again, and compares what there is at every revision.
+// TestMirror mirrors random histories of a model into groups, in random and partly repeated batches, and
+// compares the contents at every revision.
 func TestMirror(t *testing.T) {
 	for seed := range uint64(30) {
 		gen := sim.NewGenerator(seed)
@@ -162,7 +162,7 @@ func TestMirrorJumps(t *testing.T) {
 	require.Empty(t, s.leases)
 }
 
-// TestMirrorIsRefused: nothing of what makes no sense is done.
+// TestMirrorIsRefused: an invalid batch has no effect.
 func TestMirrorIsRefused(t *testing.T) {
 	s := newGroupScript(t)
 	one := []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 1, 0))}

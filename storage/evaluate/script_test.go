@@ -29,7 +29,7 @@ func TestDataDriven(t *testing.T) {
 	})
 }
 
-// script is an Evaluator, a store, and what lies between them.
+// script is an Evaluator, a store, and the entries between them.
 type script struct {
 	tb    testing.TB
 	db    *engine.DB
@@ -101,8 +101,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.apply(n)
 		return s.state()
 
-	// lose loses the newest entry in flight, as the end of an epoch may. reset begins
-	// again from what is applied, and from its revision.
+	// lose loses the newest entry in flight, as the end of an epoch may. reset starts again from the
+	// applied state and its revision.
 	case "lose":
 		s.flight = s.flight[:len(s.flight)-1]
 		return s.state()
@@ -111,8 +111,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.revision = s.store.Revision()
 		return s.state()
 
-	// read answers ranges, and txns of ranges, from what is applied; stream
-	// answers a range key by key.
+	// read answers ranges, and txns of ranges, from the applied state; stream answers a range key by key.
 	case "read":
 		return s.read(t, d.Input)
 	case "stream":
@@ -383,7 +382,7 @@ func (p *parser) compare() evaluate.Compare {
 	return c
 }
 
-// A reader whose context ends is told so.
+// A read fails when its context ends.
 func TestReadsEndWithTheirContext(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)

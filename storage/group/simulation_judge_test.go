@@ -18,8 +18,8 @@ import (
 
 func formatEvents(events []*mvccpb.Event) string { return sim.FormatEvents(events, false) }
 
-// judge has the model do, in the order of revisions, what the store has done
-// since the last time, and compares every answer and every change.
+// judge applies the store's new changes to the model in the order of revisions, and compares every answer
+// and every change.
 func (c *cluster) judge() {
 	seen := map[int64][]*call{}
 	for _, k := range c.answers {
@@ -48,8 +48,8 @@ func (c *cluster) judge() {
 	clear(c.sent)
 }
 
-// judgeChange has the model make a revision, and returns those of the calls with
-// that revision that have not made it.
+// judgeChange applies a revision to the model, and returns the calls with that revision that did not make
+// it.
 func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	events := r.events()
 	if len(r.groups) > 1 {
@@ -110,7 +110,7 @@ func (c *cluster) revoker(r *revision, seen []*call) *call {
 	return nil
 }
 
-// judgeUnowned has the model make a revision of which nobody was told.
+// judgeUnowned applies a revision to the model that no answer has claimed.
 func (c *cluster) judgeUnowned(main int64, events []*mvccpb.Event) {
 	t := &evaluate.Txn{}
 	for _, e := range events {
@@ -208,9 +208,8 @@ func (c *cluster) compare(k *call, want evaluate.Result) {
 	}
 }
 
-// inside returns an answer without the revisions that the steps of a transaction
-// show: those before its first change show what was applied when it was
-// evaluated, of which the model knows nothing.
+// inside returns an answer without the revisions of a transaction's steps. Steps before the first change
+// show the revision that was applied at evaluation, which the model does not know.
 func inside(res evaluate.Result) evaluate.Result {
 	res.Responses = slices.Clone(res.Responses)
 	for i := range res.Responses {
@@ -220,7 +219,7 @@ func inside(res evaluate.Result) evaluate.Result {
 	return res
 }
 
-// judgeMembers compares what the members have in the end.
+// judgeMembers compares the members' final states.
 func (c *cluster) judgeMembers(thoroughly bool) {
 	all := &evaluate.Range{Key: []byte{0}, End: []byte{0}}
 	want, err := c.model.Do(all)
@@ -248,8 +247,7 @@ func (c *cluster) judgeMembers(thoroughly bool) {
 	}
 }
 
-// checkLeases holds that a key has a lease that is there, and that a group takes
-// part in it.
+// checkLeases checks that each key's lease exists, and that the key's group takes part in it.
 func (m *member) checkLeases() {
 	for g, s := range m.stores {
 		for id := range m.c.newestLease + 1 {

@@ -14,9 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// network is what lies between the members: a link from each to each other, whose
-// packets come in order, unless a fault has it otherwise. What one link brings
-// says nothing of another.
+// network has a link from each member to each other. A link's packets arrive in order unless a fault
+// interferes. Links are independent of each other.
 type network struct {
 	c     *cluster
 	links [maxMembers + 1][maxMembers + 1]link
@@ -34,11 +33,11 @@ type link struct {
 	held int
 }
 
-// packet is what is on its way.
+// packet is a message in flight.
 type packet struct {
 	kind  packetKind
 	group int
-	// raft is a message as it leaves; payload is what comes of it.
+	// raft is a message as it was sent, and payload its encoding.
 	raft    *raftpb.Message
 	payload []byte
 	promise revline.Promise
@@ -171,7 +170,7 @@ func (n *network) cutOff(from, to uint64, cut bool) {
 	}
 }
 
-// promise tells the other members what is closed.
+// promise sends the closed revision to the other members.
 func (m *member) promise() {
 	p, ok := m.line.Promise()
 	if !ok || !m.up {
@@ -197,7 +196,7 @@ func (m *member) promised(p revline.Promise) {
 	m.maybeReady()
 }
 
-// remoteCall is what one member asks of another.
+// remoteCall is a call from one member to another.
 type remoteCall struct {
 	caller *member
 	life   int
@@ -243,10 +242,10 @@ func (m *member) call(t *task, k *remoteCall, then func(*remoteCall)) {
 	t.wait(func() bool { return k.over }, func() { then(k) })
 }
 
-// serve answers what another member asks.
+// serve answers another member's call.
 func (m *member) serve(k *remoteCall) {
 	if k.over || k.caller.life != k.life || !k.caller.up {
-		return // it is gone: nobody would read the answer
+		return // the caller is gone
 	}
 	answer := func(r *reply) {
 		k.reply = r

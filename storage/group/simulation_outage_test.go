@@ -26,7 +26,7 @@ type watchedChange struct {
 	before, index uint64
 }
 
-// proposes is told that a member proposes a change to a group, maybe again.
+// proposes is called when a member proposes a change to a group, possibly again.
 func (c *cluster) proposes(m *member, g int) {
 	if w := &c.watched; w.m == m && w.g == g && w.index == 0 {
 		return
@@ -93,7 +93,7 @@ func (c *cluster) outage() {
 	c.failInChange()
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
-		// A majority of those who were the voters before the changes.
+		// A majority of the voters before the changes.
 		c.rng.Shuffle(len(before), func(i, j int) { before[i], before[j] = before[j], before[i] })
 		first = before[:min(len(before), len(before)/2+1)]
 	}
@@ -113,7 +113,7 @@ func (c *cluster) sequencer() *member {
 	return c.one(func(m *member) bool { return m.up && m.isSequencer })
 }
 
-// changeMembers changes the members so many times, or as often as it can be done soon.
+// changeMembers changes the membership the given number of times, or as often as is possible soon.
 func (c *cluster) changeMembers(times int) {
 	goal := c.tally.ConfChanges + times
 	for until := c.now + 300*times; c.tally.ConfChanges < goal && c.now < until; {

@@ -18,7 +18,7 @@ var simulatedKeys = [][]string{
 	{"/registry/pods/a", "/registry/pods/b", "/registry/pods/c"},
 }
 
-// requests makes up what clients ask.
+// requests generates the clients' requests.
 type requests struct {
 	c *cluster
 	// put counts the puts of the call that is being made.
@@ -131,7 +131,7 @@ func (r *requests) txn(g int) *evaluate.Txn {
 			key, end := r.span(k)
 			t.Success = append(t.Success, &evaluate.Range{Key: key, End: end})
 		case 1:
-			// What is deleted is not put again.
+			// A deleted key is not put again.
 			if key := r.key(k); !used[string(key)] {
 				used[string(key)] = true
 				t.Success = append(t.Success, &evaluate.DeleteRange{Key: key, PrevKV: true})
@@ -278,8 +278,7 @@ func (r *requests) next() (op evaluate.Op, kind callKind) {
 	}
 }
 
-// changed says whether an answered request has changed a key; of a revocation
-// the answer does not say it.
+// changed reports whether an answered request has changed a key. A revocation's answer does not show it.
 func changed(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:

@@ -24,9 +24,9 @@ var (
 
 var errGaveUp = errors.New("the client gave up")
 
-// TestSimulation runs clusters of members that share nothing but a source of
-// random numbers, through schedules of faults, and holds what clients, watchers
-// and other members are told to a model. A seed replays exactly.
+// TestSimulation runs clusters of members that share nothing but a source of random numbers, through
+// schedules of faults, and compares everything that clients, watchers and other members receive with a
+// model. A seed replays exactly.
 func TestSimulation(t *testing.T) {
 	clusters := *simClusters
 	first := *simFirst
@@ -136,7 +136,7 @@ func (c *cluster) schedule(thoroughly bool) {
 	}
 }
 
-// abandon ends what runs, after a failure.
+// abandon stops all members after a failure.
 func (c *cluster) abandon() {
 	for _, m := range c.members {
 		if m.up && m.logs != nil {
@@ -149,7 +149,7 @@ func (c *cluster) abandon() {
 	}
 }
 
-// describe says what the members think.
+// describe describes the members' states.
 func (c *cluster) describe() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "step %d, %d calls, %d tasks, %d packets, last %d\n", c.now, len(c.open), len(c.tasks), c.net.onItsWay(), c.truth.last())

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// truth is what the groups have committed, as the first replica that applied it
-// has told, and everything that follows for those who come later:
+// truth holds the groups' committed changes, as reported by the first replica that applied them. Later
+// replicas are checked against it:
 //
 //   - all replicas of a group apply the same, in the same order, with the same
 //     revisions, and nothing twice;
@@ -25,12 +25,12 @@ type truth struct {
 	// at has the changes of each revision, revisions are those in order.
 	at        map[int64]*revision
 	revisions []int64
-	// shown is the greatest revision that anybody was shown, closed the greatest
-	// that was said to be closed.
+	// shown is the greatest revision that any client has seen, and closed the greatest that was declared
+	// closed.
 	shown, closed int64
 }
 
-// groupTruth is what one group has committed.
+// groupTruth holds one group's committed changes.
 type groupTruth struct {
 	// revisions are those of its changes, in the order of its log.
 	revisions []int64
@@ -41,12 +41,12 @@ type groupTruth struct {
 	elections elections
 }
 
-// revision is what one revision has changed.
+// revision holds the changes of one revision.
 type revision struct {
 	main int64
 	// groups are the groups' shares.
 	groups []groupEvents
-	// judged says that the model has it.
+	// judged is set once the model has it.
 	judged bool
 }
 
@@ -82,8 +82,8 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied takes in what a replica of group g, which had the first pos of the
-// group's revisions, has applied, and returns how many it has now.
+// applied records the changes that a replica of group g has applied after its first pos revisions. It
+// returns the replica's new count.
 func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {
@@ -126,7 +126,7 @@ func (t *truth) place(g int, place mvcc.Applied) {
 	places[place.Index] = place
 }
 
-// add takes in a revision that nobody has applied before.
+// add records a revision that is applied for the first time.
 func (t *truth) add(g int, main int64, p groupEvents) {
 	gt := &t.groups[g]
 	if last := gt.revisionAt(len(gt.revisions)); main <= last {
@@ -228,13 +228,13 @@ func (t *truth) count(from, to int64) int {
 	return after(to) - after(from)
 }
 
-// violation is what a checker has found.
+// violation is a checker's finding.
 type violation string
 
 // violated ends the schedule.
 func violated(format string, args ...any) { panic(violation(fmt.Sprintf(format, args...))) }
 
-// must is for what may not fail.
+// must is for calls that cannot fail.
 func must(err error) {
 	if err != nil {
 		violated("an error: %v", err)

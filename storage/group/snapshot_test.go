@@ -52,8 +52,7 @@ func (c *cluster) snapshot(leader, lags *node) packet {
 	return packet{}
 }
 
-// lagging is a cluster of three whose third replica has missed what the others
-// have truncated.
+// lagging is a cluster of three whose third replica lacks entries that the others have truncated.
 func lagging(t *testing.T) (c *cluster, leader, lags *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, false)
@@ -69,9 +68,8 @@ func lagging(t *testing.T) (c *cluster, leader, lags *node) {
 	return c, leader, lags
 }
 
-// TestAppendsWaitForASnapshot: what raft asks of the log while a snapshot is being
-// restored is written behind the snapshot, and not before the rows are in the
-// state.
+// TestAppendsWaitForASnapshot: appends during a restore are written after the snapshot, and not before its
+// rows are in the state.
 func TestAppendsWaitForASnapshot(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -131,8 +129,7 @@ func (r *counted) Floor() int64  { return 0 }
 func (r *counted) Commit() error { r.committed++; return nil }
 func (r *counted) Drop()         { r.dropped++ }
 
-// TestUnwantedSnapshots: one that is older than what there is, or comes after the
-// end, is dropped.
+// TestUnwantedSnapshots: a snapshot that is older than the state, or arrives after the end, is dropped.
 func TestUnwantedSnapshots(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	a := c.elect(1)
@@ -268,7 +265,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 		c.calm(c.nodes[0], c.nodes[1])
 		p.succeeded(t)
 	}
-	// What the leader sends once it has heard that the snapshot at index has come.
+	// The leader's message after it has learned that the snapshot at index has arrived.
 	step := func(index uint64) {
 		before, err := leader.log.Term(index)
 		require.NoError(t, err)
@@ -326,8 +323,8 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	c.judge()
 }
 
-// applyAll applies what a replica has queued while its loop runs beside it, as a change
-// of the configuration needs.
+// applyAll applies a replica's queue while its loop runs beside it, as a change of the configuration
+// needs.
 func (n *node) applyAll() {
 	for len(n.group.applier.queue) > 0 {
 		work := n.group.applier.queue[0]
@@ -411,7 +408,7 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	lags.take(c.snapshot(leader, lags))
 	lags.turn()
 	require.Equal(t, 1, lags.group.restoring)
-	// The change alone: the state is what a crash here would leave.
+	// Apply only the change, which leaves the state of a crash at this point.
 	tasks := lags.group.applier.queue
 	last := len(tasks) - 1
 	require.NotNil(t, tasks[last].snapshot)
@@ -432,7 +429,7 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	require.Equal(t, leader.configuration(), lags.configuration())
 }
 
-// configuration is what the state has.
+// configuration returns the configuration in the state.
 func (n *node) configuration() Replicas {
 	row, err := n.store.ConfState()
 	require.NoError(n.c.t, err)

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// BenchmarkApply applies puts of 256 B to random keys, so many in a batch as an entry has. cpu-ns
-// is what the applying thread takes, flushes and compactions not included.
+// BenchmarkApply applies puts of 256 B to random keys, with one entry in each batch. cpu-ns is the
+// applying thread's time, without flushes and compactions.
 func BenchmarkApply(b *testing.B) {
 	for _, keys := range []int{10_000, 100_000, 1_000_000} {
 		for _, puts := range []int{1, 16, 64, 512} {

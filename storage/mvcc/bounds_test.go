@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// What is remembered for pagers is bounded: the oldest is forgotten.
+// The memory for paged lists is bounded: the oldest entry is dropped.
 func TestCountsAreForgotten(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1"})
@@ -33,7 +33,7 @@ func TestCountsAreForgotten(t *testing.T) {
 	}
 }
 
-// Whoever does not wait any more costs no more than a few rows.
+// A cancelled read costs no more than a few rows.
 func TestWalksEndWithTheirContext(t *testing.T) {
 	s := newScript(t)
 	var puts []string
@@ -69,7 +69,7 @@ func TestWalksEndWithTheirContext(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// What the one who walks says ends the walk.
+// An error from the callback ends the walk.
 func TestChangesEndWithTheirCaller(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1", "put b 1", "put c 1"})
@@ -84,7 +84,7 @@ func TestChangesEndWithTheirCaller(t *testing.T) {
 	require.Equal(t, 2, n)
 }
 
-// What a reader was given is its own: later writes and walks do not change it.
+// A reader owns its results: later writes and walks do not change them.
 func TestWhatIsReadIsTheReaders(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a first", "put b second"})
@@ -113,7 +113,7 @@ func TestWhatIsReadIsTheReaders(t *testing.T) {
 	}
 }
 
-// A scanner sees what there was when it was made.
+// A scanner sees the state at its creation.
 func TestScannerKeepsItsView(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1", "put b 1", "put c 1"})

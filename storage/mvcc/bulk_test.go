@@ -17,15 +17,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// twins are two stores with the same keys. One is told each key that is deleted, the other is
-// not, and writes the tombstones when the test lets it.
+// twins are two stores with the same keys. One gets each deleted key. The other gets bulk deletes, and
+// writes the tombstones when the test lets it.
 type twins struct {
 	t           *testing.T
 	rng         *rand.Rand
 	fs          *engine.MemFS
 	db          *engine.DB
 	named, bulk *mvcc.Store
-	// log has what the second was told: it loses what was not flushed.
+	// log has the second store's entries, because a crash loses the unflushed ones.
 	log  [][]byte
 	keys map[string]mvcc.Head
 	main int64
@@ -64,7 +64,7 @@ func (tw *twins) apply(s *mvcc.Store, index uint64, effects []byte) {
 	require.NoError(tw.t, err)
 }
 
-// crash loses what the second has not flushed.
+// crash drops the second store's unflushed data.
 func (tw *twins) crash() {
 	if tw.rng.IntN(2) == 0 {
 		require.NoError(tw.t, tw.db.Flush())
@@ -75,8 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore puts the rows that the second had a while ago in place of those it has now, which may
-// have more tombstones, as a snapshot of a slower replica does. Nobody may see that.
+// restore replaces the second store's rows by earlier ones, which may have fewer tombstones, as a snapshot
+// of a slower replica does. No reader may notice.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -240,8 +240,8 @@ func TestBulkDeletes(t *testing.T) {
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps: however many keys of a lease were deleted before, and left their
-// rows, a step looks at so many of them as it was told.
+// TestTombstonesAreWrittenInSteps: a step visits no more rows than its limit, however many keys of a lease
+// were deleted before and left their rows.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -311,9 +311,9 @@ func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupAmidTombstones: what a backup is made of has everything up to its revision, and of
-// later bulk deletes some of the tombstones. Nothing of those is left in the new state. Those up to
-// its revision are there, also if some are still to be written.
+// TestBackupAmidTombstones: a backup's source has everything up to its revision, and some tombstones of
+// later bulk deletes. The restored state has none of the latter. It has all deletions up to its revision,
+// even those whose tombstones were not written yet.
 func TestBackupAmidTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
@@ -463,7 +463,7 @@ func (c whenAsked) Err() error {
 // TestViewAmidAnIngest: the rows of another replica, which lack tombstones, come to a store while a
 // backup waits for those of the next one. It has them all the same.
 func TestViewAmidAnIngest(t *testing.T) {
-	const keys = 1100 // who goes over them asks the context
+	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)
 	second, err := mvcc.Open(tw.db, 2)
 	require.NoError(t, err)
@@ -510,7 +510,7 @@ func TestViewAmidAnIngest(t *testing.T) {
 	require.Zero(t, live)
 }
 
-// TestVersionsInLacksTombstones: a copy in which deletions are missing is not told of as if nothing was
+// TestVersionsInLacksTombstones: a copy with missing tombstones is not reported as if nothing had been
 // deleted.
 func TestVersionsInLacksTombstones(t *testing.T) {
 	tw := newTwins(t, 1)

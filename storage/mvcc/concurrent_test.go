@@ -19,10 +19,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestReadersBesideWritersAndScrubs reads at random revisions while a writer
-// applies and compacts and a scrub deletes. What is read is what was written, or
-// the read is refused because its revision was compacted; and a walk of changes
-// from one revision leads to the other.
+// TestReadersBesideWritersAndScrubs reads at random revisions while a writer applies and compacts and a
+// scrub deletes. Each read returns the written data, or is refused because its revision was compacted. A
+// walk of changes from one revision leads to the other.
 func TestReadersBesideWritersAndScrubs(t *testing.T) {
 	s := newScript(t)
 	r := &readers{store: s.store}
@@ -83,7 +82,7 @@ func TestReadersBesideWritersAndScrubs(t *testing.T) {
 	s.checkLayout(t)
 }
 
-// readers know what the store must show at each revision.
+// readers know the expected contents at each revision.
 type readers struct {
 	store  *mvcc.Store
 	states sync.Map // int64 -> string
@@ -143,7 +142,7 @@ func (r *readers) at(rev int64) (map[string]string, error) {
 	return kvs, errors.Join(sc.Err(), sc.Close())
 }
 
-// refused says whether err is right for a read at rev.
+// refused reports whether err is right for a read at rev.
 func (r *readers) refused(err error, rev int64) bool {
 	return errors.Is(err, mvcc.ErrCompacted) && rev < r.store.Compacted()
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A raw row's key: the core group's table and what follows.
+// rawKey returns the key of a row in one of the core group's tables.
 func rawKey(table byte, rest string) []byte {
 	return engine.AppendPrefix(append([]byte{0, 1, table}, rest...))
 }
@@ -37,7 +37,7 @@ func TestDamagedMeta(t *testing.T) {
 	}
 }
 
-// TestDamagedRows reads rows that make no sense: whoever reads them is told.
+// TestDamagedRows checks that reads of invalid rows fail.
 func TestDamagedRows(t *testing.T) {
 	ctx := context.Background()
 	all := mvcc.SpanOf([]byte{0}, []byte{0})

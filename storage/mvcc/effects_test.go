@@ -106,8 +106,8 @@ func TestEffectsRefused(t *testing.T) {
 	})
 }
 
-// FuzzAdd gives entries of any bytes to a store. They are refused or applied;
-// what is applied can be read, and opened again.
+// FuzzAdd gives entries of any bytes to a store. They are refused or applied, and the store can then be
+// read and reopened.
 func FuzzAdd(f *testing.F) {
 	whole := everyEffect()
 	f.Add(whole)

@@ -18,17 +18,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestPowerLostAroundIngests has a member apply several groups at once, be given
-// some of them anew by a member that is ahead, and lose its power at random
-// moments in between. Whatever is left of a group is what its log says up to its
-// applied index; what was ingested is not lost; and no closed revision claims
-// more than there is, in any group.
+// TestPowerLostAroundIngests lets a member apply several groups at once, ingest some of them from a member
+// that is ahead, and lose power at random moments. Afterwards each group must match its log up to its
+// applied index. No ingest may be lost, and no closed revision may exceed the data of any group.
 func TestPowerLostAroundIngests(t *testing.T) {
 	var seen crashesSeen
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { newIngestCrash(t, seed).run(&seen) })
 	}
-	// What did not happen was not tested.
+	// Check that the run has reached the rare states.
 	require.Positive(t, seen.lost, "no crash lost anything")
 	require.Positive(t, seen.ingested, "no crash came after an ingest")
 	require.Positive(t, seen.between, "no crash came in an ingest")
@@ -82,10 +80,10 @@ func (fs linkFS) Link(from, to string) error {
 	return fs.FS.Link(from, to)
 }
 
-// crash is what a loss of power leaves.
+// crash is the state after a power loss.
 type crash struct {
 	fs *engine.MemFS
-	// durable and applied are as they were told before.
+	// durable and applied are the values reported before the crash.
 	durable, applied [crashGroups]uint64
 	between          bool
 }

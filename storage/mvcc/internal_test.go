@@ -7,7 +7,7 @@ func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 // nothing of them.
 func (in *Ingest) WhenReplaced(fn func()) { in.replaced = fn }
 
-// Scrubbing says whether a step of Scrub is under way or kept from beginning.
+// Scrubbing reports whether a step of Scrub is running or blocked.
 func (s *Store) Scrubbing() bool {
 	if s.scrubbing.TryLock() {
 		s.scrubbing.Unlock()
@@ -20,5 +20,5 @@ func (s *Store) Scrubbing() bool {
 // tombstones are missing, and has no view yet.
 func (s *Store) WhenListed(fn func()) { s.listed = fn }
 
-// IsCut says whether Scrub has done a part of a revision.
+// IsCut reports whether Scrub has done a part of a revision.
 func (s *Store) IsCut() bool { return s.cut.Load() }

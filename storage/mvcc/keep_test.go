@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keeper remembers what it is given, as text, by revision; what is not kept yet when it
-// crashes is lost.
+// keeper records the versions that it gets, as text, by revision. A crash loses those that it has not kept
+// yet.
 type keeper struct {
 	t       *testing.T
 	kept    map[mvcc.Revision]string
@@ -23,8 +23,8 @@ type keeper struct {
 	from    int64
 	to      int64
 
-	// most is how much is taken at once, bytes and versions what has come since Begin, and again how often
-	// that was too much.
+	// most is the limit of one batch. bytes and versions count the input since Begin, and again how often
+	// it was too much.
 	most, bytes     int64
 	versions, again int
 
@@ -92,8 +92,8 @@ func (k *keeper) Kept(to int64) {
 	k.to = max(k.to, to)
 }
 
-// TestKeeper has random changes compacted, in steps of any size, with crashes in between:
-// what is not there any more was kept, and nothing else.
+// TestKeeper compacts random changes in steps of any size, with crashes in between. Exactly the removed
+// versions must have been kept.
 func TestKeeper(t *testing.T) {
 	seeds := uint64(60)
 	if testing.Short() {

@@ -41,8 +41,8 @@ func beforeLongEntry(t *testing.T, s *mvcc.Store) {
 	require.NoError(t, err)
 }
 
-// TestLongEntry: an entry that is written by several batches leaves what one batch would
-// have, also if the member stops after any of them and applies it again.
+// TestLongEntry: an entry that is written by several batches has the same result as with one batch, also
+// if the member stops after any of them and applies it again.
 func TestLongEntry(t *testing.T) {
 	apply := func(s *mvcc.Store) {
 		b := s.NewBatch()

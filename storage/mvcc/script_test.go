@@ -34,8 +34,8 @@ func TestDataDriven(t *testing.T) {
 	})
 }
 
-// A script plays a log against a store. It stands in for the room above: it
-// works out what a put or a deletion means from the store's newest versions.
+// A script plays a log against a store. It replaces storage/evaluate, and derives the effects of a put or
+// a deletion from the store's newest versions.
 type script struct {
 	fs    *engine.MemFS
 	db    *engine.DB
@@ -72,9 +72,8 @@ func openDB(fs engine.FS) (*engine.DB, error) {
 func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// apply applies the lines below, each an entry of its own, in one batch, and
-	// prints what it tells those who watch. A line is a transaction or what else
-	// an entry can hold, its parts separated by ";":
+	// apply applies the lines below, each an entry of its own, in one batch, and prints the events. A line
+	// is a transaction or another kind of entry, its parts separated by ";":
 	//
 	//	put KEY VALUE [lease=ID]    the new version's create revision, version and
 	//	                            lease before are those that follow from the
@@ -120,8 +119,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	case "rows":
 		return s.rows(t)
 
-	// scrub [rows=N] [steps=N] deletes what compactions have freed, rows (1000)
-	// at a time, until it is done or has been told to stop after so many steps.
+	// scrub [rows=N] [steps=N] deletes the versions that compactions have freed, rows (1000) at a time,
+	// until it is done or has made the given number of steps.
 	case "scrub":
 		rows, steps := 1000, -1
 		d.MaybeScanArgs(t, "rows", &rows)
@@ -135,12 +134,12 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		require.NoError(t, s.open())
 		return fmt.Sprintf("applied to entry %d", s.store.Applied().Index)
 
-	// flush makes what is applied durable.
+	// flush makes the applied state durable.
 	case "flush":
 		require.NoError(t, s.db.Flush())
 		return ""
 
-	// crash loses what is not durable and replays the log, one entry to a batch.
+	// crash loses unflushed data and replays the log, one entry to a batch.
 	case "crash":
 		lost := s.db
 		s.fs = s.fs.CrashClone(engine.CrashCloneCfg{})
@@ -585,8 +584,8 @@ func (s *script) rows(t *testing.T) string {
 	return b.String()
 }
 
-// checkLayout checks that what is stored agrees with itself: the second and the
-// fifth invariant of the package, and that versions lie in order.
+// checkLayout checks that the rows are consistent: the second and the fifth invariant of the package, and
+// that versions lie in order.
 func (s *script) checkLayout(tb testing.TB) {
 	tb.Helper()
 	indexed := map[row]bool{}

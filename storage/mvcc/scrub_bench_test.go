@@ -23,7 +23,8 @@ func cpu(tb testing.TB) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// BenchmarkScrub deletes what a compaction has freed of 10,000 keys that have changed four times on average.
+// BenchmarkScrub deletes the versions that a compaction has freed of 10,000 keys that have changed four
+// times on average.
 func BenchmarkScrub(b *testing.B) {
 	const keys, changes = 10_000, 40_000
 	for _, size := range []int{200, 1 << 10} {

@@ -40,8 +40,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// A step does not end amid a revision: what the rest of it has replaced could be read at the
-// revision before.
+// A step does not end inside a revision. The versions that the rest of it has replaced could be read at
+// the previous revision.
 func TestStepEndsWithRevision(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3
@@ -134,7 +134,7 @@ func TestScrubOfManyKeys(t *testing.T) {
 				}
 				at += 1 + rng.Int64N(2)
 			}
-			// A compaction after the last also has what a crash has left.
+			// A later compaction also removes the rows that a crash has left.
 			require.NotContains(t, s.apply([]string{"put z 1", "put z 2", fmt.Sprintf("compact %d", s.store.Revision()+2)}), "error")
 			require.NoError(t, s.store.Scrub(1, func() bool { return true }))
 			s.checkLayout(t)

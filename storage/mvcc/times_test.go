@@ -85,7 +85,7 @@ func TestTimes(t *testing.T) {
 	_, err = store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 	require.NoError(t, err)
 
-	// A backup has nothing of what came later.
+	// A backup has no later times.
 	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.Adoption{At: 12, Revision: 20})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// told has a member's answers to CallAsync come by a channel, one after another.
+// told delivers a member's answers to CallAsync on a channel, one after another.
 func told(c *peer.Config) chan *peer.AsyncCall {
 	answers := make(chan *peer.AsyncCall, 10_000)
 	c.Answered = func(calls []*peer.AsyncCall) {
@@ -92,7 +92,7 @@ func TestBatchedCalls(t *testing.T) {
 	require.Equal(t, "1 served x", string(reply))
 }
 
-// TestCallsThatAreNotSent are told so.
+// TestCallsThatAreNotSent: such calls fail with an error that says so.
 func TestCallsThatAreNotSent(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	w := newWaiting()
@@ -135,7 +135,7 @@ func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
 	}
 }
 
-// TestLaterCallersGiveUp: the other side is told, and who has given up is not.
+// TestLaterCallersGiveUp: the other side is notified, and the caller that has given up is not.
 func TestLaterCallersGiveUp(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
@@ -168,7 +168,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	require.Empty(t, answers)
 }
 
-// TestConnectionBreaksUnderLaterCalls: nobody knows what has become of them.
+// TestConnectionBreaksUnderLaterCalls: their outcome is unknown.
 func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)

@@ -61,7 +61,7 @@ func benchmarkCall(b *testing.B, callers int, tls bool) {
 	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
 }
 
-// BenchmarkCallAlone has one caller: what it takes is latency.
+// BenchmarkCallAlone has one caller, so it measures latency.
 func BenchmarkCallAlone(b *testing.B) {
 	from, to := pair(b, &handler{}, &handler{})
 	payload := make([]byte, 1200)
@@ -75,8 +75,7 @@ func BenchmarkCallAlone(b *testing.B) {
 	b.ReportMetric((cpu(b)-before)/float64(b.N), "cpu-ns/op")
 }
 
-// BenchmarkSend has one sender of small raft messages, which waits when half of what
-// the queue holds is on its way.
+// BenchmarkSend has one sender of small raft messages, which waits when the queue is half full.
 func BenchmarkSend(b *testing.B) {
 	var got atomic.Int64
 	progress := make(chan struct{}, 1)

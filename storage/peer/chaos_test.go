@@ -80,7 +80,7 @@ func cutAnywhere(t *testing.T, rng *rand.Rand) {
 	}
 	close(stop)
 	load.Wait()
-	// What may still be handled is over when this connection has been replaced.
+	// Handlers of the old connection have ended once this connection has been replaced.
 	p.cut()
 	a.await(t, "connected 2")
 	_, err := a.Call(t.Context(), 2, 1, numbered(1<<60, 0))

@@ -151,8 +151,8 @@ func FuzzFrame(f *testing.F) {
 			}
 			return string(out), d.err
 		}
-		// However it is cut into buffers, a frame is the same, and what has been
-		// decoded is encoded to what is decoded to the same.
+		// A frame decodes the same however it is split into buffers, and survives a round trip of encoding
+		// and decoding.
 		one, oneErr := records(len(b) + 1)
 		other, otherErr := records(1 + int(longest))
 		require.Equal(t, one, other)

@@ -29,14 +29,14 @@ import (
 // patience is how long a test waits for what must happen.
 const patience = 20 * time.Second
 
-// handler is a Handler of functions. What is nil, takes and answers nothing.
+// handler is a Handler of functions. A nil function does nothing.
 type handler struct {
 	raft     func(from uint64, group uint16, payload []byte)
 	notice   func(from uint64, payload []byte)
 	call     func(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
 	snapshot func(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error
 	admit    func(from uint64) error
-	// events has what Connected, Lost and Refused were told.
+	// events receives the calls of Connected, Lost and Refused.
 	events chan string
 }
 
@@ -83,7 +83,7 @@ func (h *handler) Refused(by uint64, err error) {
 	h.event("refused by %d: %v", by, err)
 }
 
-// event leaves out what nobody waits for.
+// event drops events that no test waits for.
 func (h *handler) event(format string, args ...any) {
 	select {
 	case h.events <- fmt.Sprintf(format, args...):
@@ -158,7 +158,7 @@ func receive[T any](tb testing.TB, c <-chan T) T {
 	}
 }
 
-// eventually waits until ok; it is for what no channel tells.
+// eventually polls until ok returns true.
 func eventually(tb testing.TB, ok func() bool) {
 	tb.Helper()
 	for deadline := time.Now().Add(patience); !ok(); { //nolint:forbidigo // As in receive.
@@ -169,8 +169,8 @@ func eventually(tb testing.TB, ok func() bool) {
 	}
 }
 
-// yield lets others run between two looks at what no channel tells. Gosched alone
-// would keep a scheduler with one processor from looking at the network.
+// yield lets other goroutines run between two polls. With Gosched alone, a scheduler with one processor
+// would never poll the network.
 func yield() { <-clock.Real{}.After(200 * time.Microsecond) }
 
 // gathered returns the sum of a metric's values.
@@ -189,8 +189,7 @@ func (n *node) gathered(tb testing.TB, name string) float64 {
 	return sum
 }
 
-// proxy stands between two members. It can cut the connections, hold what goes
-// through them, and refuse new ones.
+// proxy stands between two members. It can cut the connections, hold their data, and refuse new ones.
 type proxy struct {
 	l   net.Listener
 	to  string
@@ -201,8 +200,7 @@ type proxy struct {
 	// heldThere is closed when nothing is held that comes from the dialing side,
 	// heldBack that goes there.
 	heldThere, heldBack chan struct{}
-	// cutAfter cuts everything when so many bytes have come from the dialing side;
-	// 0 is never.
+	// cutAfter cuts all connections after this many bytes from the dialing side; 0 is never.
 	cutAfter int64
 	refusing bool
 	refused  chan struct{} // Has room for one, and gets one for each refusal.
@@ -312,14 +310,14 @@ func (p *proxy) refuse(on bool) {
 	p.refusing = on
 }
 
-// cutLater breaks all connections when so many bytes more have come.
+// cutLater breaks all connections after the given number of further bytes.
 func (p *proxy) cutLater(bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cutAfter = bytes
 }
 
-// hold holds, or lets go, what goes through.
+// hold holds or releases the data in transit.
 func (p *proxy) hold(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -327,7 +325,7 @@ func (p *proxy) hold(on bool) {
 	setHeld(&p.heldBack, on)
 }
 
-// holdBack is hold for what goes to the dialing side.
+// holdBack is like hold, for the data to the dialing side.
 func (p *proxy) holdBack(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -97,9 +97,8 @@ func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	require.Equal(t, "12", string(unsent.payload))
 }
 
-// TestNoticesBehindWhatWasSentBefore is the same with everything at random, against
-// what a notice promises: it comes after all that was sent before it, and the newest
-// comes in the end.
+// TestNoticesBehindWhatWasSentBefore is the same with everything at random, and checks the guarantees of a
+// notice: it comes after all that was sent before it, and the newest comes in the end.
 func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -210,7 +209,7 @@ func TestLazyRecordsWait(t *testing.T) {
 	require.NoError(t, o.push(raftRecord("d"), false))
 	require.Equal(t, "c, d", <-woken)
 
-	// What the timer was for has gone; the next lazy one waits as long as any.
+	// The message that the timer was for is sent. The next lazy one waits the full time.
 	idle()
 	c.Advance(time.Millisecond / 2)
 	require.NoError(t, o.push(raftRecord("e"), true))
@@ -256,8 +255,8 @@ func TestCallTable(t *testing.T) {
 	require.ErrorIs(t, err, errClosed)
 }
 
-// TestAnswersThatFindNoRoom: each answer goes out that has room. Who is owed one that has none is told
-// that it is not known, and the connection stays.
+// TestAnswersThatFindNoRoom: each answer that has room is sent. The callers of the others get an unknown
+// outcome, and the connection stays.
 func TestAnswersThatFindNoRoom(t *testing.T) {
 	o := newOutbox(100, 1000, time.Millisecond, clock.NewManual(time.Unix(0, 0)))
 	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, open: map[uint64]*Incoming{}}

@@ -50,7 +50,7 @@ type rogue struct {
 	other *Transport
 }
 
-// newRogue connects to a member that waits for greetings so long.
+// newRogue connects to a member that waits greetedWithin for a greeting.
 func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	t.Helper()
 	l, err := ports.Listen()
@@ -111,7 +111,7 @@ func TestGreetingsThatAreRefused(t *testing.T) {
 		require.ErrorIs(t, err, c.err, name)
 		require.ErrorAs(t, err, new(*refusedError), name)
 	}
-	// Who speaks newer versions too is spoken to in ours.
+	// A peer that also speaks newer versions is answered in ours.
 	r.hello.newest = 9
 	r.stream(t, talkMethod)
 }
@@ -169,7 +169,7 @@ func TestFramesThatEndTheConnection(t *testing.T) {
 		require.Error(t, err, name)
 		require.NotErrorIs(t, err, io.EOF, name)
 	}
-	// What is larger than a frame may be is refused before it is read.
+	// An oversized frame is refused before it is read.
 	st := r.stream(t, talkMethod)
 	err := st.SendMsg(outgoing(make([]byte, maxMessageBytes+1)))
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))

@@ -86,7 +86,7 @@ func TestSnapshot(t *testing.T) {
 	}()
 	receive(t, stopped)
 	require.InDelta(t, 1, from.gathered(t, "etcd_network_snapshot_send_inflights_total"), 0)
-	// What is on the way is bounded by the windows and the kernel's buffers.
+	// The data in flight is bounded by the windows and the kernel's buffers.
 	for last := int64(-1); last != taken.Load(); {
 		last = taken.Load()
 		for n := range 20 {
@@ -117,7 +117,7 @@ func endless() ([]byte, error) { return make([]byte, 10<<10), nil }
 // TestSnapshotIsCutShort ends it in every way but the proper one: the receiver must
 // not think that it has everything.
 func TestSnapshotIsCutShort(t *testing.T) {
-	// What ends before the receiver has begun, it may never hear of.
+	// The receiver may never hear of a snapshot that ends before it has begun.
 	begun, received := make(chan struct{}, 10), make(chan error, 1)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{
 		snapshot: func(ctx context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {

@@ -22,8 +22,7 @@ type rig struct {
 	heard []string
 }
 
-// newRig makes a line over so many groups, with ids from 1 on, where nothing was
-// applied.
+// newRig makes a line over the given number of groups, with ids from 1 on, where nothing was applied.
 func newRig(groups int, configure func(*Config)) *rig {
 	r := &rig{groups: make([]mvcc.Applied, groups)}
 	cfg := Config{Sink: r}
@@ -61,7 +60,7 @@ func (r *rig) Restored(revision int64) {
 	r.heard = append(r.heard, fmt.Sprintf("restored %d", revision))
 }
 
-// hear returns what was heard since the last time.
+// hear returns the notifications since the last call.
 func (r *rig) hear() []string {
 	h := r.heard
 	r.heard = nil
@@ -110,8 +109,8 @@ func TestNew(t *testing.T) {
 	r := newRig(2, nil)
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	require.Zero(t, r.Epoch())
-	// One that is opened again shows what was closed, not what its groups have: of
-	// that it does not know what is missing.
+	// A reopened line shows the closed revision, not its groups' revisions, because it does not know which
+	// changes below those are missing.
 	l := New(Config{
 		Groups: []mvcc.GroupID{1, 2}, Applied: []mvcc.Applied{{Index: 9, Revision: 20, Epoch: 3}, {Index: 5, Revision: 12, Epoch: 3}},
 		Closed: 10,
@@ -193,7 +192,7 @@ func TestMultiGroup(t *testing.T) {
 	require.True(t, r.IsSettled(0b0100, 7))
 }
 
-// TestPresent never goes back, and grows only by what may be shown.
+// TestPresent never goes back, and grows only to revisions that may be shown.
 func TestPresent(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(0, 9)
@@ -228,7 +227,7 @@ func TestBegin(t *testing.T) {
 	r.fence(5, 0, 1)
 	r.fence(6, 2)
 	require.False(t, r.Begin(5))
-	// What a group has taken since the last epoch has no meaning in the next.
+	// Revisions that a group has taken in one epoch mean nothing in the next.
 	r.next(0)
 	r.fence(6, 0, 1)
 	require.True(t, r.Begin(6))
@@ -274,8 +273,8 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 	}
 }
 
-// TestAppliedBehindTheEpoch: what an epoch has made, and is applied after it, is answered up to the next
-// fence. So it counts as shown, and can be read where nothing before it is missing.
+// TestAppliedBehindTheEpoch: changes of an epoch that are applied after its end are answered, up to the
+// next fence. So they count as shown, and can be read if nothing before them is missing.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -324,7 +323,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 }
 
 // TestNextBehindTheFence: a group that has applied the next sequencer's fence may evaluate once more
-// before it is told. What it takes then is never made: the same revision is another's.
+// before it is told. The revision that it takes then never takes effect, because it belongs to another
+// change.
 func TestNextBehindTheFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -341,7 +341,7 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasOwn(0b110, 2))
 }
 
-// TestSawDuringTheEpoch: an answer of a later sequencer may come before its fences. What it shows is not
+// TestSawDuringTheEpoch: an answer of a later sequencer may come before its fences. Its revision is not
 // applied here, so it is neither shown nor closed while the epoch lasts.
 func TestSawDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
@@ -358,7 +358,7 @@ func TestSawDuringTheEpoch(t *testing.T) {
 	require.False(t, r.HasOwn(0b110, 9))
 }
 
-// TestPublished is at most what the sink was told of.
+// TestPublished: the published revision never exceeds the one that the sink has received.
 func TestPublished(t *testing.T) {
 	var r *rig
 	var during []int64
@@ -377,7 +377,7 @@ func TestPublished(t *testing.T) {
 	require.EqualValues(t, 2, alone.Published())
 }
 
-// sinkFunc is a Sink that calls it whatever it is told.
+// sinkFunc is a Sink that calls the function for every notification.
 type sinkFunc func()
 
 // Publish implements Sink.
@@ -389,7 +389,7 @@ func (f sinkFunc) PublishBulk([]*mvccpb.Event, []mvcc.Span, int64) { f() }
 // Restored implements Sink.
 func (f sinkFunc) Restored(int64) { f() }
 
-// TestRestoredAtTheSequencer: a snapshot retires what is applied with it.
+// TestRestoredAtTheSequencer: a snapshot retires the revisions that it contains.
 func TestRestoredAtTheSequencer(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -425,7 +425,7 @@ func TestRestored(t *testing.T) {
 	r.Promised(Promise{Closed: 10, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
 
-	// A snapshot of what is closed already hides nothing.
+	// A snapshot of closed revisions hides nothing.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)
@@ -447,8 +447,8 @@ func TestOpenedAgain(t *testing.T) {
 	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.hear())
 }
 
-// TestWhoIsTold: first the sink, then those who asked to be told, then those who
-// wait, then the other members; each without a lock.
+// TestWhoIsTold checks the order of notifications: the sink, the callbacks, the waiters, and then the
+// other members. None is made under a lock.
 func TestWhoIsTold(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {
@@ -470,15 +470,15 @@ func TestWhoIsTold(t *testing.T) {
 		"publish 2: a@2", "advanced 2, present 2", "settled {Revision:2 Indexes:[3] Compacted:0} <nil>",
 		"tell {Epoch:3 Closed:2 Indexes:[3]} true",
 	}, r.hear())
-	// Who is not the sequencer tells nobody.
+	// A member that is not the sequencer notifies no other member.
 	r.End()
 	r.apply(0, 3)
 	r.Promised(Promise{Closed: 3, Indexes: []uint64{4}})
 	require.Equal(t, []string{"publish 3: a@3", "advanced 3, present 3"}, r.hear())
 }
 
-// TestSettled: a read waits for what is outstanding up to its revision in its
-// groups, and for nothing else.
+// TestSettled: a read waits for the outstanding changes up to its revision in its groups, and for nothing
+// else.
 func TestSettled(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -546,7 +546,7 @@ func TestWaitPoint(t *testing.T) {
 	r.waitFor(0)
 }
 
-// waitFor waits until so many wait.
+// waitFor waits until there are n waiters.
 func (r *rig) waitFor(n int) {
 	for {
 		r.mu.Lock()
@@ -559,7 +559,7 @@ func (r *rig) waitFor(n int) {
 	}
 }
 
-// TestWaitClosed waits for a closed revision. Who gives up is forgotten.
+// TestWaitClosed waits for a closed revision. A waiter that gives up is removed.
 func TestWaitClosed(t *testing.T) {
 	r := newRig(1, nil)
 	require.NoError(t, r.WaitClosed(t.Context(), 1))
@@ -582,8 +582,8 @@ func TestWaitClosed(t *testing.T) {
 	r.waitFor(0)
 }
 
-// TestLineConcurrently has everybody use a line at once. What is published is in
-// order, and what is closed is applied.
+// TestLineConcurrently calls all methods concurrently. Publications must be in order, and closed revisions
+// must be applied.
 func TestLineConcurrently(t *testing.T) {
 	const groups, each = 4, 400
 	sink := &ordered{t: t}

@@ -21,11 +21,11 @@ type history struct {
 	line *Line
 	// truth are all events, in order.
 	truth []*mvccpb.Event
-	// entries are what each group has to apply, of which at has been.
+	// entries are each group's changes, and at counts the applied ones.
 	entries [][]change
 	at      []int
 	applied []mvcc.Applied
-	// published is up to where the sink was told something.
+	// published is the last revision that the sink has received.
 	published          int64
 	restored, together int
 	// bulk counts the revisions that have deleted many keys.
@@ -167,11 +167,11 @@ func (h *history) restore(g int) {
 	h.line.Restored(mvcc.GroupID(g+1), h.applied[g])
 }
 
-// promise tells the line what is true of some revision, reached or not.
+// promise gives the line a true promise for some revision, reached or not.
 func (h *history) promise() {
 	closed := h.truth[h.rng.IntN(len(h.truth))].Kv.ModRevision
 	if h.rng.IntN(3) > 0 {
-		// Most often one near what is applied.
+		// Usually one near the applied revision.
 		closed = h.applied[h.rng.IntN(len(h.applied))].Revision + h.rng.Int64N(5)
 	}
 	closed = min(closed, h.truth[len(h.truth)-1].Kv.ModRevision)
@@ -208,9 +208,8 @@ func (h *history) check() {
 	require.Equal(h.t, h.line.Closed(), h.published)
 }
 
-// TestMerge applies the changes of several groups in any order and closes
-// revisions in any order of promises. What is published is the truth, sorted, but
-// for what the sink was told that it has missed.
+// TestMerge applies the changes of several groups in any order and closes revisions in any order of
+// promises. The published events must be the sorted truth, except for gaps that were reported to the sink.
 func TestMerge(t *testing.T) {
 	var restored, together, bulk int
 	for seed := range uint64(300) {
@@ -303,7 +302,7 @@ func TestSequencersPublish(t *testing.T) {
 				}
 				g := h.rng.IntN(len(h.entries))
 				if h.at[g] < len(h.entries[g]) && h.entries[g][h.at[g]].revision <= handedOut {
-					// One at a time: what is not handed out is not applied.
+					// One at a time, because a revision is applied only after it is handed out.
 					c := h.entries[g][h.at[g]]
 					h.at[g]++
 					h.applied[g].Index++
@@ -338,9 +337,8 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 	})
 }
 
-// TestOneRevisionIsLargerThanTheBound: a revision of any size is published, and what was
-// kept before it is not forgotten, at the sequencer, which closes it at once, and at a
-// member that is told later.
+// TestOneRevisionIsLargerThanTheBound: a revision of any size is published, and earlier events are not
+// lost. This holds at the sequencer, which closes it at once, and at a member that learns of it later.
 func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	const many = 100
 	large := make([]int64, many)

@@ -13,8 +13,8 @@ func promise(closed int64, indexes ...uint64) Promise {
 	return Promise{Epoch: 1, Closed: closed, Indexes: indexes}
 }
 
-// TestPromise is what the sequencer may say: nothing that is outstanding, and the
-// indexes of the same moment.
+// TestPromise: the sequencer's promise covers no outstanding revision, and has the indexes of the same
+// moment.
 func TestPromise(t *testing.T) {
 	r := newRig(2, nil)
 	_, ok := r.Promise()

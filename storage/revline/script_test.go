@@ -18,9 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestScripts runs the scenarios in testdata. A scenario has groups, each with a log, and
-// members. Each member has a Line, and applies the logs when the script says so. Raft is
-// not there: what a script commits is in the log for good.
+// TestScripts runs the scenarios in testdata. A scenario has groups, each with a log, and members. Each
+// member has a Line, and applies the logs when the script says so. There is no raft: an entry that a
+// script commits stays in the log.
 //
 // A step is one command or several, one a line. A key begins with the name of its group:
 // pods/a is a key of the group pods. The output uses this notation:
@@ -38,7 +38,7 @@ func TestScripts(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			s.ctx = ctx
 			datadriven.RunTest(t, path, s.step)
-			cancel() // those who still wait
+			cancel() // ends the remaining waits
 		})
 	})
 }
@@ -47,7 +47,7 @@ type script struct {
 	// ctx is that of the waits.
 	ctx    context.Context
 	groups []string
-	// logs are what raft has committed in each group.
+	// logs are each group's committed entries.
 	logs    [][]scriptEntry
 	members map[string]*scriptMember
 	// promise is the last one that a sequencer has given, point the last answer to the
@@ -89,11 +89,10 @@ type scriptMember struct {
 	s    *script
 	name string
 	line *Line
-	// applied says how far its replicas are, proposed what it has proposed as the
-	// sequencer in each group.
+	// applied holds its replicas' positions, and proposed its proposals as the sequencer in each group.
 	applied  []mvcc.Applied
 	proposed [][]scriptEntry
-	// shown is what show has printed last.
+	// shown is the last output of show.
 	shown string
 }
 
@@ -195,8 +194,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		m.line.Restored(mvcc.GroupID(g+1), m.applied[g])
 		m.show()
 
-	// promise MEMBER: the member says what it promises; promised MEMBER: the member gets
-	// the last promise.
+	// promise MEMBER: the member makes a promise; promised MEMBER: the member gets the last promise.
 	case "promise":
 		p, ok := m.line.Promise()
 		if !ok {
@@ -325,7 +323,7 @@ func (s *script) log(g int, e scriptEntry) {
 	s.printf("%s %d: %s", s.groups[g], len(s.logs[g]), e)
 }
 
-// show prints what the member knows, if that has changed.
+// show prints the member's state if it has changed.
 func (m *scriptMember) show() {
 	var indexes []uint64
 	for _, a := range m.applied {

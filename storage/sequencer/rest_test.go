@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Rest answers what is in flight, and what comes then waits.
+// Rest answers the requests in flight, and later ones wait.
 func TestRest(t *testing.T) {
 	for _, ends := range []bool{true, false} {
 		r := newRig(t, engine.NewMem())
@@ -52,7 +52,7 @@ func TestRest(t *testing.T) {
 	}
 }
 
-// Who does not wait for it leaves nothing behind.
+// A caller that does not wait for it leaves nothing behind.
 func TestRestGivenUp(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

@@ -348,7 +348,7 @@ func (r *rig) stop() {
 	require.NoError(r.t, r.state.Close())
 }
 
-// answer is what came of a call. It comes once, or the channel would block.
+// answer is the outcome of a call. A second one would block the channel.
 type answer struct {
 	res evaluate.Result
 	err error

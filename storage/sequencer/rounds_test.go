@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestRoundsAreShort: a round ends when it has changed much, and what has waited for a
-// group meanwhile comes before the next.
+// TestRoundsAreShort: a round ends when it has changed much, and requests that have waited for a group
+// meanwhile run before the next.
 func TestRoundsAreShort(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

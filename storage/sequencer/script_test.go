@@ -22,7 +22,7 @@ import (
 // leads core, when a batch of transactions is evaluated, and when the power is lost. All else
 // happens at once.
 //
-// The output says what has changed:
+// The output shows the changes:
 //
 //	core decides 5          core has applied the decision with the id 5
 //	pods completes 5        pods has applied its part of it
@@ -48,7 +48,7 @@ type script struct {
 	// keys are those that clients have put.
 	keys  []string
 	calls []scriptCall
-	// known is what was printed.
+	// known is the last printed state.
 	known scriptKnown
 	out   strings.Builder
 }
@@ -58,12 +58,12 @@ type scriptCall struct {
 	done chan answer
 }
 
-// scriptKnown is what is known of the member.
+// scriptKnown is the state of the member.
 type scriptKnown struct {
 	epoch uint64
 	held  mvcc.GroupSet
-	// revisions are those of script.keys, "" of one that is not there. decided is the last
-	// decision, completed what each group has completed.
+	// revisions are those of script.keys, "" of one that is not there. decided is the last decision,
+	// completed the last one that each group has completed.
 	revisions []string
 	decided   uint64
 	completed []uint64
@@ -182,7 +182,7 @@ func (s *script) look(t *testing.T) (k scriptKnown) {
 	return k
 }
 
-// tell prints what has changed.
+// tell prints the changes.
 func (s *script) tell(t *testing.T) {
 	t.Helper()
 	now := s.look(t)

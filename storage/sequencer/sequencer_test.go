@@ -60,8 +60,8 @@ func TestSequencer(t *testing.T) {
 	require.Zero(t, r.begun.Load())
 }
 
-// TestMultiGroupTransactions moves amounts between accounts in different groups,
-// beside writers of single groups. Whoever reads finds the sum, at every revision.
+// TestMultiGroupTransactions moves amounts between accounts in different groups, beside writers of single
+// groups. Every read finds the same sum, at every revision.
 func TestMultiGroupTransactions(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -228,8 +228,8 @@ func (r *rig) queued() int {
 	return len(r.queue)
 }
 
-// TestCoreGoesOn: core evaluates again as soon as it has its part of a decision, and its reads do
-// not wait for the other groups. Nobody sees what these have not completed.
+// TestCoreGoesOn: core evaluates again as soon as it has its part of a decision, and its reads do not wait
+// for the other groups. No reader sees a change that they have not completed.
 func TestCoreGoesOn(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -389,8 +389,8 @@ func TestJoinsAndRevokesRace(t *testing.T) {
 	}
 }
 
-// TestQueueIsBounded: what waits for a round has a bound, and who is too much is
-// refused at once. The end of the epoch answers all of them, each once.
+// TestQueueIsBounded: the queue for a round is bounded, and the excess is refused at once. The end of the
+// epoch answers each waiting request once.
 func TestQueueIsBounded(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -454,7 +454,7 @@ func TestEndInEachState(t *testing.T) {
 		// reach brings the rig to where the epoch ends.
 		reach func(t *testing.T, r *rig)
 		op    evaluate.Op
-		// decided says that the transaction has got into core's log.
+		// decided is set if the transaction has reached core's log.
 		decided bool
 	}{
 		{name: "a group is not held yet", reach: func(t *testing.T, r *rig) {
@@ -529,23 +529,21 @@ func TestEndInEachState(t *testing.T) {
 	}
 }
 
-// pastEvaluation says that a round was evaluated, and that something of it is in
-// flight.
+// pastEvaluation reports whether a round was evaluated, and part of it is in flight.
 func (r *rig) pastEvaluation() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.round != nil && len(r.round.effects) > 0
 }
 
-// TestEndBeforeItBegins ends epochs while they are fencing, and while they complete
-// what was decided before.
+// TestEndBeforeItBegins ends epochs while they are fencing, and while they complete earlier decisions.
 func TestEndBeforeItBegins(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
 	r.begin()
 	r.must(put("core", "x"))
 	r.gate.closed.Store(true)
-	// It will be decided, and nobody is there to propose the completions.
+	// It will be decided, but no sequencer will propose the completions.
 	multi := r.async(everywhere("y"))
 	r.until(func() bool { return r.pastEvaluation() })
 	r.Lead(0)
@@ -579,10 +577,9 @@ func TestEndBeforeItBegins(t *testing.T) {
 	require.EqualValues(t, 4, r.must(everywhere("z")).Revision)
 }
 
-// TestPowerLostBetweenDecisionAndCompletion loses power at every sync of the log while
-// transactions over several groups come one after another. What is found is whole
-// transactions, among them all that were answered; a decision that was logged is
-// completed before anything is served.
+// TestPowerLostBetweenDecisionAndCompletion loses power at every sync of the log while transactions over
+// several groups come one after another. Only whole transactions may remain, including all that were
+// answered. A decision that was logged is completed before anything is served.
 func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	type crash struct {
 		fs    *engine.MemFS
@@ -595,7 +592,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	r := newRig(t, mem)
 	r.begin()
 	r.gate.synced = func() {
-		n := acked.Load() // before: what is answered later need not be there
+		n := acked.Load() // read first, because later answers need not survive
 		crashes = append(crashes, crash{mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng}), n})
 	}
 	r.must(&evaluate.LeaseGrant{ID: 7, TTL: 60})

@@ -51,8 +51,8 @@ func kinds() []evaluate.Op {
 	}
 }
 
-// TestEveryKindIsEncoded holds kinds to the source of evaluate: reflection cannot
-// list what implements an interface.
+// TestEveryKindIsEncoded compares kinds with the source of evaluate, because reflection cannot list the
+// types that implement an interface.
 func TestEveryKindIsEncoded(t *testing.T) {
 	pkgs, err := parser.ParseDir(token.NewFileSet(), "..", nil, 0) //nolint:staticcheck // Build tags do not matter here.
 	require.NoError(t, err)
@@ -80,8 +80,7 @@ func TestEveryKindIsEncoded(t *testing.T) {
 	require.Equal(t, declared, known)
 }
 
-// TestEveryFieldIsEncoded sets each field of each op alone, at any depth, and
-// looks for it in what is decoded.
+// TestEveryFieldIsEncoded sets each field of each op alone, at any depth, and checks that it is decoded.
 func TestEveryFieldIsEncoded(t *testing.T) {
 	for _, op := range kinds() {
 		eachField(t, reflect.TypeOf(op).Elem(), func(path string, v reflect.Value) {
@@ -168,7 +167,7 @@ func values(t *testing.T, typ, owner reflect.Type) map[string]reflect.Value {
 	return out
 }
 
-// TestEmptyIsNil says what becomes of what is empty but not nil.
+// TestEmptyIsNil checks how empty but non-nil fields are decoded.
 func TestEmptyIsNil(t *testing.T) {
 	got, err := codec.DecodeOp(codec.AppendOp(nil, &evaluate.Range{Key: []byte("k"), End: []byte{}}))
 	require.NoError(t, err)
@@ -304,7 +303,7 @@ func FuzzDecodeResult(f *testing.F) {
 	})
 }
 
-// guardedPut is what kube-apiserver writes with.
+// guardedPut returns the transaction with which kube-apiserver writes.
 func guardedPut() *evaluate.Txn {
 	key := []byte("/registry/pods/default/some-deployment-5d8f7c9b4d-x7k2p")
 	return &evaluate.Txn{
