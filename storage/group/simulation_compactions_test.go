@@ -5,7 +5,7 @@ import "github.com/pebbledash/pebbledash/storage/evaluate"
 // maxPending is smaller than storage/member's, so that it is reached.
 const maxPending = 3
 
-// compact is member.Member.compact.
+// compact is member.compactions.advance.
 func (m *member) compact() {
 	if m.line == nil {
 		return // It is being made.
@@ -15,7 +15,7 @@ func (m *member) compact() {
 	}
 }
 
-// waitCompacted is member.Member.waitCompacted.
+// waitCompacted is member.compactions.wait.
 func (m *member) waitCompacted(t *task, rev int64, next func()) {
 	t.wait(func() bool { return m.space.Compacted() >= rev }, next)
 }

@@ -193,7 +193,7 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 	m.confirmed(t, groups, done)
 }
 
-// shownRevision is member.Member.shownRevision, for a caller who waits for ever.
+// shownRevision is member.readPath.serializableRevision, for a caller who waits for ever.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
 		// Where this member was the sequencer until now, it has what it has answered.

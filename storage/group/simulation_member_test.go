@@ -313,7 +313,7 @@ func (m *member) ended() {
 // needs returns the groups that a request touches.
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
-// loadMembers is member.Member.loadMembers: a removed member is refused when no group needs it.
+// loadMembers is member.membership.load: a removed member is refused when no group needs it.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))

@@ -54,7 +54,7 @@ func (c *cluster) reconfigure() {
 	}
 }
 
-// change is member.Member.serveMembers. A member that is to come is there from
+// change is member.reconfig.serveChange. A member that is to come is there from
 // the beginning, as one is whose operator is quick.
 func (c *cluster) change(m *member, change memberChange) {
 	c.trace("member %d changes the members: %+v", m.id, change)
@@ -123,7 +123,7 @@ func (change memberChange) after(r group.Replicas) group.Replicas {
 	return without
 }
 
-// follow is member.Member.followInAll.
+// follow is member.reconfig.followInAll.
 func (m *member) follow(t *task, to group.Replicas, done func(error)) {
 	var next func(i int)
 	next = func(i int) {
@@ -149,7 +149,7 @@ func (m *member) follow(t *task, to group.Replicas, done func(error)) {
 	next(1)
 }
 
-// noteChange is member.Member.noteChange.
+// noteChange is member.reconfig.noteChange.
 func (m *member) noteChange(t *task, done func(error)) {
 	if len(m.core().Replicas().Voters) <= 2 {
 		done(nil)
@@ -206,7 +206,7 @@ func stepTo(from, to group.Replicas) (memberChange, bool) {
 // forever is the tick until which a patient caller waits.
 const forever = math.MaxInt
 
-// until is member.Member.until, for a caller who waits until a tick.
+// until is member.reconfig.proposeUntil, for a caller who waits until a tick.
 func (m *member) until(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():

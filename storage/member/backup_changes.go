@@ -33,10 +33,10 @@ type lineage struct {
 // mark returns the mark of a closed revision. If the revision is compacted, it returns
 // mvcc.ErrCompacted and a mark without a sum.
 // REQUIRES: the databases are held.
-func (m *Member) mark(ctx context.Context, rev int64) (backup.Mark, error) {
+func (bk *backups) mark(ctx context.Context, rev int64) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
-	l := lineage{Cluster: m.id.ClusterID, Routes: m.id.Routes, Origin: m.origin.encode()}
-	for _, s := range m.stores() {
+	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode()}
+	for _, s := range bk.backend.stores() {
 		at, ok, err := s.MomentOf(rev)
 		if err != nil {
 			return mark, err
@@ -50,7 +50,7 @@ func (m *Member) mark(ctx context.Context, rev int64) (backup.Mark, error) {
 		return mark, err
 	}
 	mark.Lineage = string(text)
-	d, compacted, err := m.openDelta(ctx, rev, rev)
+	d, compacted, err := bk.openDelta(ctx, rev, rev)
 	if err != nil {
 		return mark, err
 	}
@@ -68,11 +68,11 @@ func (m *Member) mark(ctx context.Context, rev int64) (backup.Mark, error) {
 }
 
 // checkMark returns ErrDiverged unless the history up to head contains the mark.
-func (m *Member) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
+func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
 	if theirs.Revision > head || theirs.Revision < mvcc.FirstRevision {
 		return ErrDiverged
 	}
-	ours, err := m.mark(ctx, theirs.Revision)
+	ours, err := bk.mark(ctx, theirs.Revision)
 	if errors.Is(err, mvcc.ErrCompacted) {
 		ours.Sum, err = theirs.Sum, nil
 	}
@@ -82,23 +82,23 @@ func (m *Member) checkMark(ctx context.Context, theirs backup.Mark, head int64) 
 	var a, b lineage
 	if json.Unmarshal([]byte(ours.Lineage), &a) != nil || json.Unmarshal([]byte(theirs.Lineage), &b) != nil ||
 		ours.Sum != theirs.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
-		m.origin.admit(string(b.Origin)) != nil {
+		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
 	return nil
 }
 
 // openDelta fixes a view of the revisions [from, to]. Versions below compacted may be missing in it.
-func (m *Member) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
+func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
-		if err := m.finishDeletes(ctx, to); err != nil {
+		if err := bk.backend.finishDeletes(ctx, to); err != nil {
 			return nil, 0, err
 		}
-		if d, ok, err = mvcc.OpenDelta(ctx, m.stores(), from, to); err != nil {
+		if d, ok, err = mvcc.OpenDelta(ctx, bk.backend.stores(), from, to); err != nil {
 			return nil, 0, err
 		}
 	}
-	return d, m.compactedFor(), nil
+	return d, bk.backend.compactedFor(), nil
 }
 
 // CheckMark returns ErrDiverged unless the cluster's history contains the mark.
@@ -107,7 +107,7 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	if err != nil {
 		return err
 	}
-	return m.reading(ctx, func(ctx context.Context) error { return m.checkMark(ctx, mark, head) })
+	return m.reading(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
 // WriteChanges writes the change set from a mark to a revision that has every write acknowledged before
@@ -120,7 +120,7 @@ func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap b
 			return err
 		}
 		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: m.cfg.Clock.Now().UTC()}
-		err = m.reading(ctx, func(ctx context.Context) error { return m.writeChanges(ctx, head, allowGap, out) })
+		err = m.reading(ctx, func(ctx context.Context) error { return m.backups.writeChanges(ctx, head, allowGap, out) })
 		if !errors.Is(err, errCompactedMeanwhile) {
 			return err
 		}
@@ -130,29 +130,29 @@ func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap b
 // errCompactedMeanwhile makes WriteChanges start again.
 var errCompactedMeanwhile = errors.New("member: a compaction has overtaken the changes")
 
-func (m *Member) writeChanges(ctx context.Context, head backup.ChangesHead, allowGap bool, out io.Writer) error {
+func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, allowGap bool, out io.Writer) error {
 	after, to := head.After.Revision, head.To.Revision
-	state, err := m.backupState()
+	state, err := bk.backupState()
 	if err != nil {
 		return err
 	}
-	if err := m.checkMark(ctx, head.After, to); err != nil {
+	if err := bk.checkMark(ctx, head.After, to); err != nil {
 		return err
 	}
 	from := after + 1
-	if head.Gap = from < m.compactedFor(); head.Gap {
+	if head.Gap = from < bk.backend.compactedFor(); head.Gap {
 		if !allowGap {
 			return mvcc.ErrCompacted
 		}
 		from = 0
-		defer m.cache.Hold()()
+		defer bk.backend.cache.Hold()()
 	}
-	if head.To, err = m.mark(ctx, to); errors.Is(err, mvcc.ErrCompacted) {
+	if head.To, err = bk.mark(ctx, to); errors.Is(err, mvcc.ErrCompacted) {
 		return errCompactedMeanwhile
 	} else if err != nil {
 		return err
 	}
-	d, compacted, err := m.openDelta(ctx, from, to)
+	d, compacted, err := bk.openDelta(ctx, from, to)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (m *Member) writeChanges(ctx context.Context, head backup.ChangesHead, allo
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
 		return errCompactedMeanwhile
 	}
-	moments, err := m.moments(max(after+1, compacted), to)
+	moments, err := bk.moments(max(after+1, compacted), to)
 	if err != nil {
 		return err
 	}
@@ -180,8 +180,8 @@ func (m *Member) writeChanges(ctx context.Context, head backup.ChangesHead, allo
 }
 
 // moments returns the known times of the revisions [from, to], in order.
-func (m *Member) moments(from, to int64) (all []mvcc.Moment, err error) {
-	for _, s := range m.stores() {
+func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
+	for _, s := range bk.backend.stores() {
 		some, err := s.Moments(from, math.MaxInt)
 		if err != nil {
 			return nil, err
@@ -193,8 +193,8 @@ func (m *Member) moments(from, to int64) (all []mvcc.Moment, err error) {
 }
 
 // backupState returns the leases, and the records that a restore keeps.
-func (m *Member) backupState() (*backup.State, error) {
-	core, state := m.stores()[0], new(backup.State)
+func (bk *backups) backupState() (*backup.State, error) {
+	core, state := bk.backend.stores()[0], new(backup.State)
 	err := core.Leases(func(id, ttl, remaining int64) {
 		state.Leases = append(state.Leases, mvcc.Lease{ID: id, TTL: ttl, Remaining: remaining})
 	})

@@ -16,64 +16,24 @@ const (
 	failedLimit = 3 * time.Second
 )
 
-// errGivenUp means that a database has failed, and has ended who used it.
-var errGivenUp = errors.New("member: the database has given up")
-
-// task is a call on a goroutine of its own: a database that fails ends the goroutine that
-// uses it, or keeps it for ever, and so does a disk that does not answer.
-type task struct {
-	// done is closed when the call has ended, and err is what it has returned then.
-	done chan struct{}
-	err  error
-}
-
-func aside(fn func() error) *task {
-	t := &task{done: make(chan struct{}), err: errGivenUp}
-	go func() {
-		defer close(t.done)
-		t.err = fn()
-	}()
-	return t
-}
-
-// is says whether the call has ended.
-func (t *task) is() bool {
-	select {
-	case <-t.done:
-		return true
-	default:
-		return false
-	}
-}
-
-// wait waits for a task, but not for longer than the limit.
-func (m *Member) wait(t *task, limit time.Duration) {
-	timer := m.cfg.Clock.NewTimer(limit)
-	defer timer.Stop()
-	select {
-	case <-t.done:
-	case <-timer.C():
-	}
-}
-
 // giveUp releases what a member has taken that could not be opened, and returns why it
 // could not. What does not come back from the disk is released when it does; until then
 // the data directory stays locked, since it may still be written to.
 func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	m.stop()
-	released := aside(func() error {
+	released := startTask(func() error {
 		<-opened.done
 		return m.close()
 	})
-	if opened.is() {
-		m.wait(released, failedLimit)
+	if opened.finished() {
+		m.waitForTask(released, failedLimit)
 	}
 	switch err := m.Err(); {
 	case err != nil:
 		return err
-	case !opened.is():
+	case !opened.finished():
 		return fmt.Errorf("member: stopped while its data was being opened: %w", context.Cause(ctx))
-	case released.is():
+	case released.finished():
 		return errors.Join(opened.err, released.err)
 	}
 	return opened.err
@@ -89,8 +49,8 @@ func (m *Member) giveUp(ctx context.Context, opened *task) error {
 func (m *Member) Close() error {
 	var err error
 	m.closing.Do(func() {
-		err = m.awaitClosed(aside(func() error {
-			m.handOver()
+		err = m.awaitClosed(startTask(func() error {
+			m.handover.beforeStop()
 			m.stop()
 			return m.close()
 		}))
@@ -110,14 +70,14 @@ func (m *Member) awaitClosed(closed *task) error {
 	case <-closed.done:
 	case <-limit.C():
 	case <-failed:
-		m.wait(closed, failedLimit)
+		m.waitForTask(closed, failedLimit)
 	}
 	switch err := m.Err(); {
 	case errors.Is(err, ErrRemoved):
 		return nil
 	case err != nil:
 		return err
-	case !closed.is():
+	case !closed.finished():
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is too slow, or does not answer; "+
 			"what was acknowledged is safe, and the next start reads it from the log", m.cfg.Dir, closeLimit)
 	}
@@ -127,8 +87,8 @@ func (m *Member) awaitClosed(closed *task) error {
 // close ends all that uses the databases, and closes them.
 // REQUIRES: stop was called.
 func (m *Member) close() error {
-	if m.peers != nil {
-		m.peers.Close()
+	if m.network.peers != nil {
+		m.network.peers.Close()
 	}
 	m.starting.Lock()
 	m.starting.Unlock() //nolint:staticcheck // whoever was starting a worker has
@@ -137,47 +97,26 @@ func (m *Member) close() error {
 }
 
 func (m *Member) closeFiles() error {
-	if m.writer != nil {
-		m.writer.Close()
+	if m.backend.writer != nil {
+		m.backend.writer.Close()
 	}
-	if err := m.flushState(); err != nil {
+	if err := m.backend.flushState(); err != nil {
 		// A database that has failed may never come back from Close. Its files
 		// are as a crash leaves them, which is all that a restart needs.
 		return err
 	}
 	var errs []error
-	if m.archive != nil {
-		errs = append(errs, m.archive.Close())
+	if m.history.store != nil {
+		errs = append(errs, m.history.store.Close())
 	}
-	if m.state != nil {
-		errs = append(errs, m.state.Close())
+	if m.backend.state != nil {
+		errs = append(errs, m.backend.state.Close())
 	}
-	if m.logs != nil {
-		errs = append(errs, m.logs.Close())
+	if m.backend.logs != nil {
+		errs = append(errs, m.backend.logs.Close())
 	}
-	if m.dir != nil {
-		errs = append(errs, m.dir.Close())
+	if m.backend.dir != nil {
+		errs = append(errs, m.backend.dir.Close())
 	}
 	return errors.Join(errs...)
-}
-
-// flushState makes the state durable, so that the next start has little to
-// replay. It returns what the member has failed of, if it has or does.
-func (m *Member) flushState() error {
-	switch err := m.Err(); {
-	case errors.Is(err, ErrRemoved):
-		return nil // nobody will start from it
-	case m.state == nil || err != nil:
-		return err
-	}
-	flushed, err := m.state.AsyncFlush()
-	if err != nil {
-		return fmt.Errorf("member: flush: %w", err)
-	}
-	select {
-	case <-flushed:
-		return nil
-	case <-m.failed:
-	}
-	return m.Err()
 }

@@ -13,14 +13,19 @@ import (
 // maxPending bounds the compactions that are not in effect yet.
 const maxPending = 64
 
-// compactions are those that core has decided (docs/protocol.md, 5).
+// compactions has the compactions that core has decided, and makes them effective (docs/protocol.md, 5).
 type compactions struct {
+	*env
+	backend *backend
+
 	// decided is pending.Decided, next is pending.First.
 	decided, next atomic.Int64
-	// effective is told when reads are refused below a greater revision than before.
-	effective news
+	// effective is notified when the compacted revision has grown.
+	effective notifier
+	// scrubDue wakes the scrubber.
+	scrubDue chan struct{}
 
-	mu      sync.Mutex // guards pending, and makes one effective in all stores at once
+	mu      sync.Mutex // guards pending, and makes a compaction effective in all stores at once
 	pending keyspace.Pending
 }
 
@@ -33,11 +38,10 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// compact makes compactions effective if everything up to them is here. It must be published, too:
+// advance makes compactions effective if everything up to them is here. It must be published, too:
 // the publisher reads events of bulk deletes from the store.
-func (m *Member) compact() {
-	c := &m.compactions
-	published := m.line.Published()
+func (c *compactions) advance() {
+	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
 	}
@@ -49,9 +53,9 @@ func (m *Member) compact() {
 	c.next.Store(c.pending.First())
 	if rev > 0 {
 		// A caller that finds it done must find it done in every store.
-		m.space.SetCompacted(rev)
-		m.scrub.signal()
-		c.effective.tell()
+		c.backend.space.SetCompacted(rev)
+		c.wakeScrubber()
+		c.effective.notify()
 	}
 }
 
@@ -66,20 +70,38 @@ func compacts(op evaluate.Op) int64 {
 	return 0
 }
 
-// waitCompacted returns when reads below rev are refused here.
+// wait returns when reads below rev are refused here.
 // REQUIRES: core has decided a compaction at rev or later.
-func (m *Member) waitCompacted(ctx context.Context, rev int64) error {
+func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {
-		effective := m.compactions.effective.wait()
-		if m.space.Compacted() >= rev {
+		effective := c.effective.wait()
+		if c.backend.space.Compacted() >= rev {
 			return nil
 		}
 		select {
 		case <-effective:
-		case <-m.stopCtx.Done():
+		case <-c.stopCtx.Done():
 			return group.ErrStopped
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
+}
+
+// wakeScrubber has the scrubber look for versions to delete.
+func (c *compactions) wakeScrubber() {
+	select {
+	case c.scrubDue <- struct{}{}:
+	default:
+	}
+}
+
+// lastEffective returns the last compaction that is effective, in all groups.
+func (c *compactions) lastEffective() (rev int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.backend.replicas {
+		rev = max(rev, r.store.Compacted())
+	}
+	return rev
 }

@@ -13,7 +13,6 @@ import (
 // asks for the compaction while the bulk delete is published, the publisher finds its events.
 func TestPublishedBeforeCompacted(t *testing.T) {
 	l := newLagging(t)
-	l.deleted = make(chan struct{}, 1)
 	published := 0
 	l.publishing = func(revision int64) {
 		if revision != 10 {
@@ -21,8 +20,8 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 		}
 		published++
 		require.EqualValues(t, 11, l.Closed())
-		l.compact() // as a read does, and core when it applies a compaction
-		view, err := l.space.OpenChanges(revision)
+		l.compactions.advance() // as a read does, and core when it applies a compaction
+		view, err := l.backend.space.OpenChanges(revision)
 		require.NoError(t, err)
 		view.Close()
 	}
@@ -44,12 +43,12 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.Zero(t, l.Compacted())
 	l.promise(10)
 	require.EqualValues(t, 9, l.Compacted())
-	require.NoError(t, l.waitCompacted(t.Context(), 5))
+	require.NoError(t, l.compactions.wait(t.Context(), 5))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.ErrorIs(t, l.waitCompacted(ctx, 15), context.Canceled)
+	require.ErrorIs(t, l.compactions.wait(ctx, 15), context.Canceled)
 	done := make(chan error, 1)
-	go func() { done <- l.waitCompacted(t.Context(), 15) }()
+	go func() { done <- l.compactions.wait(t.Context(), 15) }()
 	l.promise(20)
 	require.NoError(t, <-done)
 	require.EqualValues(t, 15, l.Compacted())

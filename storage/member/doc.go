@@ -1,32 +1,72 @@
 // Package member runs one member of a cluster. It opens the data directory with the logs and the state,
-// starts the groups, and connects them with what exists once for all: the sequencer, the leases,
-// compaction, and the changes for watchers. The gateway uses the storage through this package.
+// starts the groups, and connects them with what they share: the sequencer, the leases, compaction, and
+// the changes for watchers. The gateway uses the storage through this package.
 //
-// The files of the raft logs are synced with every write. The database of the state is not
-// synced; a start brings it up to date from the logs.
+// The raft logs are synced with every write. The state is not synced; a start brings it up to date from
+// the logs.
+//
+// # Parts
+//
+// A Member consists of parts, each with its own state and locks. A part's fields name the parts that it
+// uses, and newMember connects them. The exported methods of Member stand beside the part that does the work.
+//
+//	part             task                                           files
+//	env              configuration, workers, failure                env.go, config.go
+//	backend          data directory, logs, state, replicas          backend*.go, datadir.go, logs.go
+//	network          which members are reachable                    network.go
+//	sequencerLink    calls to the sequencer, wherever it is         sequencerlink.go, protocol.go
+//
+//	writePath        writes, here or forwarded                      writebatch.go, write.go, forward.go
+//	readPath         the revision of a read                         read*.go, points.go
+//	records          tables of cluster data                         records.go, tableversion.go
+//	leases           applied leases                                 leases.go
+//	leaseKeeper      renewal and expiry                             leasekeeper.go
+//
+//	membership       the list of members                            membership.go, removed.go
+//	reconfig         adding, promoting and removing members         reconfig*.go
+//	formats          the formats that all members read              formats.go
+//	leadKeeper       keeps each group's lead in its place           leads.go
+//	handover         gives leads to a successor                     handover.go, reach.go
+//	raftTransport    raft messages and snapshots                    raft*.go, laggards.go, longmessages.go
+//	promises         tells other members the closed revision        promises.go
+//	clocks           the other members' times                       clocks.go
+//	tokenKeys        keys that sign users' tokens                   tokenkeys.go
+//
+//	compactions      makes compactions effective                    compactions.go
+//	scrubber         deletes what compactions free                  scrubber.go
+//	tombstoneWriter  finishes bulk deletes                          tombstones.go
+//	truncator        truncates the logs                             truncator.go
+//	keyHistory       old versions of keys                           history*.go
+//	backups          checkpoints, change sets, snapshot files       backup*.go, snapshot.go
+//
+//	readiness        when a starting member can serve               readiness.go
+//	health, pauses   stalls of groups, disk and process             health.go, pauses.go
+//	hasher           checksums of this member                       hasher.go
+//	comparer         compares the members' checksums                comparer*.go
+//
+// Member itself opens and closes the parts (open.go, closing.go), and passes them the events of the groups
+// (observer.go) and the calls of other members (handler.go). A member gets its identity in bind.go, join.go
+// or restore.go.
 //
 // # Invariants
 //
 //  1. A data directory belongs to one member of one cluster for ever, and to one process at a time,
 //     which holds its lock.
-//  2. A log is truncated only up to what the state has on disk. Where there are other replicas,
-//     CatchUpEntries before that are kept, if few files have them. After SnapshotCount entries the state is written to
-//     disk.
-//  3. A read is answered at one revision, with everything up to it applied here in the groups that
-//     it touches. A linearizable read sees everything that was acknowledged before it arrived.
-//  4. A write that was forwarded to the sequencer is answered when the closed revision here has
-//     reached that of the answer.
-//  5. A compaction takes effect when the closed revision has reached it and is published, in all
-//     groups at once.
-//     Reads are refused before the versions that they need are deleted, or missing in the rows of a
-//     snapshot.
+//  2. A log is truncated only up to what the state has on disk. If there are other replicas, it keeps
+//     CatchUpEntries more, unless these occupy too many files. The state is flushed at the latest after
+//     SnapshotCount entries.
+//  3. A read is answered at one revision, and the groups that it touches have applied everything up to
+//     that revision here. A linearizable read sees every write that was acknowledged before it arrived.
+//  4. A forwarded write is answered when the closed revision here has reached that of the answer.
+//  5. A compaction takes effect in all groups at once, when its revision is closed and published. Reads
+//     are refused before the versions that they need are deleted, or replaced by a snapshot that lacks them.
 //  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers
 //     when all groups have core's replicas. A member refuses another as removed only if it would
 //     still know of the removal after a crash.
-//  7. The databases are closed when nobody reads them any more. Users that are not waited for
-//     otherwise hold them open (hold.go). Calls that do not return from a failed disk are not
-//     waited for; they keep the directory locked until the process ends (closing.go).
+//  7. The databases are closed when their last user has finished. A user that is not a worker holds them
+//     open (env.hold). Close does not wait for calls that hang on a failed disk; these keep the directory
+//     locked until the process ends (closing.go).
 //
-// All methods of a Member may be called concurrently. A Checkpoint and a DataDir are for one
-// goroutine each.
+// All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
+// for concurrent use.
 package member

@@ -26,21 +26,21 @@ func HeldBytes(log *group.Log, behind uint64) int64 {
 
 // GroupLeaders returns who leads each group, as far as is known here.
 func (m *Member) GroupLeaders() (ids []uint64) {
-	for _, r := range m.replicas {
+	for _, r := range m.backend.replicas {
 		ids = append(ids, r.Status().Leader)
 	}
 	return ids
 }
 
 // IsSilent says whether nothing was heard of another member for an election timeout.
-func (m *Member) IsSilent(id uint64) bool { return m.isSilent(id) }
+func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 
 // CompactUnnoticed leaves core something to scrub of which the scrubber is told nothing, as
 // rows of another member do.
-func (m *Member) CompactUnnoticed(rev int64) { m.core.store.Compact(rev) }
+func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
 
 // Scrubbed returns up to which revision core is scrubbed.
-func (m *Member) Scrubbed() int64 { return m.core.store.Scrubbed() }
+func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
 
 // CountLeases has the member count the time that leases have left, as the sequencer does, or not.
 func (m *Member) CountLeases(on bool) {
@@ -52,10 +52,10 @@ func (m *Member) CountLeases(on bool) {
 }
 
 // Restored tells the member what a group tells that was given a snapshot.
-func (m *Member) Restored() { observer{m, 0}.Restored(m.core.store.Applied()) }
+func (m *Member) Restored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
 
 // CachedBytes is what the state's block cache has.
-func (m *Member) CachedBytes() int64 { return m.state.Metrics().BlockCache.Size }
+func (m *Member) CachedBytes() int64 { return m.backend.state.Metrics().BlockCache.Size }
 
 // Bind makes a data directory as Open does, and no more.
 func Bind(ctx context.Context, cfg Config) error {
@@ -66,10 +66,10 @@ func Bind(ctx context.Context, cfg Config) error {
 
 // CanWait says for each message of a replica whether it may wait for others.
 func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
-	m, r := &Member{}, &replica{}
-	m.isSequencer.Store(atSequencer)
+	m, r := newMember(Config{}), &replica{}
+	m.seq.isLocal.Store(atSequencer)
 	for _, msg := range ms {
-		can = append(can, m.canWait(r, msg))
+		can = append(can, m.transport.canWait(r, msg))
 	}
 	return can
 }
@@ -77,9 +77,9 @@ func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
 // Unshown returns how many requests are kept that the sequencer has answered, and whose changes the
 // member does not show.
 func (m *Member) Unshown() int {
-	m.unshown.mu.Lock()
-	defer m.unshown.mu.Unlock()
-	return len(m.unshown.list)
+	m.writes.pending.mu.Lock()
+	defer m.writes.pending.mu.Unlock()
+	return len(m.writes.pending.list)
 }
 
 // Patient returns a context for requests without a time limit.
@@ -87,10 +87,10 @@ func Patient(ctx context.Context) context.Context { return context.WithValue(ctx
 
 // LeadsAreSettled reports whether each group has the leader that it should have.
 func (m *Member) LeadsAreSettled() bool {
-	for _, r := range m.replicas[1:] {
+	for _, r := range m.backend.replicas[1:] {
 		want := m.Leader()
 		if m.cfg.SpreadLeaders {
-			want = m.home(r)
+			want = m.leads.home(r)
 		}
 		if r.Status().Leader != want {
 			return false
@@ -100,4 +100,6 @@ func (m *Member) LeadsAreSettled() bool {
 }
 
 // NoteLeaving tells the member that another one stops.
-func (m *Member) NoteLeaving(ctx context.Context, id uint64) error { return m.serveLeaving(ctx, id) }
+func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
+	return m.handover.serveLeaving(ctx, id)
+}

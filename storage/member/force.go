@@ -12,21 +12,21 @@ import (
 // had been asked to go. A sequencer begins then as after any failure, so that what a
 // decision across groups has left half done is completed. Core is the last: until then no
 // quorum can be reached without the others.
-func (m *Member) forceNewCluster() error {
-	if !m.cfg.ForceNewCluster {
+func (be *backend) forceNewCluster() error {
+	if !be.cfg.ForceNewCluster {
 		return nil
 	}
-	_, removed, err := StoredMembers(m.core.store)
+	_, removed, err := StoredMembers(be.core.store)
 	if err != nil {
 		return err
 	}
-	if slices.Contains(removed, m.id.MemberID) {
+	if slices.Contains(removed, be.id.MemberID) {
 		return errNotSole
 	}
-	others := make([][]uint64, len(m.replicas))
+	others := make([][]uint64, len(be.replicas))
 	alone := true
-	for i, r := range m.replicas {
-		others[i], err = r.log.Others(m.id.MemberID, r.store)
+	for i, r := range be.replicas {
+		others[i], err = r.log.Others(be.id.MemberID, r.store)
 		if errors.Is(err, group.ErrNoReplica) {
 			return errNotSole
 		}
@@ -37,25 +37,25 @@ func (m *Member) forceNewCluster() error {
 	}
 	// A group that has completed what core's log does not have yet has come from another member
 	// than core.
-	last, _ := m.core.log.LastIndex()
-	for _, r := range m.replicas {
+	last, _ := be.core.log.LastIndex()
+	for _, r := range be.replicas {
 		if r.store.Applied().Completed > last {
 			return errHalfRestored
 		}
 	}
 	if alone {
-		m.cfg.Logger.Warn("--force-new-cluster has nothing to do: this member is the only one; start it without")
+		be.cfg.Logger.Warn("--force-new-cluster has nothing to do: this member is the only one; start it without")
 		return nil
 	}
-	for i, r := range slices.Backward(m.replicas) {
+	for i, r := range slices.Backward(be.replicas) {
 		if len(others[i]) == 0 {
 			continue
 		}
-		if err := r.log.MakeSole(m.id.MemberID, others[i]); err != nil {
+		if err := r.log.MakeSole(be.id.MemberID, others[i]); err != nil {
 			return err
 		}
 	}
-	m.cfg.Logger.Warn("this member is the only one of its cluster now: never start the others again, but delete their data directories and add them anew; from now on start this one without --force-new-cluster")
+	be.cfg.Logger.Warn("this member is the only one of its cluster now: never start the others again, but delete their data directories and add them anew; from now on start this one without --force-new-cluster")
 	return nil
 }
 

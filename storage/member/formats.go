@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"sync"
+	"sync/atomic"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -34,27 +37,46 @@ const (
 	formatsLevel = "level"
 )
 
+// formats has the level of formats that may be written, and raises it.
+type formats struct {
+	*env
+	backend    *backend
+	network    *network
+	seq        *sequencerLink
+	membership *membership
+	records    *records
+	writes     *writePath
+	reconfig   *reconfig
+
+	// applied is the level as core has applied it here.
+	applied atomic.Int64
+	// binding is held to raise the level of the data directory.
+	binding sync.Mutex
+}
+
 // Formats returns the level of formats that every member reads, as far as is known here:
 // it may be a newer one already, and is never an older one.
-func (m *Member) Formats() group.Formats { return group.Formats(m.formats.Load()) }
+func (m *Member) Formats() group.Formats { return m.formats.level() }
 
-// lookAtFormats follows formatsTable as core has it applied here.
-func (m *Member) lookAtFormats() error {
-	level, err := m.storedFormats()
+func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }
+
+// load follows formatsTable as core has it applied here.
+func (fm *formats) load() error {
+	level, err := fm.stored()
 	if err != nil {
 		return err
 	}
 	// All members were bound before the record was written. One that has joined by the word
 	// of a member that lagged may not be.
-	if err := m.bindFormats(level); err != nil {
+	if err := fm.bind(level); err != nil {
 		return err
 	}
-	m.formats.Store(int64(level))
+	fm.applied.Store(int64(level))
 	return nil
 }
 
-func (m *Member) storedFormats() (group.Formats, error) {
-	_, rows, err := m.readRecords(formatsTable)
+func (fm *formats) stored() (group.Formats, error) {
+	_, rows, err := fm.records.read(formatsTable)
 	if err != nil {
 		return 0, err
 	}
@@ -69,27 +91,27 @@ func (m *Member) storedFormats() (group.Formats, error) {
 	return group.Formats(level), nil
 }
 
-// bindFormats has the data directory refuse every binary that does not read a level.
-func (m *Member) bindFormats(level group.Formats) error {
-	m.binding.Lock()
-	defer m.binding.Unlock()
-	if err := m.dir.Raise(level); err != nil {
+// bind has the data directory refuse every binary that does not read a level.
+func (fm *formats) bind(level group.Formats) error {
+	fm.binding.Lock()
+	defer fm.binding.Unlock()
+	if err := fm.backend.dir.Raise(level); err != nil {
 		return fmt.Errorf("member: %w", err)
 	}
 	return nil
 }
 
-// raiseFormats raises the level while this member is the sequencer, as soon as all members read a
+// raise raises the level while this member is the sequencer, as soon as all members read a
 // newer one, until it is the newest that this member reads.
-func (m *Member) raiseFormats(ctx context.Context) {
-	for m.Formats() < m.cfg.Formats {
-		news, changed := m.news.wait(), m.cluster.changed.wait()
-		if m.isSequencer.Load() {
-			if err := m.maybeRaiseFormats(ctx); err != nil {
-				m.cfg.Logger.Debug("the level of formats stays", "formats", m.Formats(), "error", err)
+func (fm *formats) raise(ctx context.Context) {
+	for fm.level() < fm.cfg.Formats {
+		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
+		if fm.seq.isLocal.Load() {
+			if err := fm.maybeRaise(ctx); err != nil {
+				fm.cfg.Logger.Debug("the level of formats stays", "formats", fm.level(), "error", err)
 			}
 		}
-		timer := m.cfg.Clock.NewTimer(m.cfg.electionTimeout())
+		timer := fm.cfg.Clock.NewTimer(fm.cfg.electionTimeout())
 		select {
 		case <-ctx.Done():
 		case <-news:
@@ -103,53 +125,53 @@ func (m *Member) raiseFormats(ctx context.Context) {
 	}
 }
 
-// maybeRaiseFormats raises the level if all members read a newer one.
-func (m *Member) maybeRaiseFormats(ctx context.Context) error {
-	level := m.cfg.Formats
-	for _, i := range m.Members() {
-		theirs, err := m.askFormats(ctx, i.ID, 0)
+// maybeRaise raises the level if all members read a newer one.
+func (fm *formats) maybeRaise(ctx context.Context) error {
+	level := fm.cfg.Formats
+	for _, i := range fm.membership.list() {
+		theirs, err := fm.ask(ctx, i.ID, 0)
 		if err != nil {
 			return fmt.Errorf("member %s: %w", FormatID(i.ID), err)
 		}
 		level = min(level, theirs)
 	}
-	if level <= m.Formats() {
+	if level <= fm.level() {
 		return fmt.Errorf("a member reads formats only up to level %d", level)
 	}
-	if err := m.beginChange(ctx); err != nil {
+	if err := fm.reconfig.begin(ctx); err != nil {
 		return err
 	}
-	defer m.endChange()
-	for _, i := range m.Members() {
-		if _, err := m.askFormats(ctx, i.ID, level); err != nil {
+	defer fm.reconfig.end()
+	for _, i := range fm.membership.list() {
+		if _, err := fm.ask(ctx, i.ID, level); err != nil {
 			return fmt.Errorf("member %s: %w", FormatID(i.ID), err)
 		}
 	}
-	version, _, err := m.Records(formatsTable)
-	if err != nil || level <= m.Formats() {
+	version, _, err := fm.records.get(formatsTable)
+	if err != nil || level <= fm.level() {
 		return err
 	}
 	row := []byte(strconv.Itoa(int(level)))
-	_, err = m.WriteRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevel, Value: row}})
+	_, err = fm.writes.writeRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevel, Value: row}})
 	if err == nil {
-		m.cfg.Logger.Info("all members read newer formats, which are written from now on", "formats", level)
+		fm.cfg.Logger.Info("all members read newer formats, which are written from now on", "formats", level)
 	}
 	return err
 }
 
-// askFormats asks a member which level it reads, and to bind itself to one if that is not 0.
-func (m *Member) askFormats(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
+// ask asks a member which level it reads, and to bind itself to one if that is not 0.
+func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
 	payload := binary.AppendUvarint(nil, uint64(bind))
-	if id == m.id.MemberID {
-		_, err := m.serveFormats(payload)
-		return m.cfg.Formats, err
+	if id == fm.id.MemberID {
+		_, err := fm.serve(payload)
+		return fm.cfg.Formats, err
 	}
-	if m.peers == nil {
+	if fm.network.peers == nil {
 		return 0, group.ErrNoLeader
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, m.cfg.electionTimeout(), group.ErrTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, fm.cfg.electionTimeout(), group.ErrTimeout)
 	defer cancel()
-	reply, err := m.callMember(ctx, id, methodFormats, payload)
+	reply, err := fm.network.callMember(ctx, id, methodFormats, payload)
 	if err != nil {
 		return 0, err
 	}
@@ -160,26 +182,35 @@ func (m *Member) askFormats(ctx context.Context, id uint64, bind group.Formats) 
 	return group.Formats(theirs), nil
 }
 
-// serveFormats answers askFormats; any member does.
-func (m *Member) serveFormats(payload []byte) ([]byte, error) {
+// serve answers ask; any member does.
+func (fm *formats) serve(payload []byte) ([]byte, error) {
 	bind, n := binary.Uvarint(payload)
 	if n <= 0 {
 		return nil, errors.New("member: bad question which formats are read")
 	}
-	if err := m.bindFormats(group.Formats(bind)); err != nil {
+	if err := fm.bind(group.Formats(bind)); err != nil {
 		return nil, err
 	}
-	return binary.AppendUvarint(nil, uint64(m.cfg.Formats)), nil
+	return binary.AppendUvarint(nil, uint64(fm.cfg.Formats)), nil
 }
 
-// checkFormats refuses a member that is about to join and reads too little.
-func (m *Member) checkFormats(ctx context.Context, theirs group.Formats) error {
-	level := m.Formats()
-	if _, _, err := m.RecordsNow(ctx, formatsTable); err == nil {
-		level = m.Formats()
+// checkJoiner refuses a member that is about to join and reads too little.
+func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error {
+	level := fm.level()
+	if _, _, err := fm.records.getLatest(ctx, formatsTable); err == nil {
+		level = fm.level()
 	}
 	if theirs < level {
 		return fmt.Errorf("the members of the cluster write formats of level %d, and this version reads them up to level %d: start one that is as new as theirs", level, theirs)
 	}
 	return nil
+}
+
+// limits is evaluate.Config's Limits.
+func (fm *formats) limits() evaluate.Limits {
+	l := group.Limits(fm.level())
+	if l.Listed > 0 && fm.cfg.MaxListed > 0 {
+		l.Listed = fm.cfg.MaxListed
+	}
+	return l
 }

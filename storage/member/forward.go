@@ -25,19 +25,19 @@ const maxInlineBytes = 64 << 10
 // forwarded is a write that this member sends to the sequencer.
 type forwarded struct {
 	peer.AsyncCall
-	unshown  *unshown
+	pending  *pendingAnswers
 	proposal *group.Proposal
 	checked  TableVersion
 	// revision is the answer's. The caller gets the answer once the closed revision has reached it.
 	revision int64
-	// abandoned is set when the caller stops waiting. unshown.mu guards it.
+	// abandoned is set when the caller stops waiting. pending.mu guards it.
 	abandoned bool
 }
 
 // Abandoned implements group.Executor.
 func (f *forwarded) Abandoned() {
 	f.GiveUp()
-	f.unshown.abandon(f)
+	f.pending.abandon(f)
 }
 
 // appendWrite encodes a write for the sequencer. It is part of the protocol between members.
@@ -60,7 +60,7 @@ func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked TableVers
 }
 
 // forward sends writes to the sequencer. The transport passes the answers to returned.
-func (m *Member) forward(fs []*forwarded) {
+func (wp *writePath) forward(fs []*forwarded) {
 	const overhead = 64 // roughly the bytes before key and value
 	size := 0
 	for _, f := range fs {
@@ -72,37 +72,37 @@ func (m *Member) forward(fs []*forwarded) {
 		start := len(buf)
 		f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
 		f.Payload = buf[start:len(buf):len(buf)]
-		m.trace(f.proposal.Context()).Mark(tracing.Forwarded)
+		wp.trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls[i] = &f.AsyncCall
 	}
-	m.peers.CallAsync(m.remoteSequencer(), calls) // Calls to member 0 fail as not sent.
+	wp.network.peers.CallAsync(wp.seq.remote(), calls) // Calls to member 0 fail as not sent.
 }
 
 // returned receives the sequencer's answers. It must not block, so a long answer gets a goroutine.
-func (m *Member) returned(calls []*peer.AsyncCall) {
-	m.takeAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
+func (wp *writePath) returned(calls []*peer.AsyncCall) {
+	wp.takeAnswers(slices.DeleteFunc(calls, func(c *peer.AsyncCall) bool {
 		reply, _ := c.Outcome()
 		if len(reply) > maxInlineBytes {
-			go m.takeAnswers([]*peer.AsyncCall{c})
+			go wp.takeAnswers([]*peer.AsyncCall{c})
 		}
 		return len(reply) > maxInlineBytes
 	}))
 }
 
 // takeAnswers decodes answers. It delivers failures at once, and results when this member has applied them.
-func (m *Member) takeAnswers(calls []*peer.AsyncCall) {
+func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
 	var newest int64
 	for _, c := range calls {
 		f := c.Caller.(*forwarded)
-		m.trace(f.proposal.Context()).Mark(tracing.Returned)
+		wp.trace(f.proposal.Context()).Mark(tracing.Returned)
 		reply, err := c.Outcome()
 		var res evaluate.Result
 		switch {
 		case err == nil:
 			res, err = codec.DecodeResult(reply)
-		case m.stopCtx.Err() != nil:
+		case wp.stopCtx.Err() != nil:
 			err = group.ErrStopped
 		default:
 			err = fromRemote(err)
@@ -118,36 +118,36 @@ func (m *Member) takeAnswers(calls []*peer.AsyncCall) {
 	}
 	group.Finish(failed...)
 	if len(done) > 0 {
-		m.line.Saw(newest)
-		m.unshown.add(done)
-		m.showAnswers() // The closed revision may have come before.
-		if m.stopCtx.Err() != nil {
-			m.endAnswers() // So may the end.
+		wp.backend.line.Saw(newest)
+		wp.pending.add(done)
+		wp.releaseAnswers() // The closed revision may have come before.
+		if wp.stopCtx.Err() != nil {
+			wp.failAnswers() // So may the end.
 		}
 	}
 }
 
-// showAnswers tells those whose changes this member shows by now.
-func (m *Member) showAnswers() {
-	shown := m.unshown.upTo(m.line.Closed())
+// releaseAnswers tells those whose changes this member shows by now.
+func (wp *writePath) releaseAnswers() {
+	shown := wp.pending.upTo(wp.backend.line.Closed())
 	for _, p := range shown {
-		m.trace(p.Context()).Mark(tracing.Ready)
+		wp.trace(p.Context()).Mark(tracing.Ready)
 	}
 	group.Finish(shown...)
 }
 
-// endAnswers tells those whose changes this member will not show any more.
-func (m *Member) endAnswers() {
-	rest := m.unshown.upTo(math.MaxInt64)
+// failAnswers tells those whose changes this member will not show any more.
+func (wp *writePath) failAnswers() {
+	rest := wp.pending.upTo(math.MaxInt64)
 	for _, p := range rest {
 		p.Answer(evaluate.Result{}, group.ErrStopped)
 	}
 	group.Finish(rest...)
 }
 
-// unshown are requests that the sequencer has answered, and whose changes this member does not show
+// pendingAnswers are requests that the sequencer has answered, and whose changes this member does not show
 // yet, which may take as long as its disk stands still. Those who give up meanwhile are forgotten.
-type unshown struct {
+type pendingAnswers struct {
 	mu   sync.Mutex   // guards the fields below; nothing is taken after it
 	list []*forwarded // by revision
 	// abandoned is how many have given up since they were last taken out of list, or more.
@@ -157,7 +157,7 @@ type unshown struct {
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
 // abandon forgets a request, at the latest when half of those that are kept have been given up.
-func (u *unshown) abandon(f *forwarded) {
+func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	f.abandoned = true
@@ -168,7 +168,7 @@ func (u *unshown) abandon(f *forwarded) {
 
 func byRevision(a, b *forwarded) int { return cmp.Compare(a.revision, b.revision) }
 
-func (u *unshown) add(fs []*forwarded) {
+func (u *pendingAnswers) add(fs []*forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if fs = slices.DeleteFunc(fs, isAbandoned); len(fs) == 0 {
@@ -182,7 +182,7 @@ func (u *unshown) add(fs []*forwarded) {
 }
 
 // upTo takes out those up to a revision.
-func (u *unshown) upTo(revision int64) []*group.Proposal {
+func (u *pendingAnswers) upTo(revision int64) []*group.Proposal {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	var shown []*group.Proposal
@@ -200,8 +200,8 @@ func (u *unshown) upTo(revision int64) []*group.Proposal {
 
 // serveBatch receives the calls of one frame from another member. It submits the short writes as one
 // batch. Every other call gets a goroutine, and goes to handler.Call.
-func (m *Member) serveBatch(_ uint64, calls []*peer.Incoming) {
-	b := m.NewWriteBatch()
+func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
+	b := wp.newBatch()
 	for _, c := range calls {
 		if !b.addIncoming(c) {
 			c.Serve()
@@ -212,18 +212,18 @@ func (m *Member) serveBatch(_ uint64, calls []*peer.Incoming) {
 
 // addIncoming adds a call of another member. It returns false unless that is a short write for one group.
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
-	m := b.member
+	wp := b.writes
 	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
-	if !isWrite || !m.isSequencer.Load() || len(c.Payload()) > maxInlineBytes {
+	if !isWrite || !wp.seq.isLocal.Load() || len(c.Payload()) > maxInlineBytes {
 		return false
 	}
 	op, checked, err := decodeWrite(c.Method(), c.Payload())
-	if err != nil || !isShort(op) || !m.knowsNewest(checked) {
+	if err != nil || !isShort(op) || !wp.records.knowsNewest(checked) {
 		return false
 	}
 	ctx := c.Context()
 	if _, ok := op.(*evaluate.Put); !ok { // A put's answer has at most one key and value.
-		ctx = evaluate.WithMaxAnswer(ctx, m.cfg.MaxAnswerBytes)
+		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
 	}
 	p := &group.Proposal{Caller: c}
 	p.Set(ctx, op, peerReplier{})
@@ -231,12 +231,12 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 }
 
 // serveWrite runs a forwarded write that has to wait for more than its commit.
-func (m *Member) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {
 		return nil, err
 	}
-	res, err := m.doLocal(evaluate.WithMaxAnswer(ctx, m.cfg.MaxAnswerBytes), op, checked)
+	res, err := wp.doLocal(evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes), op, checked)
 	if err != nil {
 		return nil, err
 	}

@@ -18,10 +18,20 @@ const (
 	// minFreeBytes is what the file system of the data must have left: the log and
 	// a flush of the state need some of it to go on.
 	minFreeBytes = 64 << 20
-	// stillTimeouts is for how many election timeouts something may stand still that
+	// stallTimeouts is for how many election timeouts something may stand still that
 	// has somewhere to go.
-	stillTimeouts = 3
+	stallTimeouts = 3
 )
+
+// health notices groups and revisions that make no progress.
+type health struct {
+	*env
+	backend *backend
+
+	// applying and committing have a counter for each replica. closing is that of the closed revision.
+	applying, committing []stallCounter
+	closing              stallCounter
+}
 
 // Check is one thing that must be so for the member to do its work.
 type Check struct {
@@ -33,7 +43,7 @@ type Check struct {
 // Alive reads a key from this member's state, however old that is. It waits for no other member, so
 // it succeeds without a quorum and in the middle of a snapshot.
 func (m *Member) Alive(key []byte) error {
-	_, err := held{m.space, m}.Get(key, m.line.Complete(m.groups))
+	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.Complete(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
 		return nil // A snapshot has taken one group ahead of the others.
 	}
@@ -42,59 +52,61 @@ func (m *Member) Alive(key []byte) error {
 
 // Checks returns a check for each group, for the closed revision, and for the disk.
 // They are always the same ones.
-func (m *Member) Checks() []Check {
+func (m *Member) Checks() []Check { return m.health.checks() }
+
+func (hl *health) checks() []Check {
 	var checks []Check
-	for i, r := range m.replicas {
+	for i, r := range hl.backend.replicas {
 		checks = append(checks, Check{"group_" + r.name, func(context.Context) error {
 			s := r.Status()
-			err := m.groupProblem(s.Leader, s.Commit, r.AppliedIndex(), m.stillFor(&m.stills[i]))
+			err := hl.groupProblem(s.Leader, s.Commit, r.AppliedIndex(), hl.stalledFor(&hl.applying[i]))
 			if err == nil {
-				err = m.proposalProblem(r.InFlight(), m.stillFor(&m.uncommitted[i]))
+				err = hl.proposalProblem(r.InFlight(), hl.stalledFor(&hl.committing[i]))
 			}
 			return err
 		}})
 	}
 	return append(checks,
 		Check{"closed_revision", func(context.Context) error {
-			return m.closedProblem(m.line.Closed(), m.line.Present(), m.stillFor(&m.closedStill))
+			return hl.closedProblem(hl.backend.line.Closed(), hl.backend.line.Present(), hl.stalledFor(&hl.closing))
 		}},
-		Check{"disk", func(context.Context) error { return m.diskProblem() }},
+		Check{"disk", func(context.Context) error { return hl.diskProblem() }},
 	)
 }
 
-func (m *Member) groupProblem(leader, committed, applied uint64, still time.Duration) error {
+func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.Duration) error {
 	switch lag := committed - min(committed, applied); {
 	case leader == 0:
 		return errors.New("no leader is known")
 	case lag > maxLag:
 		return fmt.Errorf("%d entries behind: applied %d of %d committed", lag, applied, committed)
-	case lag > 0 && still >= m.stillTimeout():
-		return fmt.Errorf("nothing was applied for %v: applied %d of %d committed", still, applied, committed)
+	case lag > 0 && stalled >= hl.stallTimeout():
+		return fmt.Errorf("nothing was applied for %v: applied %d of %d committed", stalled, applied, committed)
 	}
 	return nil
 }
 
 // proposalProblem finds that entries are proposed and none is committed, although there is
 // a leader: the others do not get them, or do not take them.
-func (m *Member) proposalProblem(inFlight int64, still time.Duration) error {
-	if inFlight > 0 && still >= m.stillTimeout() {
-		return fmt.Errorf("nothing was committed for %v, and %d entries are proposed", still, inFlight)
+func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
+	if inFlight > 0 && stalled >= hl.stallTimeout() {
+		return fmt.Errorf("nothing was committed for %v, and %d entries are proposed", stalled, inFlight)
 	}
 	return nil
 }
 
-func (m *Member) closedProblem(closed, present int64, still time.Duration) error {
-	if closed < present && still >= m.stillTimeout() {
-		return fmt.Errorf("the closed revision has been %d for %v, below %d", closed, still, present)
+func (hl *health) closedProblem(closed, present int64, stalled time.Duration) error {
+	if closed < present && stalled >= hl.stallTimeout() {
+		return fmt.Errorf("the closed revision has been %d for %v, below %d", closed, stalled, present)
 	}
 	return nil
 }
 
-func (m *Member) diskProblem() error {
-	if stalled := m.writer.Stalled(); stalled >= m.cfg.electionTimeout() {
+func (hl *health) diskProblem() error {
+	if stalled := hl.backend.writer.Stalled(); stalled >= hl.cfg.electionTimeout() {
 		return fmt.Errorf("the log has not been written for %v", stalled)
 	}
-	left, total, known, err := engine.SpaceLeft(m.cfg.FS, m.cfg.Dir)
+	left, total, known, err := engine.SpaceLeft(hl.cfg.FS, hl.cfg.Dir)
 	switch {
 	case err != nil:
 		return fmt.Errorf("cannot ask for the space that is left: %w", err)
@@ -104,17 +116,17 @@ func (m *Member) diskProblem() error {
 	return nil
 }
 
-func (m *Member) stillTimeout() time.Duration { return stillTimeouts * m.cfg.electionTimeout() }
+func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
 
-// still notices that something stands still.
-type still struct {
+// stallCounter notices that something stands still.
+type stallCounter struct {
 	// at is where it was at the last look. It belongs to who looks.
 	at uint64
 	// ticks counts the looks for which it has been there, and had somewhere to go.
 	ticks atomic.Int64
 }
 
-func (s *still) look(at, goal uint64) {
+func (s *stallCounter) look(at, goal uint64) {
 	if at != s.at || at >= goal {
 		s.ticks.Store(0)
 	} else {
@@ -123,17 +135,16 @@ func (s *still) look(at, goal uint64) {
 	s.at = at
 }
 
-func (m *Member) stillFor(s *still) time.Duration {
-	return time.Duration(s.ticks.Load()) * m.cfg.TickInterval
+func (hl *health) stalledFor(s *stallCounter) time.Duration {
+	return time.Duration(s.ticks.Load()) * hl.cfg.TickInterval
 }
 
-// lookForStills is called at each tick.
-func (m *Member) lookForStills() {
-	m.lookForPause()
-	for i, r := range m.replicas {
+// tick is called at each tick.
+func (hl *health) tick() {
+	for i, r := range hl.backend.replicas {
 		applied := r.AppliedIndex()
-		m.stills[i].look(applied, r.Status().Commit)
-		m.uncommitted[i].look(applied, applied+uint64(min(r.InFlight(), 1)))
+		hl.applying[i].look(applied, r.Status().Commit)
+		hl.committing[i].look(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
-	m.closedStill.look(uint64(m.line.Closed()), uint64(m.line.Present()))
+	hl.closing.look(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Present()))
 }

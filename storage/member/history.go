@@ -1,12 +1,13 @@
 package member
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -20,36 +21,46 @@ type HistoryConfig struct {
 	Prefix route.Prefix
 }
 
-// openHistory opens the archive of versions, or removes it if there is to be none. That it
+// keyHistory joins the history store with the state, which has the newer versions.
+type keyHistory struct {
+	*env
+	backend *backend
+	reads   *readPath
+
+	// store is nil if the member keeps no history.
+	store *history.Store
+}
+
+// open opens the archive of versions, or removes it if there is to be none. That it
 // can't be opened keeps nobody from starting.
-func (m *Member) openHistory() error {
-	dir := m.dir.HistoryDir()
-	if m.cfg.History == nil {
-		if err := m.dir.removed(historyName, m.cfg.FS.RemoveAll(dir)); err != nil {
+func (kh *keyHistory) open() error {
+	dir := kh.backend.dir.HistoryDir()
+	if kh.cfg.History == nil {
+		if err := kh.backend.dir.removed(historyName, kh.cfg.FS.RemoveAll(dir)); err != nil {
 			return fmt.Errorf("member: remove the history: %w", err)
 		}
 		return nil
 	}
-	c := m.cfg.History
+	c := kh.cfg.History
 	a, err := history.Open(history.Config{
-		Dir: dir, FS: m.cfg.FS, Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources,
-		Clock: m.cfg.Clock, Logger: m.cfg.Logger, Closed: func() int64 { return m.line.Closed() },
+		Dir: dir, FS: kh.cfg.FS, Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources,
+		Clock: kh.cfg.Clock, Logger: kh.cfg.Logger, Closed: func() int64 { return kh.backend.line.Closed() },
 	})
 	if err != nil {
-		m.cfg.Logger.Error("the history can't be opened: what compactions free is not kept; everything else goes on", "dir", dir, "error", err)
+		kh.cfg.Logger.Error("the history can't be opened: what compactions free is not kept; everything else goes on", "dir", dir, "error", err)
 		return nil
 	}
-	m.archive = a
-	for _, r := range m.replicas {
+	kh.store = a
+	for _, r := range kh.backend.replicas {
 		a.Keep(r.id, r.store)
 	}
 	return nil
 }
 
-// longestHistory is for how long times of revisions are of use.
-func (m *Member) longestHistory() time.Duration {
+// longestRetention is for how long times of revisions are of use.
+func (kh *keyHistory) longestRetention() time.Duration {
 	longest := 24 * time.Hour
-	if c := m.cfg.History; c != nil {
+	if c := kh.cfg.History; c != nil {
 		longest = max(longest, c.Retention)
 		for _, l := range c.Resources {
 			longest = max(longest, l.Retention)
@@ -58,55 +69,163 @@ func (m *Member) longestHistory() time.Duration {
 	return longest
 }
 
-// forgetTimes deletes when revisions were made that nobody can ask about any more.
-func (s *scrubber) forgetTimes() error {
-	for _, r := range s.replicas {
-		if err := r.store.ForgetTimes(s.clock.Now().Add(-s.times)); err != nil {
-			return fmt.Errorf("member: group %s: %w", r.name, err)
+// makeRoom has the history forget its oldest versions if it has become too large.
+func (kh *keyHistory) makeRoom(ctx context.Context) {
+	if kh.store != nil {
+		kh.store.MakeRoom(ctx)
+	}
+}
+
+// usable returns the archive, nil if there is none, or none that can be read.
+func (kh *keyHistory) usable() *history.Store {
+	if kh.store == nil || kh.store.Err() != nil {
+		return nil
+	}
+	return kh.store
+}
+
+// revisionAt returns the revision of a moment; unset is that of the zero one.
+func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
+	switch {
+	case at.Revision > head:
+		return 0, mvcc.ErrFutureRevision
+	case at.Revision > 0:
+		return at.Revision, nil
+	case at.Time.IsZero():
+		return unset, nil
+	}
+	rev, known := head, false
+	for _, r := range kh.backend.replicas {
+		// There is one line: what is older than a change of any group is older than at.
+		after, later, err := r.store.MomentAfter(at.Time)
+		if err != nil {
+			return 0, err
 		}
+		if later {
+			rev = min(rev, after.Revision-1)
+		}
+		if !known && !later {
+			_, known, err = r.store.MomentOf(head)
+		}
+		if err != nil {
+			return 0, err
+		}
+		known = known || later
+	}
+	if !known {
+		return 0, ErrNoTimes
+	}
+	return rev, nil
+}
+
+// MadeAt returns about when a revision was made, the zero time if nobody knows.
+func (m *Member) MadeAt(ctx context.Context, rev int64) (t time.Time, err error) {
+	err = m.reading(ctx, func(context.Context) (err error) {
+		t, err = m.history.timeOf(rev)
+		return err
+	})
+	return t, err
+}
+
+// timeOf returns about when a revision was made, the zero time if nobody knows.
+func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
+	for _, r := range kh.backend.replicas {
+		at, ok, err := r.store.MomentOf(rev)
+		if err != nil {
+			return t, err
+		}
+		if ok && at.Time.After(t) {
+			t = at.Time
+		}
+	}
+	return t, nil
+}
+
+// extent says what there is of the history. Another one may lack what there was.
+type extent struct {
+	// unbroken is the revision from which on the member has, or had, all changes in one piece, and
+	// since about when it was made, the zero time if that is not noted.
+	unbroken int64
+	since    time.Time
+	// forgotten counts the slots that are.
+	forgotten int64
+}
+
+func (kh *keyHistory) extent() (e extent) {
+	a := kh.usable()
+	if a != nil {
+		e.forgotten = a.Slots.Load()
+	}
+	for _, r := range kh.backend.replicas {
+		from, at := r.store.Scrubbed(), time.Time{}
+		if a != nil {
+			if all := a.Covered(r.id); len(all) > 0 && all[len(all)-1].To >= from {
+				from, at = all[len(all)-1].From, all[len(all)-1].Since
+			}
+		}
+		if from > e.unbroken {
+			e.unbroken, e.since = from, at
+		}
+	}
+	return e
+}
+
+// checkNotForgotten returns ErrForgotten if not all is there any more of a history from a moment on, which was
+// whole when have was its extent.
+func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *VersionsHead) error {
+	if h.From == 0 || kh.extent() == have {
+		return nil
+	}
+	now := VersionsHead{Revision: h.Revision}
+	if err := kh.since(span, &now); err != nil {
+		return err
+	}
+	if now.Since > max(h.Since, h.From) {
+		return ErrForgotten
 	}
 	return nil
 }
 
-// archived collects what is said of the archive.
-type archived struct {
-	versions, bytes, lost, slots, disk, limit *prometheus.Desc
-}
-
-func newArchived() archived {
-	desc := func(name, help string) *prometheus.Desc {
-		return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "archive", name), help, nil, nil)
+// since says from when on the history of span is whole.
+func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
+	a, e := kh.usable(), kh.extent()
+	h.Since, h.SinceTime = e.unbroken, e.since
+	if h.Since > 0 && h.SinceTime.IsZero() {
+		if h.SinceTime, err = kh.timeOf(h.Since); err != nil {
+			return err
+		}
 	}
-	return archived{
-		versions: desc("versions_total", "Versions that were added to the history."),
-		bytes:    desc("bytes_total", "Bytes of the keys and values of these versions, before they are packed."),
-		lost:     desc("failures_total", "How often versions that a compaction has freed could not be kept."),
-		slots:    desc("forgotten_slots_total", "Times of ten minutes of which the history was forgotten, for good or for one resource."),
-		disk:     desc("disk_bytes", "What the history takes on the disk."),
-		limit:    desc("disk_limit_bytes", "Limit of disk_bytes."),
-	}
-}
-
-func (d archived) describe(ch chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{d.versions, d.bytes, d.lost, d.slots, d.disk, d.limit} {
-		ch <- desc
-	}
-}
-
-func (d archived) collect(ch chan<- prometheus.Metric, m *Member) {
-	a := m.archive
 	if a == nil {
-		return
+		return nil
 	}
-	send := func(desc *prometheus.Desc, kind prometheus.ValueType, v int64) {
-		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
+	at, whole := a.Since(span)
+	h.Partly = !whole
+	if at.IsZero() {
+		return nil
 	}
-	send(d.versions, prometheus.CounterValue, a.Versions.Load())
-	send(d.bytes, prometheus.CounterValue, a.Bytes.Load())
-	send(d.lost, prometheus.CounterValue, a.Lost.Load())
-	send(d.slots, prometheus.CounterValue, a.Slots.Load())
-	if n, err := a.DiskUsage(); err == nil {
-		send(d.disk, prometheus.GaugeValue, int64(n))
+	later := at.After(h.SinceTime)
+	rev, err := kh.revisionAt(Moment{Time: at}, 0, h.Revision)
+	if errors.Is(err, ErrNoTimes) && !later {
+		return nil
 	}
-	send(d.limit, prometheus.GaugeValue, a.MaxBytes())
+	// Many revisions have the same time, and SinceTime may be too late.
+	if rev > h.Since || later {
+		h.Since, h.SinceTime = max(h.Since, rev), at
+	}
+	return err
+}
+
+// Replaced calls fn with the bytes of keys and values that were replaced or deleted of each resource, by when: from
+// begin on for history.Step. Resources have their paths below --etcd-prefix. It knows what the history
+// has, and returns false if there is none.
+func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
+	err = m.reading(ctx, func(ctx context.Context) error {
+		a := m.history.usable()
+		if a == nil {
+			return nil
+		}
+		ok = true
+		return a.UsageOverTime(ctx, func(begin time.Time, resource string, u history.Usage) { fn(begin, resource, u.Bytes) })
+	})
+	return ok, err
 }

@@ -1,8 +1,6 @@
 package member
 
 import (
-	"context"
-	"encoding/binary"
 	"errors"
 	"math"
 	"sync"
@@ -10,9 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // A replica that lags behind the log of its group is sent a snapshot. It needs the entries
@@ -189,153 +185,4 @@ func (r *replica) heldBytes() int64 {
 		return 0
 	}
 	return bytesFor(r.log, behind)
-}
-
-// followLaggards looks whether the logs need still be kept for replicas that lag.
-func (m *Member) followLaggards(ctx context.Context) {
-	for _, r := range m.replicas {
-		if r.laggards.isEmpty() {
-			continue
-		}
-		all, err := r.progress(ctx)
-		if err != nil {
-			return // it stops
-		}
-		applied := r.AppliedIndex()
-		r.laggards.follow(all, applied-min(applied, m.cfg.CatchUpEntries), m.isGone)
-		for held := r.heldBytes(); held > m.cfg.HeldLogBytes; held = r.heldBytes() {
-			for _, id := range r.laggards.giveUp() {
-				m.cfg.Logger.Warn("a member lags so far behind that the log is not kept for it any more: it needs another snapshot, "+
-					"and a faster link or fewer writes", "group", r.name, "member", FormatID(id), "log_bytes", held)
-			}
-		}
-	}
-}
-
-// isGone says whether a member has been silent for so long that no log is kept for it.
-func (m *Member) isGone(id uint64) bool {
-	at, ok := m.heard.Load(id)
-	return !ok || m.ticks.Load()-at.(uint64) > uint64(laggardPatience*m.cfg.ElectionTicks)
-}
-
-// progress returns what the group knows of the other replicas; nothing if it is led elsewhere.
-func (r *replica) progress(ctx context.Context) (map[uint64]group.Progress, error) {
-	got := make(chan map[uint64]group.Progress, 1)
-	if err := r.Progress(func(all map[uint64]group.Progress) { got <- all }); err != nil {
-		return nil, err
-	}
-	select {
-	case all := <-got:
-		return all, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-// SendSnapshot implements group.Transport. Raft asks for the next one when it is told that
-// this one has failed.
-func (m *Member) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
-	if m.peers == nil {
-		return
-	}
-	r := m.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // here, for the log may be truncated at any time
-	m.run(func(ctx context.Context) {
-		began := m.cfg.Clock.Now()
-		err := m.sendSnapshot(ctx, r, msg, l)
-		if ctx.Err() != nil {
-			return
-		}
-		failures, news := r.laggards.end(l, err)
-		log := m.cfg.Logger.With("group", r.name, "to", FormatID(msg.GetTo()), "failures", failures)
-		switch {
-		case err == nil && news:
-			log.Info("a snapshot was taken at last")
-		case errors.Is(err, errLedByAnother):
-			return
-		case err != nil:
-			if news {
-				log.Warn("could not send a snapshot, trying again with growing pauses", "error", err)
-			}
-			m.holdBack(ctx, r, l, max(pauseAfter(failures), min(m.cfg.Clock.Since(began), maxCostlyPause)))
-		}
-		// Raft takes the outcome for that of the last snapshot that it has asked for. In another term it
-		// knows nothing of this one.
-		if r.Status().Term == l.term && r.laggards.isLast(l) {
-			r.SnapshotSent(l.to, err == nil)
-		}
-	})
-}
-
-// pauseAfter returns how long to wait after so many failures in a row.
-func pauseAfter(failures int) time.Duration {
-	pause := minPause
-	for ; failures > 1 && pause < maxPause; failures-- {
-		pause *= 2
-	}
-	return min(pause, maxPause)
-}
-
-// holdBack waits before a replica is sent the next snapshot, unless its member is connected
-// anew: what was wrong may have been mended.
-func (m *Member) holdBack(ctx context.Context, r *replica, l *laggard, d time.Duration) {
-	before := m.connectedSince(l.to)
-	timer := m.cfg.Clock.NewTimer(d)
-	defer timer.Stop()
-	for {
-		news := m.news.wait()
-		if since := m.connectedSince(l.to); !since.IsZero() && !since.Equal(before) || r.Status().Term != l.term {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C():
-			return
-		case <-news:
-		}
-	}
-}
-
-// connectedSince returns when a member was connected to, the zero time if it is not.
-func (m *Member) connectedSince(id uint64) time.Time {
-	m.cluster.mu.Lock()
-	defer m.cluster.mu.Unlock()
-	return m.cluster.since[id]
-}
-
-// isOfUse returns an error if a snapshot that is on its way leads nowhere any more.
-func (m *Member) isOfUse(r *replica, l *laggard) error {
-	switch {
-	case r.Status().Term != l.term:
-		return errLedByAnother
-	case !r.laggards.isKept(l):
-		return errHeldTooMuch
-	}
-	return nil
-}
-
-// roomFor returns what a snapshot's message says of the room that it takes, in its data, of
-// which raft makes no use. It is less than what will be needed, rather than more.
-func (r *replica) roomFor() []byte {
-	onDisk, err := r.store.DiskUsage()
-	if err != nil {
-		return nil // and the other side sees how far it gets
-	}
-	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
-}
-
-// checkRoom refuses a snapshot that surely does not fit, so that it is not sent in vain again
-// and again.
-func (m *Member) checkRoom(s *raftpb.Snapshot) error {
-	size := s.GetData()
-	s.Data = nil
-	if len(size) != 8 {
-		return nil
-	}
-	left, _, known, err := engine.SpaceLeft(m.cfg.FS, m.cfg.Dir)
-	if err == nil && known && left < binary.BigEndian.Uint64(size) {
-		return errNoRoom
-	}
-	return nil
 }

@@ -4,16 +4,20 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leases are the leases as evaluation asks for them: those that are applied,
-// and the groups that take part in each (docs/protocol.md, 7).
+// leases has the applied leases, and the groups that have keys of each (docs/protocol.md, 7). It implements
+// evaluate.Leases.
 type leases struct {
+	*env
+	backend *backend
+
 	*lease.Lessor
 
-	mu     sync.RWMutex // guards the field below; nothing is taken after it
+	mu     sync.RWMutex // guards joined; no lock is taken after it
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -80,4 +84,9 @@ func (l *leases) Groups(id int64) []mvcc.GroupID {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.joined[id]
+}
+
+// groupsOf returns the groups that a request touches, including those of its leases.
+func (l *leases) groupsOf(op evaluate.Op) mvcc.GroupSet {
+	return evaluate.Needs(op, l.backend.space, l)
 }

@@ -44,19 +44,19 @@ var (
 
 // openLogs opens the logs. Those in a database go on there until no older binary may open the
 // directory any more, and are brought to files at the next start that finds room for a copy.
-func (m *Member) openLogs() (logStore, error) {
-	dir, there, err := m.dir.LogFiles()
+func (be *backend) openLogs() (logStore, error) {
+	dir, there, err := be.dir.LogFiles()
 	if err != nil {
 		return nil, err
 	}
 	if !there {
-		rows, err := m.openLogRows()
-		if err != nil || m.dir.Formats() < group.LogFileFormats {
+		rows, err := be.openLogRows()
+		if err != nil || be.dir.Formats() < group.LogFileFormats {
 			return rows, err
 		}
-		err = m.moveLogs(rows)
+		err = be.moveLogs(rows)
 		if errors.Is(err, errNoRoomForFiles) || errors.Is(err, errMountPoint) {
-			m.cfg.Logger.Warn("the raft logs stay in a database, and are brought to files at a later start that can", "dir", m.dir.LogDir(), "reason", err)
+			be.cfg.Logger.Warn("the raft logs stay in a database, and are brought to files at a later start that can", "dir", be.dir.LogDir(), "reason", err)
 			return rows, nil
 		}
 		if err := errors.Join(err, rows.Close()); err != nil {
@@ -64,25 +64,25 @@ func (m *Member) openLogs() (logStore, error) {
 		}
 	}
 	// What a move has left is not needed.
-	if err := m.dir.removed(logName, m.cfg.FS.RemoveAll(m.dir.LogDir())); err != nil {
+	if err := be.dir.removed(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
 		return nil, err
 	}
-	files, err := raftlog.Open(m.logConfig(dir))
+	files, err := raftlog.Open(be.logConfig(dir))
 	if err != nil {
 		return nil, err
 	}
 	return logFiles{files}, nil
 }
 
-func (m *Member) logConfig(dir string) raftlog.Config {
-	return raftlog.Config{Dir: dir, FS: m.cfg.FS, Fatal: m.fail}
+func (be *backend) logConfig(dir string) raftlog.Config {
+	return raftlog.Config{Dir: dir, FS: be.cfg.FS, Fatal: be.fail}
 }
 
-func (m *Member) openLogRows() (logRows, error) {
+func (be *backend) openLogRows() (logRows, error) {
 	db, err := engine.Open(engine.Config{
-		Dir: m.dir.LogDir(), FS: m.cfg.FS, Log: true,
-		CacheBytes: logCacheBytes, MemTableBytes: logMemTables * m.cfg.MemTableBytes,
-		Logger: m.cfg.Logger, Fatal: m.fail, Stalls: &m.metrics.logStalls, Clock: m.cfg.Clock,
+		Dir: be.dir.LogDir(), FS: be.cfg.FS, Log: true,
+		CacheBytes: logCacheBytes, MemTableBytes: logMemTables * be.cfg.MemTableBytes,
+		Logger: be.cfg.Logger, Fatal: be.fail, Stalls: &be.metrics.logStalls, Clock: be.cfg.Clock,
 	})
 	if err != nil {
 		return logRows{}, err
@@ -95,30 +95,30 @@ const movedBytes = 4 << 20
 
 // moveLogs copies the logs to files, which have their name only when they are whole. What there is of
 // them after a failure it removes: the next start may need the room.
-func (m *Member) moveLogs(from group.Logs) error {
-	began := m.cfg.Clock.Now()
-	temp := m.dir.path(tempLogFilesName)
-	if err := m.cfg.FS.RemoveAll(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (be *backend) moveLogs(from group.Logs) error {
+	began := be.cfg.Clock.Now()
+	temp := be.dir.path(tempLogFilesName)
+	if err := be.cfg.FS.RemoveAll(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := m.cfg.FS.Remove(m.dir.path(logFilesName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := be.cfg.FS.Remove(be.dir.path(logFilesName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", errMountPoint, err)
 	}
 	moved := false
 	defer func() { // also if a failed write ends this goroutine
 		if !moved {
-			_ = m.cfg.FS.RemoveAll(temp)
+			_ = be.cfg.FS.RemoveAll(temp)
 		}
 	}()
-	if err := m.cfg.FS.MkdirAll(temp, dirMode); err != nil {
+	if err := be.cfg.FS.MkdirAll(temp, dirMode); err != nil {
 		return err
 	}
-	to, err := raftlog.Open(m.logConfig(temp))
+	to, err := raftlog.Open(be.logConfig(temp))
 	if err != nil {
 		return err
 	}
-	for _, g := range m.routes.Groups() {
-		if err = m.moveLog(from, to, g.ID); err != nil {
+	for _, g := range be.routes.Groups() {
+		if err = be.moveLog(from, to, g.ID); err != nil {
 			break
 		}
 	}
@@ -129,18 +129,18 @@ func (m *Member) moveLogs(from group.Logs) error {
 	if err := errors.Join(err, to.Close()); err != nil {
 		return err
 	}
-	if err := m.cfg.FS.Rename(temp, m.dir.path(logFilesName)); err != nil {
+	if err := be.cfg.FS.Rename(temp, be.dir.path(logFilesName)); err != nil {
 		return err
 	}
 	moved = true
-	if err := engine.SyncDir(m.cfg.FS, m.cfg.Dir); err != nil {
+	if err := engine.SyncDir(be.cfg.FS, be.cfg.Dir); err != nil {
 		return err
 	}
-	m.cfg.Logger.Info("the raft logs were brought from a database to files", "took", m.cfg.Clock.Since(began))
+	be.cfg.Logger.Info("the raft logs were brought from a database to files", "took", be.cfg.Clock.Since(began))
 	return nil
 }
 
-func (m *Member) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) error {
+func (be *backend) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) error {
 	last := uint64(0)
 	stored, begun, err := from.Load(g, func(p raftlog.Position, _ int) error {
 		last = p.Index
@@ -152,7 +152,7 @@ func (m *Member) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) err
 	c := raftlog.Change{Group: g, Restart: &stored.Begins, HardState: stored.HardState}
 	bytes := 0
 	for next := stored.Begins.Index + 1; ; {
-		left, _, known, err := engine.SpaceLeft(m.cfg.FS, m.cfg.Dir)
+		left, _, known, err := engine.SpaceLeft(be.cfg.FS, be.cfg.Dir)
 		if err == nil && known && left < uint64(minFreeBytes+bytes) {
 			return errNoRoomForFiles
 		}

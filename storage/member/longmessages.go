@@ -56,21 +56,21 @@ func (l *longMessages) end(m longMessage) {
 
 // sendLong sends a message, of which payload is the encoding, unless the one before is still on
 // its way.
-func (m *Member) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
+func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
 	this := longMessage{g, msg.GetTo()}
-	if !m.longMessages.begin(this) {
+	if !rt.longMessages.begin(this) {
 		return
 	}
-	m.run(func(ctx context.Context) {
-		defer m.longMessages.end(this)
-		log := m.cfg.Logger.With("group", m.replicas[g-mvcc.CoreGroup].name, "to", FormatID(this.to), "bytes", len(payload))
+	rt.run(func(ctx context.Context) {
+		defer rt.longMessages.end(this)
+		log := rt.cfg.Logger.With("group", rt.backend.replicas[g-mvcc.CoreGroup].name, "to", FormatID(this.to), "bytes", len(payload))
 		log.Info("a raft message is too long to be sent with others, and is sent by itself")
 		header, err := proto.Marshal(&raftpb.Message{Type: msg.Type, To: msg.To})
 		if err != nil {
 			panic(err)
 		}
 		rest := payload
-		err = m.peers.SendSnapshot(ctx, this.to, append(binary.BigEndian.AppendUint16(nil, uint16(g)), header...), func() ([]byte, error) {
+		err = rt.network.peers.SendSnapshot(ctx, this.to, append(binary.BigEndian.AppendUint16(nil, uint16(g)), header...), func() ([]byte, error) {
 			if len(rest) == 0 {
 				return nil, io.EOF
 			}
@@ -84,8 +84,8 @@ func (m *Member) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
 	})
 }
 
-// takeLong takes a message for the group at a place.
-func (m *Member) takeLong(place int, next func() ([]byte, error)) error {
+// receiveLong takes a message for the group at a place.
+func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) error {
 	var payload []byte
 	for {
 		chunk, err := next()
@@ -101,9 +101,9 @@ func (m *Member) takeLong(place int, next func() ([]byte, error)) error {
 		payload = append(payload, chunk...)
 	}
 	msg := &raftpb.Message{}
-	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != m.id.MemberID {
+	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != rt.id.MemberID {
 		return errors.New("member: bad raft message")
 	}
-	m.replicas[place].Step(msg)
+	rt.backend.replicas[place].Step(msg)
 	return nil
 }

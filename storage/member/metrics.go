@@ -170,11 +170,11 @@ func (m *Member) register(reg prometheus.Registerer) {
 		"Which Go version server is running with. 1 for 'server_go_version' label with current version.")
 
 	gauge("pebbledash", "member", "backups", "Backups that are being taken of this member.",
-		func() float64 { return float64(m.checkpoints.count()) })
+		func() float64 { return float64(m.backups.count()) })
 	gauge("pebbledash", "member", "backups_limit", "Limit of backups.", func() float64 { return maxCheckpoints })
 	gauge("pebbledash", "member", "missing_tombstones",
 		"Keys that are deleted, and whose tombstones are still to be written in the background.",
-		m.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
+		m.backend.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
 	gauge("etcd", "server", "has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.",
 		func() float64 { return oneIf(m.Leader() != 0) })
 	gauge("etcd", "server", "is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.",
@@ -182,17 +182,17 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("etcd", "server", "is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.",
 		func() float64 { return oneIf(m.IsLearner()) })
 	counter("etcd", "server", "leader_changes_seen_total", "The number of leader changes seen.",
-		func() int64 { return m.core.LeaderChanges() })
+		func() int64 { return m.backend.core.LeaderChanges() })
 	gauge("etcd", "server", "proposals_committed_total", "The total number of consensus proposals committed.",
-		m.sum(func(r *replica) int64 { return int64(r.Status().Commit) }))
+		m.backend.sum(func(r *replica) int64 { return int64(r.Status().Commit) }))
 	gauge("etcd", "server", "proposals_applied_total", "The total number of consensus proposals applied.",
-		m.sum(func(r *replica) int64 { return int64(r.AppliedIndex()) }))
+		m.backend.sum(func(r *replica) int64 { return int64(r.AppliedIndex()) }))
 	gauge("etcd", "server", "proposals_pending", "The current number of pending proposals to commit.",
-		m.sum(func(r *replica) int64 { return r.Queued() + r.InFlight() }))
+		m.backend.sum(func(r *replica) int64 { return r.Queued() + r.InFlight() }))
 	counter("etcd", "server", "proposals_failed_total", "The total number of failed proposals seen.",
-		func() int64 { return int64(m.sum(func(r *replica) int64 { return r.Failed() })()) })
+		func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return r.Failed() })()) })
 	gauge("etcd", "server", "snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.",
-		func() float64 { return min(1, m.sum(func(r *replica) int64 { return r.Restoring() })()) })
+		func() float64 { return min(1, m.backend.sum(func(r *replica) int64 { return r.Restoring() })()) })
 	counter("etcd", "server", "slow_apply_total",
 		"The total number of slow apply requests (likely overloaded from slow disk).", m.metrics.slowApplies.Load)
 	counter("etcd", "server", "slow_read_indexes_total",
@@ -201,7 +201,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 		"The total number of failed read indexes seen.", m.metrics.badReads.Load)
 
 	tally := func(value func(mvcc.Tally) int64) func() int64 {
-		return func() int64 { return int64(m.sum(func(r *replica) int64 { return value(r.store.Tally()) })()) }
+		return func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return value(r.store.Tally()) })()) }
 	}
 	counter("etcd", "mvcc", "range_total", "Total number of ranges seen by this member.", m.metrics.ranges.Load)
 	counter("etcd", "mvcc", "txn_total", "Total number of txns seen by this member.", m.metrics.txns.Load)
@@ -212,9 +212,9 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("etcd", "mvcc", "db_open_read_transactions", "The number of currently open read transactions",
 		func() float64 { return float64(m.metrics.reading.Load()) })
 	gauge("etcd_debugging", "mvcc", "total_put_size_in_bytes", "The total size of put kv pairs seen by this member.",
-		m.sum(func(r *replica) int64 { return r.store.Tally().PutBytes }))
+		m.backend.sum(func(r *replica) int64 { return r.store.Tally().PutBytes }))
 	gauge("etcd_debugging", "mvcc", "current_revision", "The current revision of store.",
-		func() float64 { return float64(m.line.Present()) })
+		func() float64 { return float64(m.backend.line.Present()) })
 	gauge("etcd_debugging", "mvcc", "compact_revision", "The revision of the last compaction in store.",
 		func() float64 { return float64(m.Compacted()) })
 	counter("etcd_debugging", "mvcc", "db_compaction_keys_total", "Total number of db keys compacted.",
@@ -222,44 +222,44 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("etcd_debugging", "mvcc", "db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.",
 		func() float64 { return float64(m.metrics.compacted.Load()) })
 
-	names := make([]string, len(m.replicas))
-	groups := make([]*group.Group, len(m.replicas))
-	for i, r := range m.replicas {
+	names := make([]string, len(m.backend.replicas))
+	groups := make([]*group.Group, len(m.backend.replicas))
+	for i, r := range m.backend.replicas {
 		names[i], groups[i] = r.name, r.Group
 	}
-	m.line.Register(reg)
-	m.sequencer.Register(reg)
-	reg.MustRegister(group.NewCollector(names, groups), newDatabases(m))
+	m.backend.line.Register(reg)
+	m.seq.local.Register(reg)
+	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
 }
 
 // sum returns a function that adds something up over all groups.
-func (m *Member) sum(value func(*replica) int64) func() float64 {
+func (be *backend) sum(value func(*replica) int64) func() float64 {
 	return func() float64 {
 		var n int64
-		for _, r := range m.replicas {
+		for _, r := range be.replicas {
 			n += value(r)
 		}
 		return float64(n)
 	}
 }
 
-// databases collects what Pebble says of the two databases, asking each once.
-type databases struct {
+// dbCollector collects what Pebble says of the two databases, asking each once.
+type dbCollector struct {
 	m                     *Member
 	engine                *engine.Collector
 	size, inUse, walBytes *prometheus.Desc
 	known                 *prometheus.Desc
 	groupBytes, versions  *prometheus.Desc
 	heldLog               *prometheus.Desc
-	archived              archived
+	history               historyMetrics
 }
 
-func newDatabases(m *Member) *databases {
+func newDBCollector(m *Member) *dbCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
-	return &databases{
-		m: m, engine: engine.NewCollector(), archived: newArchived(),
+	return &dbCollector{
+		m: m, engine: engine.NewCollector(), history: newHistoryMetrics(),
 		size: desc("etcd_mvcc_db_total_size_in_bytes",
 			"Total size of the underlying database physically allocated in bytes."),
 		inUse: desc("etcd_mvcc_db_total_size_in_use_in_bytes",
@@ -276,16 +276,16 @@ func newDatabases(m *Member) *databases {
 }
 
 // Describe implements prometheus.Collector.
-func (d *databases) Describe(ch chan<- *prometheus.Desc) {
+func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 	d.engine.Describe(ch)
-	d.archived.describe(ch)
+	d.history.describe(ch)
 	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.known, d.groupBytes, d.versions, d.heldLog} {
 		ch <- desc
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (d *databases) Collect(ch chan<- prometheus.Metric) {
+func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
 	}
@@ -293,16 +293,16 @@ func (d *databases) Collect(ch chan<- prometheus.Metric) {
 	if !m.hold() {
 		return // there is nothing to ask any more
 	}
-	defer m.workers.Done()
-	state, logs := m.state.Metrics(), m.logs.Metrics()
+	defer m.release()
+	state, logs := m.backend.state.Metrics(), m.backend.logs.Metrics()
 	d.engine.Collect(ch, "state", state, &m.metrics.stateStalls)
 	d.engine.Collect(ch, "log", logs, &m.metrics.logStalls)
-	d.archived.collect(ch, m)
+	d.history.collect(ch, m)
 	size := float64(m.Status().DBSize)
 	gauge(d.size, size)
 	gauge(d.inUse, size)
 	gauge(d.walBytes, float64(logs.WAL.BytesWritten))
-	for _, r := range m.replicas {
+	for _, r := range m.backend.replicas {
 		if n, err := r.store.DiskUsage(); err == nil {
 			gauge(d.groupBytes, float64(n), r.name)
 		}

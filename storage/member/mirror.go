@@ -12,7 +12,7 @@ const (
 // before once whoever has written the row is answered: but for what was in flight
 // then, behind which a Mirror waits.
 func (m *Member) lookAtMirror() error {
-	_, rows, err := m.readRecords(MirrorTable)
+	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
 		return err
 	}

@@ -19,18 +19,18 @@ func TestMoments(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
-	m := &Member{}
+	m := newMember(Config{})
 	for g := range mvcc.GroupID(2) {
 		store, err := mvcc.Open(db, g)
 		require.NoError(t, err)
-		m.replicas = append(m.replicas, &replica{id: g, store: store})
+		m.backend.replicas = append(m.backend.replicas, &replica{id: g, store: store})
 	}
 	at := func(second int) time.Time { return time.Unix(1_800_000_000+int64(second), 0) }
-	_, err = m.revisionAt(Moment{Time: at(0)}, 0, 1)
+	_, err = m.history.revisionAt(Moment{Time: at(0)}, 0, 1)
 	require.ErrorIs(t, err, ErrNoTimes)
 	index := [2]uint64{}
 	write := func(g int, revision int64, second int) {
-		batch := m.replicas[g].store.NewBatch()
+		batch := m.backend.replicas[g].store.NewBatch()
 		e := mvcc.NewEffects(nil)
 		if second > 0 {
 			e.Time(at(second).UnixMilli())
@@ -50,16 +50,16 @@ func TestMoments(t *testing.T) {
 	write(1, 7, 30)
 	const head = 7
 	for second, want := range map[int]int64{5: 1, 10: 4, 15: 4, 20: 6, 29: 6, 30: 7, 1000: 7} {
-		got, err := m.revisionAt(Moment{Time: at(second)}, 0, head)
+		got, err := m.history.revisionAt(Moment{Time: at(second)}, 0, head)
 		require.NoError(t, err)
 		require.Equal(t, want, got, "%d s", second)
 	}
 	for revision, second := range map[int64]int{2: 10, 4: 10, 5: 20, 7: 30} {
-		got, err := m.timeOf(revision)
+		got, err := m.history.timeOf(revision)
 		require.NoError(t, err)
 		require.True(t, got.Equal(at(second)), "%d", revision)
 	}
-	got, err := m.revisionAt(Moment{}, 3, head)
+	got, err := m.history.revisionAt(Moment{}, 3, head)
 	require.NoError(t, err)
 	require.EqualValues(t, 3, got)
 }

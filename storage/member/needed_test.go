@@ -14,7 +14,7 @@ import (
 func TestNeededMember(t *testing.T) {
 	l := newLagging(t)
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {
-		store := l.space.Store(mvcc.CoreGroup + mvcc.GroupID(i))
+		store := l.backend.space.Store(mvcc.CoreGroup + mvcc.GroupID(i))
 		conf, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 		require.NoError(t, err)
 		batch := store.NewBatch()
@@ -22,16 +22,16 @@ func TestNeededMember(t *testing.T) {
 		require.NoError(t, batch.Add(1, 1, nil))
 		_, err = batch.Commit()
 		require.NoError(t, err)
-		l.replicas = append(l.replicas, &replica{store: store})
+		l.backend.replicas = append(l.backend.replicas, &replica{store: store})
 	}
 	removed := map[uint64]bool{2: true, 4: true}
 	l.id.MemberID = 3
-	needed, err := l.needed(removed)
+	needed, err := l.membership.needed(removed)
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{2: true}, needed)
 
 	l.id.MemberID = 5 // It does not vote.
-	needed, err = l.needed(removed)
+	needed, err = l.membership.needed(removed)
 	require.NoError(t, err)
 	require.Equal(t, removed, needed)
 }

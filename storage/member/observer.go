@@ -1,10 +1,6 @@
 package member
 
-import (
-	"sync"
-
-	"github.com/pebbledash/pebbledash/storage/mvcc"
-)
+import "github.com/pebbledash/pebbledash/storage/mvcc"
 
 // observer is the member as its group at a place sees it.
 type observer struct {
@@ -23,106 +19,81 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 		o.m.recordsChanged(out.Records)
 	}
 	if len(out.Bulk) > 0 {
-		o.m.deletedInBulk()
+		o.m.tombstones.wake()
 	}
 	if out.Compacted > 0 {
 		o.m.compactions.decide(out.Compacted)
-		o.m.compact()
+		o.m.compactions.advance()
 	}
 }
 
 // Restoring implements group.Observer.
 func (o observer) Restoring(floor int64) {
-	o.m.space.RaiseFloor(floor)
-	o.m.compactions.effective.tell()
+	o.m.backend.space.RaiseFloor(floor)
+	o.m.compactions.effective.notify()
 }
 
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
-	o.m.cfg.Logger.Info("took a snapshot", "group", o.m.replicas[o.place].name, "index", at.Index)
+	o.m.cfg.Logger.Info("took a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
 	// The rows may have what was deleted here before.
-	o.m.scrub.signal()
-	o.m.deletedInBulk()
+	o.m.compactions.wakeScrubber()
+	o.m.tombstones.wake()
 	if !o.isCore() {
 		return
 	}
-	store := o.m.core.store
+	store := o.m.backend.core.store
 	if err := o.m.leases.load(store); err != nil {
 		o.m.fail(err)
 		return
 	}
 	o.m.recordsChanged(nil)
 	o.m.compactions.decide(store.Decided())
-	o.m.compact()
+	o.m.compactions.advance()
 }
 
 // Leads implements group.Observer.
 func (o observer) Leads(term uint64) {
 	if o.isCore() {
-		o.m.sequencer.Lead(term)
+		o.m.seq.local.Lead(term)
 	}
-	o.m.news.tell()
+	o.m.seq.changed.notify()
 }
 
 // Fenced implements group.Observer.
-func (o observer) Fenced(epoch, completed uint64) { o.m.sequencer.Fenced(o.place, epoch, completed) }
+func (o observer) Fenced(epoch, completed uint64) { o.m.seq.local.Fenced(o.place, epoch, completed) }
 
 // Changed implements group.Observer.
-func (o observer) Changed() { o.m.news.tell() }
+func (o observer) Changed() { o.m.seq.changed.notify() }
 
 // Configured implements group.Observer.
 func (o observer) Configured() {
-	if o.isCore() || !o.m.cluster.refusesAll() {
-		if err := o.m.loadMembers(); err != nil {
+	if o.isCore() || !o.m.membership.refusesAll() {
+		if err := o.m.membership.load(); err != nil {
 			o.m.fail(err)
 			return
 		}
 	}
-	o.m.cluster.changed.tell()
+	o.m.membership.changed.notify()
 }
 
 // begun is told that this member is the sequencer.
 func (m *Member) begun(uint64) {
-	m.isSequencer.Store(true)
+	m.seq.isLocal.Store(true)
 	// A lease must not run out for the time in which nobody could renew it.
 	extend := m.cfg.electionTimeout()
-	if r := m.core.Replicas(); len(r.Voters) == 1 {
+	if r := m.backend.core.Replicas(); len(r.Voters) == 1 {
 		extend = 0
 	}
 	m.leases.Promote(extend)
-	m.wasSequencer.Store(true)
-	m.maybeReady()
-	m.news.tell()
+	m.readiness.wasSequencer.Store(true)
+	m.readiness.update()
+	m.seq.changed.notify()
 }
 
 // ended is told that this member is not the sequencer any more.
 func (m *Member) ended() {
-	m.isSequencer.Store(false)
+	m.seq.isLocal.Store(false)
 	m.leases.Demote()
-	m.news.tell()
-}
-
-// news is told of by closing a channel.
-type news struct {
-	mu sync.Mutex // guards the field below; nothing is taken after it
-	ch chan struct{}
-}
-
-// wait returns what is closed by the next tell.
-func (n *news) wait() <-chan struct{} {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.ch == nil {
-		n.ch = make(chan struct{})
-	}
-	return n.ch
-}
-
-func (n *news) tell() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.ch != nil {
-		close(n.ch)
-		n.ch = nil
-	}
+	m.seq.changed.notify()
 }

@@ -73,20 +73,20 @@ func (d *DataDir) writeOrigin(o origin) error {
 // loadOrigin reads ORIGIN. If an older version has restored the member, and it has never run, the origin
 // is taken from core's state.
 // REQUIRES: this start has not bootstrapped core.
-func (m *Member) loadOrigin(core *replica) error {
-	content, err := m.dir.readFile(originName)
+func (be *backend) loadOrigin(core *replica) error {
+	content, err := be.dir.readFile(originName)
 	if errors.Is(err, fs.ErrNotExist) {
-		if core.log.Bootstrapped() || m.id.Joined {
+		if core.log.Bootstrapped() || be.id.Joined {
 			return nil
 		}
-		m.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
-		return m.dir.writeOrigin(m.origin)
+		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.Decided()}
+		return be.dir.writeOrigin(be.origin)
 	}
 	if err == nil {
-		err = json.Unmarshal(content, &m.origin)
+		err = json.Unmarshal(content, &be.origin)
 	}
 	if err != nil {
-		return fmt.Errorf("member: can't read %s; every member of the cluster has a copy: %w", m.dir.path(originName), err)
+		return fmt.Errorf("member: can't read %s; every member of the cluster has a copy: %w", be.dir.path(originName), err)
 	}
 	return nil
 }
@@ -95,18 +95,18 @@ func (m *Member) loadOrigin(core *replica) error {
 // cluster that began with the same restore. It would have forgotten its votes and the writes that it
 // acknowledged. This happens if a volume is lost while an init container still restores.
 // REQUIRES: loadOrigin.
-func (m *Member) checkRestored(core *replica) error {
-	others := othersOf(InitialCluster{Members: m.id.Voters}, InitialMember{ID: m.id.MemberID})
-	if core.log.Bootstrapped() || m.id.Joined || m.origin == emptyOrigin() || len(others) == 0 {
+func (be *backend) checkRestored(core *replica) error {
+	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
+	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() || len(others) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(m.stopCtx, newTimeout)
+	ctx, cancel := context.WithTimeout(be.stopCtx, newTimeout)
 	defer cancel()
-	answer, err := askFirst(ctx, m.cfg, others, knownMembers, nil)
-	self, _ := find(answer.Members, m.id.MemberID)
-	if err != nil || answer.ClusterID != m.id.ClusterID || answer.Origin != m.origin || !hasServed(self) {
+	answer, err := askFirst(ctx, be.cfg, others, knownMembers, nil)
+	self, _ := find(answer.Members, be.id.MemberID)
+	if err != nil || answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil //nolint:nilerr // If no member answers, the cluster is new.
 	}
 	return fmt.Errorf("member %[1]s has already served in the running cluster, and its data directory was restored again: delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it anew",
-		FormatID(self.ID), m.cfg.Dir)
+		FormatID(self.ID), be.cfg.Dir)
 }

@@ -20,13 +20,13 @@ func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != ni
 
 // patiently runs fn, which may delete many keys, with a context that ends after the time that a
 // request may take, and later if the sequencer makes progress.
-func (m *Member) patiently(ctx context.Context, fn func(context.Context) error) error {
+func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) error) error {
 	patient, cancel := context.WithCancelCause(context.WithValue(ctx, patienceKey{}, true))
 	defer cancel(nil)
-	m.run(func(stop context.Context) {
+	wp.run(func(stop context.Context) {
 		defer context.AfterFunc(stop, func() { cancel(group.ErrStopped) })()
-		step := m.cfg.electionTimeout()
-		waitForIdle(patient, m.cfg.Clock, m.requestTime()-step, step, m.askWorked)
+		step := wp.cfg.electionTimeout()
+		waitForIdle(patient, wp.cfg.Clock, wp.requestTime()-step, step, wp.askWorked)
 		cancel(group.ErrTimeout)
 	})
 	err := fn(patient)
@@ -57,21 +57,21 @@ func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration
 }
 
 // worked is a number that grows while this member works on large requests.
-func (m *Member) worked() (n int64) {
-	for _, r := range m.replicas {
+func (be *backend) worked() (n int64) {
+	for _, r := range be.replicas {
 		n += r.store.Worked() + r.Worked()
 	}
 	return n
 }
 
 // askWorked returns worked of the sequencer.
-func (m *Member) askWorked(ctx context.Context) (int64, error) {
-	if m.isSequencer.Load() {
-		return m.worked(), nil
+func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
+	if wp.seq.isLocal.Load() {
+		return wp.backend.worked(), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, wp.cfg.electionTimeout())
 	defer cancel()
-	reply, err := m.call(ctx, methodWorked, nil)
+	reply, err := wp.seq.callRemote(ctx, methodWorked, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -82,4 +82,6 @@ func (m *Member) askWorked(ctx context.Context) (int64, error) {
 }
 
 // serveWorked answers askWorked.
-func (m *Member) serveWorked() []byte { return binary.BigEndian.AppendUint64(nil, uint64(m.worked())) }
+func (be *backend) serveWorked() []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(be.worked()))
+}

@@ -5,34 +5,38 @@ import (
 	"time"
 )
 
-// pauses notices that the process has stood still, as in a paused virtual machine. The fields are
-// durations since the member began.
+// pauses notices that the process was suspended, as in a paused virtual machine.
 type pauses struct {
-	// ticked is the time of the last tick, and doubtUntil an election timeout after the last pause.
+	*env
+	backend *backend
+	seq     *sequencerLink
+
+	// ticked is the time of the last tick, and doubtUntil an election timeout after the last pause. Both are
+	// durations since the member began.
 	ticked, doubtUntil atomic.Int64
 }
 
-// lookForPause is called at each tick.
-func (m *Member) lookForPause() {
-	now := m.cfg.Clock.Since(m.times.began)
-	if m.isTickOverdue(now) {
-		m.pauses.doubtUntil.Store(int64(now + m.cfg.electionTimeout()))
+// tick is called at each tick.
+func (p *pauses) tick() {
+	now := p.cfg.Clock.Since(p.began)
+	if p.isTickOverdue(now) {
+		p.doubtUntil.Store(int64(now + p.cfg.electionTimeout()))
 	}
-	m.pauses.ticked.Store(int64(now))
+	p.ticked.Store(int64(now))
 }
 
-func (m *Member) isTickOverdue(now time.Duration) bool {
-	last := time.Duration(m.pauses.ticked.Load())
-	return last > 0 && now-last > m.cfg.electionTimeout()/2
+func (p *pauses) isTickOverdue(now time.Duration) bool {
+	last := time.Duration(p.ticked.Load())
+	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
 // mayBeDeposed reports whether this member is the sequencer, and has just been paused for so long that
 // there may be another. The writes that came during the pause would all fail if it evaluated them, so
 // it confirms its epoch first. Safety does not depend on this.
-func (m *Member) mayBeDeposed() bool {
-	if !m.isSequencer.Load() || m.core.Sole() {
+func (p *pauses) mayBeDeposed() bool {
+	if !p.seq.isLocal.Load() || p.backend.core.Sole() {
 		return false
 	}
-	now := m.cfg.Clock.Since(m.times.began)
-	return m.isTickOverdue(now) || int64(now) < m.pauses.doubtUntil.Load()
+	now := p.cfg.Clock.Since(p.began)
+	return p.isTickOverdue(now) || int64(now) < p.doubtUntil.Load()
 }

@@ -14,14 +14,14 @@ const (
 // WantProgress calls Config.ProgressWanted on the other members. It does not block, and the
 // message may be lost.
 func (m *Member) WantProgress(key []byte, revision int64) {
-	r := m.core.Replicas()
-	if m.peers == nil || r.Alone() || len(key) > maxProgressKey {
+	r := m.backend.core.Replicas()
+	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKey {
 		return
 	}
 	payload := append(binary.AppendUvarint(nil, uint64(revision)), key...)
 	for _, id := range r.Voters { // Learners serve no watches.
 		if id != m.id.MemberID {
-			m.peers.Send(id, progressGroup, payload, false)
+			m.network.peers.Send(id, progressGroup, payload, false)
 		}
 	}
 }

@@ -13,6 +13,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
+// readPath chooses the revision of a read, waits until this member has it, and reads there.
+type readPath struct {
+	*env
+	backend     *backend
+	network     *network
+	seq         *sequencerLink
+	readiness   *readiness
+	health      *health
+	compactions *compactions
+
+	// reader is the state as clients read it: a heldReader, wrapped by Config.Through.
+	reader evaluate.Reader
+	points pointQueue
+}
+
 // Read answers an *evaluate.Range, or an *evaluate.Txn that can change nothing,
 // from one revision. Unless serializable is set, that revision holds everything
 // that was acknowledged before the call.
@@ -22,15 +37,15 @@ import (
 // linearizable one also when a change was acknowledged anywhere before the call, unless
 // the table was never changed as far as the request was checked.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
-	groups := m.needs(op)
+	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
 		groups = groups.With(mvcc.CoreGroup) // which has the records
 	}
-	res, err := m.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
-		return m.readAt(ctx, op, head)
+	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
+		return m.reads.readAt(ctx, op, head)
 	})
 	if err == nil {
-		err = m.isNewest(checked)
+		err = m.records.isNewest(checked)
 	}
 	if err == nil {
 		m.metrics.answered(op, &res)
@@ -38,28 +53,20 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 	return res, err
 }
 
-// trace returns what to mark the steps of a request on, nil if it is not traced.
-func (m *Member) trace(ctx context.Context) *tracing.Request {
-	if !m.cfg.Traced {
-		return nil
-	}
-	return tracing.From(ctx)
-}
-
 // atHead calls read with the revision to read at. A compaction may overtake a read
 // after the choice of the revision: what was there at it may be gone, and a
 // transaction may have taken its branch before the compaction that refuses what is in
 // the branch. Then it begins again, at a newer revision.
-func (m *Member) atHead(
+func (rp *readPath) atHead(
 	ctx context.Context, groups mvcc.GroupSet, serializable bool, read func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
-	m.metrics.reading.Add(1)
-	defer m.metrics.reading.Add(-1)
-	trace := m.trace(ctx)
+	rp.metrics.reading.Add(1)
+	defer rp.metrics.reading.Add(-1)
+	trace := rp.trace(ctx)
 	for {
-		compacted := m.Compacted()
+		compacted := rp.backend.space.Compacted()
 		trace.Mark(tracing.Asked)
-		head, err := m.readRevision(ctx, groups, serializable)
+		head, err := rp.revision(ctx, groups, serializable)
 		if err != nil {
 			return evaluate.Result{}, err
 		}
@@ -67,18 +74,18 @@ func (m *Member) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := read(head)
 		trace.Mark(tracing.Read)
-		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && m.Compacted() == compacted {
+		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
 	}
 }
 
-func (m *Member) readAt(ctx context.Context, op evaluate.Op, head int64) (evaluate.Result, error) {
+func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (evaluate.Result, error) {
 	switch op := op.(type) {
 	case *evaluate.Range:
-		return evaluate.Read(ctx, m.reader, head, op)
+		return evaluate.Read(ctx, rp.reader, head, op)
 	case *evaluate.Txn:
-		return evaluate.ReadTxn(ctx, m.reader, head, op)
+		return evaluate.ReadTxn(ctx, rp.reader, head, op)
 	}
 	panic("member: Read of a request that is no read")
 }
@@ -90,105 +97,90 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	groups := m.needs(r)
+	groups := m.leases.groupsOf(r)
 	if checked.Version > 0 && !serializable {
 		groups = groups.With(mvcc.CoreGroup) // which has the records
 	}
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
-			if err := m.isNewest(checked); err != nil {
+			if err := m.records.isNewest(checked); err != nil {
 				return err
 			}
 			begun = true
 			return w.Begin(e)
 		}
 	}
-	res, err := m.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
 		// ErrCompacted comes before the first key or not at all.
-		return evaluate.Stream(ctx, m.reader, head, r, &walk)
+		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
-		err = m.isNewest(checked)
+		err = m.records.isNewest(checked)
 	}
 	return res, err
 }
 
-// readRevision returns the revision that a read of the groups is served
+// revision returns the revision that a read of the groups is served
 // at, once everything up to it is here.
-func (m *Member) readRevision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
+func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
 	// The sequencer's own reads, where nobody could have ended its epoch.
-	if m.isSequencer.Load() && (serializable || m.core.Sole()) {
-		if rev := m.line.Present(); m.line.IsSettled(groups, rev) {
+	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.Sole()) {
+		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil
 		}
 	}
 	if serializable {
-		return m.shownRevision(ctx, groups)
+		return rp.serializableRevision(ctx, groups)
 	}
-	return m.confirmed(ctx, groups)
+	return rp.confirmed(ctx, groups)
 }
 
 // confirmed returns a revision that holds everything that was acknowledged
 // before the call, once it is here in the groups.
-func (m *Member) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	ctx, cancel := m.bounded(ctx)
+func (rp *readPath) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
+	ctx, cancel := rp.bounded(ctx)
 	defer cancel()
 	var p revline.Point
-	err := m.retryAtSequencer(ctx, func(ctx context.Context) (err error) {
-		p, err = m.point(ctx, groups)
+	err := rp.seq.retry(ctx, func(ctx context.Context) (err error) {
+		p, err = rp.point(ctx, groups)
 		return err
 	})
-	m.trace(ctx).Mark(tracing.Pointed)
+	rp.trace(ctx).Mark(tracing.Pointed)
 	if err == nil {
-		m.line.Saw(p.Revision)
-		isNew := p.Compacted > m.space.Compacted()
+		rp.backend.line.Saw(p.Revision)
+		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
 			groups = groups.With(mvcc.CoreGroup) // which has decided the compaction
 		}
-		err = m.line.WaitPoint(ctx, groups, p)
+		err = rp.backend.line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {
-			err = m.waitCompacted(ctx, p.Compacted)
+			err = rp.compactions.wait(ctx, p.Compacted)
 		}
 	}
 	if err != nil && ctx.Err() != nil {
-		err = m.cause(ctx)
+		err = rp.cause(ctx)
 	}
-	m.metrics.confirmation(err)
+	rp.metrics.confirmation(err)
 	return p.Revision, err
-}
-
-// started waits until the member knows what is closed.
-func (m *Member) started(ctx context.Context) error {
-	select {
-	case <-m.ready:
-		return nil
-	default:
-	}
-	select {
-	case <-m.ready:
-		return nil
-	case <-m.stopCtx.Done():
-		return group.ErrStopped
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // ReadIndex returns when everything that was acknowledged before the call is
 // applied here, and the revision of the state then.
-func (m *Member) ReadIndex(ctx context.Context) (int64, error) {
-	return m.readRevision(ctx, m.groups, false)
+func (m *Member) ReadIndex(ctx context.Context) (int64, error) { return m.reads.readIndex(ctx) }
+
+func (rp *readPath) readIndex(ctx context.Context) (int64, error) {
+	return rp.revision(ctx, rp.backend.groups, false)
 }
 
 // Revision returns the greatest revision that may be shown.
-func (m *Member) Revision() int64 { return m.line.Present() }
+func (m *Member) Revision() int64 { return m.backend.line.Present() }
 
 // Closed returns the greatest revision up to which everything is applied here.
-func (m *Member) Closed() int64 { return m.line.Closed() }
+func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 
 // Compacted returns the compacted revision, 0 if there never was a compaction.
-func (m *Member) Compacted() int64 { return m.space.Compacted() }
+func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 
 // Changes calls fn for every change of a key of the span (key, end) with a main
 // revision from from to to, both included, in revision order and without
@@ -201,8 +193,8 @@ func (m *Member) Changes(
 	if !m.hold() {
 		return group.ErrStopped
 	}
-	defer m.workers.Done()
-	return m.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
+	defer m.release()
+	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
 // ChangesAt fixes a view of the changes of a main revision, which is closed, or returns
@@ -211,9 +203,9 @@ func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.E
 	if !m.hold() {
 		return nil, nil, group.ErrStopped
 	}
-	view, err := m.space.OpenChanges(rev)
+	view, err := m.backend.space.OpenChanges(rev)
 	if err != nil {
-		m.workers.Done()
+		m.release()
 		return nil, nil, err
 	}
 	each = func(ctx context.Context, fn func(*mvccpb.Event) error) error {
@@ -221,15 +213,15 @@ func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.E
 	}
 	return each, func() {
 		view.Close()
-		m.workers.Done()
+		m.release()
 	}, nil
 }
 
 // Previous returns key as it was just before main revision rev, nil if it was
 // not there, or mvcc.ErrCompacted.
 func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
-	return held{m.space, m}.Get(key, rev-1)
+	return heldReader{m.backend.space, m.env}.Get(key, rev-1)
 }
 
 // ReadsAlone reports whether linearizable reads need no other member at the moment.
-func (m *Member) ReadsAlone() bool { return m.isSequencer.Load() && m.core.Sole() }
+func (m *Member) ReadsAlone() bool { return m.seq.isLocal.Load() && m.backend.core.Sole() }

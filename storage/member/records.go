@@ -14,15 +14,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records are the tables of the cluster's records (storage/mvcc, records.go) that
-// were asked for, as core has them applied here.
+// records caches the tables of the cluster's records (storage/mvcc/records.go) as core has applied them here.
 type records struct {
-	mu sync.Mutex // is held by who changes the field below; core's store is read under it
-	// tables has every name that was asked for, nil where it must be read anew. The map is
-	// replaced, never changed: every request looks one up, and waits for nobody.
+	*env
+	backend *backend
+	seq     *sequencerLink
+
+	mu sync.Mutex // is held to replace tables, and to read core's store for that
+	// tables has an entry for each table that was ever read, nil if it must be read again. The map is
+	// replaced and never modified, so that a request's lookup takes no lock.
 	tables atomic.Pointer[map[string]*table]
-	// changed is told after every change.
-	changed news
+	// changed is notified after every change.
+	changed notifier
 }
 
 type table struct {
@@ -30,19 +33,19 @@ type table struct {
 	rows    map[string][]byte
 }
 
-func (r *records) all() map[string]*table {
-	if all := r.tables.Load(); all != nil {
+func (rs *records) all() map[string]*table {
+	if all := rs.tables.Load(); all != nil {
 		return *all
 	}
 	return nil
 }
 
 // applied forgets what was changed, all tables if it is nil, and returns them.
-func (r *records) applied(tables []string) []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (rs *records) applied(tables []string) []string {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
 	now := map[string]*table{}
-	maps.Copy(now, r.all())
+	maps.Copy(now, rs.all())
 	if tables == nil {
 		tables = slices.Collect(maps.Keys(now))
 	}
@@ -51,7 +54,7 @@ func (r *records) applied(tables []string) []string {
 			now[t] = nil
 		}
 	}
-	r.tables.Store(&now)
+	rs.tables.Store(&now)
 	return tables
 }
 
@@ -65,7 +68,7 @@ func (m *Member) recordsChanged(tables []string) {
 		}
 	}
 	if slices.Contains(tables, formatsTable) {
-		if err := m.lookAtFormats(); err != nil {
+		if err := m.formats.load(); err != nil {
 			m.fail(err)
 			return
 		}
@@ -76,47 +79,54 @@ func (m *Member) recordsChanged(tables []string) {
 		}
 	}
 	// Last: who has waited for the change goes by what was told of it.
-	m.records.changed.tell()
+	m.records.changed.notify()
 }
 
 // Records returns a table of the cluster's records and its version, the number of its
 // changes, as far as they are applied here. The rows must not be changed. An error
 // is one of the disk.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
-	if t := m.records.all()[name]; t != nil {
-		return t.version, t.rows, nil
-	}
-	if !m.hold() {
-		return 0, nil, group.ErrStopped
-	}
-	defer m.workers.Done()
-	return m.readRecords(name)
+	return m.records.get(name)
 }
 
-// readRecords is Records for who has the databases open, and has them read.
-func (m *Member) readRecords(name string) (version int64, rows map[string][]byte, err error) {
-	r := &m.records
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (rs *records) get(name string) (version int64, rows map[string][]byte, err error) {
+	if t := rs.all()[name]; t != nil {
+		return t.version, t.rows, nil
+	}
+	if !rs.hold() {
+		return 0, nil, group.ErrStopped
+	}
+	defer rs.release()
+	return rs.read(name)
+}
+
+// read is Records for who has the databases open, and has them read.
+func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
 	// Core forgets a table after it has applied a change: what is read here is never
 	// kept for longer than that.
 	t := new(table)
-	if t.version, t.rows, err = m.core.store.Records(name); err != nil {
+	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
 	}
 	now := map[string]*table{name: t}
-	for other, rows := range r.all() {
+	for other, rows := range rs.all() {
 		if other != name {
 			now[other] = rows
 		}
 	}
-	r.tables.Store(&now)
+	rs.tables.Store(&now)
 	return t.version, t.rows, nil
 }
 
 // RecordsNow is Records with everything that was acknowledged before the call.
 func (m *Member) RecordsNow(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
-	reply, err := m.ask(ctx, methodRecords, []byte(name))
+	return m.records.getLatest(ctx, name)
+}
+
+func (rs *records) getLatest(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
+	reply, err := rs.seq.ask(ctx, methodRecords, []byte(name))
 	if err != nil {
 		return 0, nil, err
 	}
@@ -124,18 +134,18 @@ func (m *Member) RecordsNow(ctx context.Context, name string) (version int64, ro
 	if n <= 0 {
 		return 0, nil, errors.New("member: bad answer of the leader to the version of records")
 	}
-	if err := m.waitRecords(ctx, name, int64(least)); err != nil {
+	if err := rs.wait(ctx, name, int64(least)); err != nil {
 		return 0, nil, err
 	}
-	return m.Records(name)
+	return rs.get(name)
 }
 
-// serveRecords answers, at the sequencer, with a table's version.
-func (m *Member) serveRecords(ctx context.Context, payload []byte) ([]byte, error) {
-	if _, err := m.pointHere(ctx, 0); err != nil {
+// serveVersion answers, at the sequencer, with a table's version.
+func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, error) {
+	if _, err := rs.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
 	}
-	version, _, err := m.Records(string(payload))
+	version, _, err := rs.get(string(payload))
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
@@ -146,29 +156,35 @@ func (m *Member) serveRecords(ctx context.Context, payload []byte) ([]byte, erro
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
-	if _, err := m.Do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
+	return m.writes.writeRecords(ctx, name, version, writes)
+}
+
+func (wp *writePath) writeRecords(
+	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
+) (now int64, err error) {
+	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
 	// Records have no revision: that the sequencer's answer is here says nothing of them.
-	return version + 1, m.waitRecords(ctx, name, version+1)
+	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 
-// waitRecords waits until a table has at least a version here.
-func (m *Member) waitRecords(ctx context.Context, name string, least int64) error {
-	ctx, cancel := m.bounded(ctx)
+// wait waits until a table has at least a version here.
+func (rs *records) wait(ctx context.Context, name string, least int64) error {
+	ctx, cancel := rs.bounded(ctx)
 	defer cancel()
 	for {
-		changed := m.records.changed.wait()
-		version, _, err := m.Records(name)
+		changed := rs.changed.wait()
+		version, _, err := rs.get(name)
 		if err != nil || version >= least {
 			return err
 		}
 		select {
 		case <-changed:
-		case <-m.stopCtx.Done():
-			return m.cause(ctx)
+		case <-rs.stopCtx.Done():
+			return rs.cause(ctx)
 		case <-ctx.Done():
-			return m.cause(ctx)
+			return rs.cause(ctx)
 		}
 	}
 }

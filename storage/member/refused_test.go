@@ -30,11 +30,10 @@ type removal struct {
 // newRemoval makes the states. It calls flushing when a flush has begun, which waits for it.
 func newRemoval(t *testing.T, flushing func()) *removal {
 	t.Helper()
-	r := &removal{Member: &Member{failed: make(chan struct{})}, t: t}
+	r := &removal{Member: newMember(Config{}), t: t}
 	r.id.MemberID = stays
-	r.cfg.Logger = slog.New(slog.DiscardHandler)
 	var err error
-	r.state, err = engine.Open(engine.Config{
+	r.backend.state, err = engine.Open(engine.Config{
 		Dir: "state", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		FS: engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
@@ -45,14 +44,14 @@ func newRemoval(t *testing.T, flushing func()) *removal {
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 	})
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, r.state.Close()) })
+	t.Cleanup(func() { require.NoError(t, r.backend.state.Close()) })
 	for i := range r.indexes {
 		g := mvcc.CoreGroup + mvcc.GroupID(i)
-		store, err := mvcc.Open(r.state, g)
+		store, err := mvcc.Open(r.backend.state, g)
 		require.NoError(t, err)
-		r.replicas = append(r.replicas, &replica{id: g, store: store})
+		r.backend.replicas = append(r.backend.replicas, &replica{id: g, store: store})
 	}
-	r.core = r.replicas[0]
+	r.backend.core = r.backend.replicas[0]
 	return r
 }
 
@@ -61,7 +60,7 @@ func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	r.t.Helper()
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 	require.NoError(r.t, err)
-	b := r.replicas[place].store.NewBatch()
+	b := r.backend.replicas[place].store.NewBatch()
 	r.indexes[place]++
 	require.NoError(r.t, b.Add(r.indexes[place], 1, nil))
 	require.NoError(r.t, b.SetConfState(row))

@@ -10,16 +10,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// loadMembers reads the members from core's state, and connects to them. A removed member is refused, and
+// load reads the members from core's state, and connects to them. A removed member is refused, and
 // so told, when no group here has it any more. It stops then, and nobody can ask it for a vote, or how
 // far a group's log is committed: that it was removed must not be forgotten here, in any group.
-func (m *Member) loadMembers() error {
-	m.cluster.loading.Lock()
-	defer m.cluster.loading.Unlock()
+func (ms *membership) load() error {
+	ms.loading.Lock()
+	defer ms.loading.Unlock()
 	var members []Info
 	removed := map[uint64]bool{}
 	var bad error
-	err := m.core.store.Members(func(id uint64, row []byte) {
+	err := ms.backend.core.store.Members(func(id uint64, row []byte) {
 		if len(row) == 0 {
 			removed[id] = true
 			return
@@ -33,51 +33,50 @@ func (m *Member) loadMembers() error {
 	if err = errors.Join(err, bad); err != nil {
 		return err
 	}
-	needed, err := m.needed(removed)
+	needed, err := ms.needed(removed)
 	if err != nil {
 		return err
 	}
 	refused := maps.Clone(removed)
 	maps.DeleteFunc(refused, func(id uint64, _ bool) bool { return needed[id] })
-	c := &m.cluster
-	c.mu.Lock()
-	news := len(removed) > len(c.removed)
-	refuses := len(refused) > len(c.refused)
-	c.mu.Unlock()
+	ms.mu.Lock()
+	news := len(removed) > len(ms.removed)
+	refuses := len(refused) > len(ms.refused)
+	ms.mu.Unlock()
 	// Not before: at the next start a group that needs a member can reach it only if core still has its row.
 	if refuses {
-		if err := m.flushState(); err != nil {
+		if err := ms.backend.flushState(); err != nil {
 			return err
 		}
 	}
-	c.mu.Lock()
-	c.members, c.removed, c.refused = members, removed, refused
-	c.mu.Unlock()
-	if m.peers != nil {
+	ms.mu.Lock()
+	ms.members, ms.removed, ms.refused = members, removed, refused
+	ms.mu.Unlock()
+	if ms.network.peers != nil {
 		for id := range refused {
-			m.peers.RemovePeer(id)
+			ms.network.peers.RemovePeer(id)
 		}
 		for _, info := range members {
-			if info.ID != m.id.MemberID {
-				m.peers.SetPeer(info.ID, info.PeerURLs)
+			if info.ID != ms.id.MemberID {
+				ms.network.peers.SetPeer(info.ID, info.PeerURLs)
 			}
 		}
 	}
 	switch {
-	case !removed[m.id.MemberID]:
+	case !removed[ms.id.MemberID]:
 	case len(members) == 0:
-		m.fail(ErrRemoved)
+		ms.fail(ErrRemoved)
 	case news:
-		m.cfg.Logger.Info("this member was removed from the cluster, and stops when another says so")
+		ms.cfg.Logger.Info("this member was removed from the cluster, and stops when another says so")
 	}
 	return nil
 }
 
 // needed returns the removed members of which a group still has a replica, as its state says here. If this
 // member does not vote, it returns all: a voter that has lost power may need them to learn of the removal.
-func (m *Member) needed(removed map[uint64]bool) (map[uint64]bool, error) {
+func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	all := map[uint64]bool{}
-	for _, r := range m.replicas {
+	for _, r := range ms.backend.replicas {
 		row, err := r.store.ConfState()
 		if err != nil {
 			return nil, err
@@ -87,7 +86,7 @@ func (m *Member) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 			return nil, err
 		}
 		for id := range removed {
-			if replicas.Has(id) || !slices.Contains(replicas.Voters, m.id.MemberID) {
+			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
 		}
@@ -95,12 +94,26 @@ func (m *Member) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	return all, nil
 }
 
-// refusesAll reports whether all removed members are refused. It waits for loadMembers, which may have read a
+// refusesAll reports whether all removed members are refused. It waits for load, which may have read a
 // group's replicas before they changed.
-func (c *cluster) refusesAll() bool {
-	c.loading.Lock()
-	defer c.loading.Unlock()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return len(c.refused) == len(c.removed)
+func (ms *membership) refusesAll() bool {
+	ms.loading.Lock()
+	defer ms.loading.Unlock()
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return len(ms.refused) == len(ms.removed)
+}
+
+// isRemoved reports whether id is a former member.
+func (ms *membership) isRemoved(id uint64) bool {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return ms.removed[id]
+}
+
+// isRefused reports whether id is a former member that may not connect.
+func (ms *membership) isRefused(id uint64) bool {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return ms.refused[id]
 }

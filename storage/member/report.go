@@ -12,10 +12,10 @@ var ErrNoReports = errors.New("member: this version sends no reports")
 
 // AskReport returns what Config.Report returns on another member.
 func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
-	if m.peers == nil {
+	if m.network.peers == nil {
 		return nil, peer.ErrNotSent
 	}
-	reply, err := m.peers.Call(ctx, id, methodReport, nil)
+	reply, err := m.network.peers.Call(ctx, id, methodReport, nil)
 	if remote := new(peer.RemoteError); errors.As(err, &remote) {
 		return nil, ErrNoReports // serveReport never fails.
 	}

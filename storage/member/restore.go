@@ -294,7 +294,7 @@ func adopt(ctx context.Context, cfg RestoreConfig, db *engine.DB, groups []mvcc.
 	return err
 }
 
-// isRestored says whether a record of a backup is one of the new cluster. What tokens are
+// isRestoring says whether a record of a backup is one of the new cluster. What tokens are
 // signed with is not: who has the backup could make some.
 func isRestored(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table

@@ -14,17 +14,17 @@ const cachedScanKeys = 1000
 // read the value from the cursor, and must not move it. A long scan leaves the watch cache and most
 // of the block cache to other readers.
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
-	res, err := m.atHead(ctx, m.groups, serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
 		// ErrCompacted, after which atHead tries again, comes before the first key or not at all.
-		cursor, err := held{m.space, m}.Scan(ctx, mvcc.SpanOf(key, end), head)
+		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err
 		}
 		defer func() { _ = cursor.Close() }() // Err has reported any failure.
 		for n := 0; cursor.Next(); n++ {
 			if n == cachedScanKeys {
-				defer m.cache.Hold()()
+				defer m.backend.cache.Hold()()
 			}
 			evaluate.Yield(n)
 			if err := fn(cursor); err != nil {

@@ -30,28 +30,28 @@ func (m *Member) Snapshot(
 	if !m.hold() {
 		return group.ErrStopped
 	}
-	defer m.workers.Done()
-	defer m.cache.Hold()()
+	defer m.release()
+	defer m.backend.cache.Hold()()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.stopCtx, cancel)()
-	err := m.snapshot(m.untilStop(ctx), storageVersion, clusterVersion, begin)
+	err := m.backups.snapshot(m.untilStop(ctx), storageVersion, clusterVersion, begin)
 	if err != nil && m.stopCtx.Err() != nil {
 		return group.ErrStopped
 	}
 	return err
 }
 
-func (m *Member) snapshot(
+func (bk *backups) snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {
-	view, err := m.newView(ctx)
+	view, err := bk.newView(ctx)
 	if err != nil {
 		return err
 	}
 	defer view.Close()
 	src := snapshot.Source{View: view, StorageVersion: storageVersion, ClusterVersion: clusterVersion}
-	if err := m.describe(&src); err != nil {
+	if err := bk.describe(&src); err != nil {
 		return err
 	}
 	b, err := snapshot.New(ctx, src)
@@ -62,18 +62,18 @@ func (m *Member) snapshot(
 }
 
 // newView fixes a view of all groups.
-func (m *Member) newView(ctx context.Context) (*mvcc.View, error) {
-	stores := m.stores()
+func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
+	stores := bk.backend.stores()
 	for {
-		rev, err := m.backupRevision(ctx)
+		rev, err := bk.revision(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if err := m.finishDeletes(ctx, rev); err != nil {
+		if err := bk.backend.finishDeletes(ctx, rev); err != nil {
 			return nil, err
 		}
 		// A compaction may overtake it, as it may a read.
-		view, err := mvcc.NewView(ctx, stores, rev, m.space.Compacted)
+		view, err := mvcc.NewView(ctx, stores, rev, bk.backend.space.Compacted)
 		if !errors.Is(err, mvcc.ErrCompacted) {
 			return view, err
 		}
@@ -81,7 +81,7 @@ func (m *Member) newView(ctx context.Context) (*mvcc.View, error) {
 }
 
 // describe says who is in the cluster, and who may do what.
-func (m *Member) describe(src *snapshot.Source) error {
+func (bk *backups) describe(src *snapshot.Source) error {
 	version, rows, err := src.View.Records(auth.Table)
 	if err != nil {
 		return err

@@ -15,11 +15,11 @@ type TableVersion struct {
 }
 
 // isNewest returns evaluate.ErrRecordsChanged if a newer version is applied here.
-func (m *Member) isNewest(v TableVersion) error {
+func (rs *records) isNewest(v TableVersion) error {
 	if v.Table == "" {
 		return nil
 	}
-	version, _, err := m.Records(v.Table)
+	version, _, err := rs.get(v.Table)
 	if err == nil && version > v.Version {
 		err = evaluate.ErrRecordsChanged
 	}
@@ -27,8 +27,8 @@ func (m *Member) isNewest(v TableVersion) error {
 }
 
 // knowsNewest is isNewest for who may not wait: false if the table would have to be read.
-func (m *Member) knowsNewest(v TableVersion) bool {
-	t := m.records.all()[v.Table]
+func (rs *records) knowsNewest(v TableVersion) bool {
+	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version
 }
 

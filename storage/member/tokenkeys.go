@@ -13,16 +13,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// tokenKeys are what the members sign users' tokens with (storage/auth). Each makes its own,
-// and tells it to the others when they connect. No file has one, so that no backup does. Who
-// has come to know one all the same can make tokens with it for two days at most: each member
-// takes another one every day, and forgets the last a day later.
+// tokenKeys has the keys with which the members sign users' tokens (storage/auth). Each member makes its own,
+// and tells the others when they connect. The keys are in no file, and so in no backup. A leaked key is valid
+// for at most two days: a member takes a new key every day, and forgets the previous one a day later.
 type tokenKeys struct {
-	mu sync.Mutex // guards the fields below; nothing is taken after it
-	// own are this member's, the newest first.
+	*env
+	network    *network
+	membership *membership
+
+	mu sync.Mutex // guards the fields below; no lock is taken after it
+	// own has this member's keys, the newest first.
 	own []tokenKey
-	// others are those of the other members, as they were told last. The first of each is the
-	// one that the member signs with.
+	// others has the keys that each other member has sent last. It signs with the first.
 	others map[uint64][][]byte
 }
 
@@ -79,28 +81,26 @@ func (k *tokenKeys) ofOwn(now time.Time) [][]byte {
 
 // TokenKeys returns what a member's tokens may be signed with, that which it signs with now
 // first; nil if that is not known here, or it is a member no more.
-func (m *Member) TokenKeys(id uint64) [][]byte {
-	if id == m.id.MemberID {
-		return m.tokenKeys.ofOwn(m.now())
+func (m *Member) TokenKeys(id uint64) [][]byte { return m.tokenKeys.of(id) }
+
+func (k *tokenKeys) of(id uint64) [][]byte {
+	if id == k.id.MemberID {
+		return k.ofOwn(k.now())
 	}
-	c := &m.cluster
-	c.mu.Lock()
-	removed := c.removed[id]
-	c.mu.Unlock()
-	if removed {
+	if k.membership.isRemoved(id) {
 		return nil
 	}
-	m.tokenKeys.mu.Lock()
-	defer m.tokenKeys.mu.Unlock()
-	return m.tokenKeys.others[id]
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.others[id]
 }
 
 // HaveTokenKeys says whether every member has such keys, and will.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// renewTokenKeys makes new keys in time, and learns those of the others.
-func (m *Member) renewTokenKeys(ctx context.Context) {
-	ticker := m.cfg.Clock.NewTicker(tokenKeyInterval)
+// loop makes new keys in time, and learns those of the others.
+func (k *tokenKeys) loop(ctx context.Context) {
+	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -108,30 +108,20 @@ func (m *Member) renewTokenKeys(ctx context.Context) {
 			return
 		case <-ticker.C():
 		}
-		m.tokenKeys.renew(m.now())
-		for _, id := range m.connectedMembers() {
+		k.renew(k.now())
+		for _, id := range k.network.connectedMembers() {
 			// It is asked again the next time.
-			_ = m.learnTokenKeys(ctx, id)
+			_ = k.learn(ctx, id)
 		}
 	}
 }
 
-func (m *Member) connectedMembers() (ids []uint64) {
-	c := &m.cluster
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for id := range c.since {
-		ids = append(ids, id)
-	}
-	return ids
-}
-
-// learnTokenKeys asks a member for its keys. One of the first version does not know the
+// learn asks a member for its keys. One of the first version does not know the
 // question, and has none.
-func (m *Member) learnTokenKeys(ctx context.Context, id uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
+func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()
-	reply, err := m.peers.Call(ctx, id, methodTokenKeys, nil)
+	reply, err := k.network.peers.Call(ctx, id, methodTokenKeys, nil)
 	var unknown *peer.RemoteError
 	if err != nil && !errors.As(err, &unknown) {
 		return err
@@ -140,14 +130,14 @@ func (m *Member) learnTokenKeys(ctx context.Context, id uint64) error {
 	if err == nil && len(reply)%tokenKeyBytes == 0 && len(reply) <= maxTokenKeys*tokenKeyBytes {
 		keys = slices.Collect(slices.Chunk(reply, tokenKeyBytes))
 	}
-	m.tokenKeys.mu.Lock()
-	defer m.tokenKeys.mu.Unlock()
-	if m.tokenKeys.others == nil {
-		m.tokenKeys.others = map[uint64][][]byte{}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.others == nil {
+		k.others = map[uint64][][]byte{}
 	}
-	m.tokenKeys.others[id] = keys
+	k.others[id] = keys
 	return nil
 }
 
-// serveTokenKeys answers learnTokenKeys: the keys one after another.
-func (m *Member) serveTokenKeys() []byte { return bytes.Join(m.tokenKeys.ofOwn(m.now()), nil) }
+// serve answers learn: the keys one after another.
+func (k *tokenKeys) serve() []byte { return bytes.Join(k.ofOwn(k.now()), nil) }

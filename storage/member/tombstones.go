@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -13,66 +12,64 @@ import (
 // members write them at the same time, and nobody waits for them.
 const tombstonesRest = 2
 
-// writeTombstones writes the tombstones of keys that were deleted in bulk (storage/mvcc, bulk.go).
+// tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
+type tombstoneWriter struct {
+	*env
+	backend *backend
+
+	due chan struct{}
+}
+
+// loop writes the tombstones of keys that were deleted in bulk (storage/mvcc, bulk.go).
 // Nobody waits for them but compactions, snapshots and backups.
-func (m *Member) writeTombstones(ctx context.Context) {
+func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {
 			more = false
-			for _, r := range m.replicas {
-				began := m.cfg.Clock.Now()
+			for _, r := range tw.backend.replicas {
+				began := tw.cfg.Clock.Now()
 				some, err := r.store.WriteTombstones(ctx, mvcc.TombstonesAtOnce)
-				if err = m.noteDiffering(r, err); ctx.Err() != nil {
+				if err = tw.backend.logMismatch(r, err); ctx.Err() != nil {
 					return
 				}
 				if err != nil {
-					m.fail(err)
+					tw.fail(err)
 					return
 				}
 				if some {
 					more = true
-					m.sleep(ctx, tombstonesRest*m.cfg.Clock.Since(began))
+					tw.sleep(ctx, tombstonesRest*tw.cfg.Clock.Since(began))
 				}
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.deleted:
+		case <-tw.due:
 		}
 	}
 }
 
-// sleep returns after d, or when ctx ends.
-func (m *Member) sleep(ctx context.Context, d time.Duration) {
-	timer := m.cfg.Clock.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-	case <-ctx.Done():
-	}
-}
-
-// noteDiffering logs an error that says that this member differs from others, and returns any
+// logMismatch logs an error that says that this member differs from others, and returns any
 // other.
-func (m *Member) noteDiffering(r *replica, err error) error {
+func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err
 	}
-	m.cfg.Logger.Error("this member has deleted other keys than the one that has evaluated the request: compare the hashes of all members",
+	be.cfg.Logger.Error("this member has deleted other keys than the one that has evaluated the request: compare the hashes of all members",
 		"group", r.name, "error", err)
 	return nil
 }
 
 // finishDeletes writes all tombstones up to revision rev that are missing.
-func (m *Member) finishDeletes(ctx context.Context, rev int64) error {
-	for _, r := range m.replicas {
+func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
+	for _, r := range be.replicas {
 		for {
 			err := r.store.FinishDeletes(ctx, rev)
 			if err == nil {
 				break
 			}
-			if err = m.noteDiffering(r, err); err != nil {
+			if err = be.logMismatch(r, err); err != nil {
 				return fmt.Errorf("member: tombstones of %s: %w", r.name, err)
 			}
 		}
@@ -80,10 +77,10 @@ func (m *Member) finishDeletes(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// deletedInBulk has tombstones written.
-func (m *Member) deletedInBulk() {
+// wake has tombstones written.
+func (tw *tombstoneWriter) wake() {
 	select {
-	case m.deleted <- struct{}{}:
+	case tw.due <- struct{}{}:
 	default:
 	}
 }

@@ -9,9 +9,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Every write goes through a WriteBatch. Do submits a batch of one and waits. It adds the steps that
+// writePath takes writes to their groups, or to the sequencer.
+//
+// Every write goes through a WriteBatch. do submits a batch of one and waits. It adds the steps that
 // need a goroutine: it waits for a sequencer, reads a table of records, counts the keys of a range,
 // runs a multi-group request, and waits for a compaction.
+type writePath struct {
+	*env
+	backend     *backend
+	network     *network
+	seq         *sequencerLink
+	pauses      *pauses
+	compactions *compactions
+	records     *records
+	leases      *leases
+	reads       *readPath
+
+	pending pendingAnswers
+}
 
 // Do runs one request that may change something, and returns when its effects are committed and
 // applied here. After an error of package mvcc, evaluate or lease the request had no effect. After
@@ -21,40 +36,44 @@ import (
 // before the call, the error is evaluate.ErrRecordsChanged. A change between the sequencer's check and
 // the evaluation goes unnoticed: to other clients the request came first.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	if m.mayBeDeposed() {
-		if _, err := m.confirmed(ctx, 0); err != nil {
+	return m.writes.do(ctx, op, checked)
+}
+
+func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+	if wp.pauses.mayBeDeposed() {
+		if _, err := wp.reads.confirmed(ctx, 0); err != nil {
 			return evaluate.Result{}, err
 		}
 	}
 	var res evaluate.Result
 	try := func(ctx context.Context) (err error) {
-		if m.isSequencer.Load() {
-			res, err = m.doLocal(ctx, op, checked)
+		if wp.seq.isLocal.Load() {
+			res, err = wp.doLocal(ctx, op, checked)
 		} else {
-			res, err = m.doRemote(ctx, op, checked)
+			res, err = wp.doRemote(ctx, op, checked)
 		}
 		return err
 	}
 	var err error
 	if evaluate.DeletesRanges(op) && !isPatient(ctx) {
-		err = m.patiently(ctx, func(ctx context.Context) error { return m.retryAtSequencer(ctx, try) })
+		err = wp.patiently(ctx, func(ctx context.Context) error { return wp.seq.retry(ctx, try) })
 	} else {
-		err = m.retryAtSequencer(ctx, try)
+		err = wp.seq.retry(ctx, try)
 	}
 	if err == nil {
-		m.metrics.answered(op, &res)
+		wp.metrics.answered(op, &res)
 	}
 	return res, err
 }
 
 // doRemote forwards a request to the sequencer, and waits until this member has applied it.
-func (m *Member) doRemote(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	ctx, cancel := m.bounded(ctx)
+func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+	ctx, cancel := wp.bounded(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
-		return evaluate.Result{}, m.cause(ctx) // A request that nobody waits for is not sent.
+		return evaluate.Result{}, wp.cause(ctx) // A request that nobody waits for is not sent.
 	}
-	b, p := m.NewWriteBatch(), new(group.Proposal)
+	b, p := wp.newBatch(), new(group.Proposal)
 	p.Set(ctx, op, nil)
 	if !b.addRemote(p, checked) {
 		return evaluate.Result{}, group.ErrNotSequencer
@@ -63,26 +82,26 @@ func (m *Member) doRemote(ctx context.Context, op evaluate.Op, checked TableVers
 	res, err := p.Wait()
 	switch {
 	case err != nil && ctx.Err() != nil:
-		err = m.cause(ctx)
+		err = wp.cause(ctx)
 	case err == nil && compacts(op) > 0:
-		_, err = m.confirmed(ctx, 0) // It waits until the compaction is effective here.
+		_, err = wp.reads.confirmed(ctx, 0) // It waits until the compaction is effective here.
 	}
 	return res, err
 }
 
 // doLocal runs a request at the sequencer, which has applied every write acknowledged before its epoch.
-func (m *Member) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
 		// Check again after each count, which may take long.
-		if err := m.isNewest(checked); err != nil {
+		if err := wp.records.isNewest(checked); err != nil {
 			return evaluate.Result{}, err
 		}
-		res, err := m.tryLocal(ctx, op)
+		res, err := wp.tryLocal(ctx, op)
 		uncounted, ok := errors.AsType[*evaluate.Uncounted](err)
 		if !ok {
 			return res, err
 		}
-		counts, err := m.count(ctx, uncounted)
+		counts, err := wp.count(ctx, uncounted)
 		if err != nil {
 			return evaluate.Result{}, err
 		}
@@ -92,8 +111,8 @@ func (m *Member) doLocal(ctx context.Context, op evaluate.Op, checked TableVersi
 
 // tryLocal is one attempt of doLocal. It returns an *evaluate.Uncounted if the request deletes many keys
 // that have not been counted.
-func (m *Member) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Result, err error) {
-	b, p := m.NewWriteBatch(), new(group.Proposal)
+func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Result, err error) {
+	b, p := wp.newBatch(), new(group.Proposal)
 	p.Set(ctx, op, nil)
 	err = evaluate.ErrMultiGroup
 	if b.addLocal(p) {
@@ -101,10 +120,10 @@ func (m *Member) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Res
 		res, err = p.Wait()
 	}
 	if errors.Is(err, evaluate.ErrMultiGroup) {
-		res, err = m.sequencer.Do(ctx, op)
+		res, err = wp.seq.local.Do(ctx, op)
 	}
 	if rev := compacts(op); rev > 0 && err == nil {
-		err = m.waitCompacted(ctx, rev)
+		err = wp.compactions.wait(ctx, rev)
 	}
 	return res, err
 }
@@ -114,19 +133,19 @@ func (m *Member) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Res
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request deletes, for the next attempt.
-func (m *Member) count(ctx context.Context, u *evaluate.Uncounted) (evaluate.Counts, error) {
-	if !m.hold() {
+func (wp *writePath) count(ctx context.Context, u *evaluate.Uncounted) (evaluate.Counts, error) {
+	if !wp.hold() {
 		return nil, group.ErrStopped
 	}
-	defer m.workers.Done()
-	counts, err := u.Count(m.untilStop(ctx))
+	defer wp.release()
+	counts, err := u.Count(wp.untilStop(ctx))
 	if err == nil && u.Unsettled(ctx, counts) {
-		timer := m.cfg.Clock.NewTimer(unsettledPause)
+		timer := wp.cfg.Clock.NewTimer(unsettledPause)
 		defer timer.Stop()
 		select {
 		case <-timer.C():
 		case <-ctx.Done():
-		case <-m.stopCtx.Done():
+		case <-wp.stopCtx.Done():
 		}
 	}
 	return counts, err

@@ -10,14 +10,16 @@ import (
 // them to the sequencer, and each group.Proposal delivers its own outcome. No method blocks. A
 // WriteBatch is not safe for concurrent use.
 type WriteBatch struct {
-	member *Member
+	writes *writePath
 	// local has the proposals of each group, in the order of the replicas.
 	local  [][]*group.Proposal
 	remote []*forwarded
 }
 
 // NewWriteBatch returns an empty batch.
-func (m *Member) NewWriteBatch() WriteBatch { return WriteBatch{member: m} }
+func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
+
+func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
 // Add adds a request that was checked against a table. It returns false if the request needs Do: it
 // touches several groups or may delete many keys, the member was paused, or the table may have changed.
@@ -25,14 +27,14 @@ func (m *Member) NewWriteBatch() WriteBatch { return WriteBatch{member: m} }
 // The outcomes group.ErrNotSequencer, evaluate.ErrMultiGroup and evaluate.ErrRecordsChanged also call for
 // Do. The request had no effect then.
 func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
-	m := b.member
+	wp := b.writes
 	switch {
 	case !isShort(p.Op):
 		return false
-	case !m.isSequencer.Load():
+	case !wp.seq.isLocal.Load():
 		return b.addRemote(p, checked)
 	}
-	return !m.mayBeDeposed() && m.knowsNewest(checked) && b.addLocal(p)
+	return !wp.pauses.mayBeDeposed() && wp.records.knowsNewest(checked) && b.addLocal(p)
 }
 
 // isShort reports whether op is a put, a delete or a transaction, and deletes no range.
@@ -46,27 +48,27 @@ func isShort(op evaluate.Op) bool {
 
 // addLocal queues a request for its group. It returns false if the request touches several groups.
 func (b *WriteBatch) addLocal(p *group.Proposal) bool {
-	m := b.member
-	g, ok := m.needs(p.Op).Only()
+	wp := b.writes
+	g, ok := wp.leases.groupsOf(p.Op).Only()
 	if !ok {
 		return false
 	}
 	if b.local == nil {
-		b.local = make([][]*group.Proposal, len(m.replicas))
+		b.local = make([][]*group.Proposal, len(wp.backend.replicas))
 	}
 	i := g - mvcc.CoreGroup
-	p.Executor = m.replicas[i].Group
+	p.Executor = wp.backend.replicas[i].Group
 	b.local[i] = append(b.local[i], p)
 	return true
 }
 
 // addRemote queues a request for the sequencer. It returns false if this member has no peer transport.
 func (b *WriteBatch) addRemote(p *group.Proposal, checked TableVersion) bool {
-	m := b.member
-	if m.peers == nil {
+	wp := b.writes
+	if wp.network.peers == nil {
 		return false
 	}
-	f := &forwarded{unshown: &m.unshown, proposal: p, checked: checked}
+	f := &forwarded{pending: &wp.pending, proposal: p, checked: checked}
 	f.Caller, p.Executor = f, f
 	b.remote = append(b.remote, f)
 	return true
@@ -74,15 +76,15 @@ func (b *WriteBatch) addRemote(p *group.Proposal, checked TableVersion) bool {
 
 // Submit starts the writes that were added, and empties the batch.
 func (b *WriteBatch) Submit() {
-	m := b.member
+	wp := b.writes
 	for i, ps := range b.local {
 		if len(ps) > 0 {
-			m.replicas[i].DoAsync(ps)
+			wp.backend.replicas[i].DoAsync(ps)
 			b.local[i] = nil
 		}
 	}
 	if len(b.remote) > 0 {
-		m.forward(b.remote)
+		wp.forward(b.remote)
 		b.remote = nil
 	}
 }

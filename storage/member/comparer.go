@@ -12,6 +12,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
+// comparer compares the checksums of the members, to find corruption.
+type comparer struct {
+	*env
+	backend    *backend
+	network    *network
+	membership *membership
+	reads      *readPath
+	hasher     *hasher
+}
+
 // Comparison is what came of comparing what the members have.
 type Comparison struct {
 	// Revision is the one up to which keys and their history were compared.
@@ -28,32 +38,40 @@ type Comparison struct {
 // before the call. Every member reads all its keys for that. A member that does not answer in time
 // is Missing; an error is one of this member.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
-	rev, err := m.ReadIndex(ctx)
+	return m.comparer.compare(ctx)
+}
+
+func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
+	rev, err := cp.reads.readIndex(ctx)
 	if err != nil {
 		return Comparison{}, err
 	}
-	members := m.Members()
-	c, again, err := m.compareAt(ctx, rev, members, len(members))
+	members := cp.membership.list()
+	c, again, err := cp.compareAt(ctx, rev, members, len(members))
 	if err != nil {
 		return c, err
 	}
-	return m.compareLive(ctx, c, slices.Concat(again.unlike, again.beyond), again.limit)
+	return cp.compareLive(ctx, c, slices.Concat(again.unlike, again.beyond), again.limit)
 }
 
 // CompareSelf is Compare for a member that starts, and needs to know only whether its own keys are
 // right. It returns as soon as a majority has the same keys. A member that lags, or has lost its
 // quorum, is compared as far as it has come.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
+	return m.comparer.compareSelf(ctx)
+}
+
+func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for {
 		// Checksums are comparable only after the same compaction, so try to catch up first.
-		if _, err := m.ReadIndex(ctx); err != nil && ctx.Err() == nil {
-			m.cfg.Logger.Warn("this member has not caught up, and is compared at an older revision", "error", err)
+		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
+			cp.cfg.Logger.Warn("this member has not caught up, and is compared at an older revision", "error", err)
 		}
-		rev, err := m.closedRevision(ctx)
+		rev, err := cp.reads.closedRevision(ctx)
 		if err != nil {
 			return Comparison{}, err
 		}
-		c, err := m.compareSelfAt(ctx, rev)
+		c, err := cp.compareSelfAt(ctx, rev)
 		if !errors.Is(err, mvcc.ErrCompacted) {
 			return c, err
 		}
@@ -62,14 +80,14 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 
 // compareSelfAt compares this member with the first majority that answers. If that needed the live keys
 // and does not agree, it compares all members.
-func (m *Member) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
-	members := m.Members()
+func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
+	members := cp.membership.list()
 	for enough := len(members)/2 + 1; ; enough = len(members) {
-		c, again, err := m.compareAt(ctx, rev, members, enough)
+		c, again, err := cp.compareAt(ctx, rev, members, enough)
 		if err != nil || len(again.unlike) == 0 {
 			return c, err
 		}
-		c, err = m.compareLive(ctx, c, again.unlike, again.limit)
+		c, err = cp.compareLive(ctx, c, again.unlike, again.limit)
 		if err != nil || enough == len(members) || len(c.Compared) >= enough && len(c.Different) == 0 {
 			return c, err
 		}
@@ -86,7 +104,7 @@ type hashAnswer struct {
 // compareAt has the members hash their keys up to rev, all at once. It returns when enough of them,
 // this one included, have this member's checksum or another compaction, or when all have answered.
 // The others may take twice as long as this member, and the time of a request more.
-func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
+func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	asking, cancel := context.WithCancelCause(ctx)
@@ -95,29 +113,29 @@ func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enoug
 	c := Comparison{Revision: rev}
 	answers := make(chan hashAnswer, len(members))
 	for _, i := range members {
-		if i.ID == m.id.MemberID {
+		if i.ID == cp.id.MemberID {
 			continue
 		}
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
-			if !m.isConnected(i.ID) {
+			if !cp.network.isConnected(i.ID) {
 				<-hashing.Done() // After a start the connection may be there by then.
 			}
-			res, err := m.hashOf(asking, i.ID, rev)
+			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
 		})
 	}
-	began := m.cfg.Clock.Now()
-	own, err := m.hashShared(ctx, rev)
+	began := cp.cfg.Clock.Now()
+	own, err := cp.hasher.hashShared(ctx, rev)
 	hashed()
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	took := m.cfg.Clock.Since(began)
-	again := recheck{limit: 2*took + m.requestTime()}
-	limit := m.cfg.Clock.NewTimer(took + m.requestTime())
+	took := cp.cfg.Clock.Since(began)
+	again := recheck{limit: 2*took + cp.requestTime()}
+	limit := cp.cfg.Clock.NewTimer(took + cp.requestTime())
 	defer limit.Stop()
-	hashes := map[uint64]uint32{m.id.MemberID: own.Hash}
+	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.unlike) < enough; {
 		select {
 		case <-limit.C():
@@ -125,7 +143,7 @@ func (m *Member) compareAt(ctx context.Context, rev int64, members []Info, enoug
 		case a := <-answers:
 			left--
 			if a.err != nil || a.CompactRevision != own.CompactRevision {
-				m.cfg.Logger.Info("a member could not be compared", "member", FormatID(a.id), "error", a.err)
+				cp.cfg.Logger.Info("a member could not be compared", "member", FormatID(a.id), "error", a.err)
 				again.note(a)
 				continue
 			}
@@ -155,15 +173,15 @@ func outvoted(hashes map[uint64]uint32) (ids []uint64) {
 	return ids
 }
 
-func (m *Member) hashOf(ctx context.Context, id uint64, rev int64) (HashResult, error) {
-	if m.peers == nil {
+func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResult, error) {
+	if cp.network.peers == nil {
 		return HashResult{}, group.ErrNoLeader
 	}
 	payload, err := json.Marshal(rev)
 	if err != nil {
 		return HashResult{}, err
 	}
-	reply, err := m.callMember(ctx, id, methodHash, payload)
+	reply, err := cp.network.callMember(ctx, id, methodHash, payload)
 	if err != nil {
 		return HashResult{}, err
 	}
@@ -172,19 +190,19 @@ func (m *Member) hashOf(ctx context.Context, id uint64, rev int64) (HashResult, 
 }
 
 // serveHash answers hashOf and askLive; any member does.
-func (m *Member) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
+func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
 	var live liveQuestion
-	hash := m.hashShared
+	hash := cp.hasher.hashShared
 	if json.Unmarshal(payload, &rev) != nil && json.Unmarshal(payload, &live) == nil {
-		rev, hash = live.Revision, m.hashLive
+		rev, hash = live.Revision, cp.hasher.hashLive
 	}
 	if rev <= 0 {
 		return nil, errors.New("member: bad revision to hash at")
 	}
 	// It may have been told of the revision before this member has heard of it.
-	wait, cancel := m.bounded(ctx)
-	err := m.line.WaitClosed(wait, rev)
+	wait, cancel := cp.bounded(ctx)
+	err := cp.backend.line.WaitClosed(wait, rev)
 	cancel()
 	if err != nil {
 		return nil, err

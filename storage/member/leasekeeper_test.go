@@ -18,9 +18,9 @@ func TestRevocationsAreBounded(t *testing.T) {
 			}
 			return ids
 		}
-		ids := together(expired, func(int64) int { return keys })
+		ids := revocationBatch(expired, func(int64) int { return keys })
 		require.Len(t, ids, want, "%d keys each", keys)
 		require.EqualValues(t, want, next, "none is forgotten")
 	}
-	require.Empty(t, together(func(int) []int64 { return nil }, func(int64) int { return 1 }))
+	require.Empty(t, revocationBatch(func(int) []int64 { return nil }, func(int64) int { return 1 }))
 }

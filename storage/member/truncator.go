@@ -9,6 +9,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
+// truncator drops the log entries that neither the state nor another replica needs.
+type truncator struct {
+	*env
+	backend *backend
+	network *network
+}
+
 // The logs are truncated after each flush of the state, which comes by itself when the
 // memtable is full. Where that takes more than Config.SnapshotCount entries the state is
 // flushed for the logs. How often is bounded by what the count says of its user: every flush
@@ -26,39 +33,39 @@ func (c *Config) lookInterval() time.Duration {
 	return max(time.Duration(entries)*lookPerEntry, minLookInterval)
 }
 
-// truncateLogs drops log entries that the state no longer needs.
-func (m *Member) truncateLogs(ctx context.Context) {
-	ticker := m.cfg.Clock.NewTicker(m.cfg.lookInterval())
+// loop drops log entries that the state no longer needs.
+func (tr *truncator) loop(ctx context.Context) {
+	ticker := tr.cfg.Clock.NewTicker(tr.cfg.lookInterval())
 	defer ticker.Stop()
 	for {
 		var err error
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.flushed:
-			m.followLaggards(ctx)
+		case <-tr.backend.flushed:
+			tr.followLaggards(ctx)
 		case <-ticker.C():
-			m.followLaggards(ctx)
-			if !m.isLogLong() {
+			tr.followLaggards(ctx)
+			if !tr.isLogLong() {
 				continue
 			}
-			err = m.flushState()
+			err = tr.backend.flushState()
 		}
 		if err == nil {
-			err = m.truncate()
+			err = tr.truncate()
 		}
 		if err != nil {
-			m.fail(err)
+			tr.fail(err)
 			return
 		}
 	}
 }
 
 // isLogLong says whether a log has more entries than it should, if the state were durable.
-func (m *Member) isLogLong() bool {
-	for _, r := range m.replicas {
+func (tr *truncator) isLogLong() bool {
+	for _, r := range tr.backend.replicas {
 		first, _ := r.log.FirstIndex()
-		if end := m.keepFor(r, r.AppliedIndex()) + 1; end > first && end-first >= m.cfg.SnapshotCount {
+		if end := tr.keepFor(r, r.AppliedIndex()) + 1; end > first && end-first >= tr.cfg.SnapshotCount {
 			return true
 		}
 	}
@@ -66,11 +73,11 @@ func (m *Member) isLogLong() bool {
 }
 
 // truncate truncates each log as far as the state would survive a crash without it.
-func (m *Member) truncate() error {
-	for _, r := range m.replicas {
+func (tr *truncator) truncate() error {
+	for _, r := range tr.backend.replicas {
 		durable, err := r.store.DurableApplied()
 		if err == nil {
-			if index := m.keepFor(r, durable.Index); index > 0 {
+			if index := tr.keepFor(r, durable.Index); index > 0 {
 				err = r.log.Truncate(index)
 			}
 		}
@@ -88,11 +95,11 @@ const maxCatchUpBytes = 256 << 20
 
 // keepFor returns up to where a log may be truncated, if the state needs
 // nothing up to index.
-func (m *Member) keepFor(rep *replica, index uint64) uint64 {
+func (tr *truncator) keepFor(rep *replica, index uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return index
 	}
-	return min(m.cfg.catchUpBehind(rep.log, index), rep.laggards.keptBehind())
+	return min(tr.cfg.catchUpBehind(rep.log, index), rep.laggards.keptBehind())
 }
 
 // catchUpBehind returns behind which entry a log is kept for replicas that are a little behind.
@@ -108,4 +115,25 @@ func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 // that they are in, if that is more.
 func bytesFor(log *group.Log, behind uint64) int64 {
 	return max(log.BytesBehind(behind), log.BytesKept(behind+1))
+}
+
+// followLaggards looks whether the logs need still be kept for replicas that lag.
+func (tr *truncator) followLaggards(ctx context.Context) {
+	for _, r := range tr.backend.replicas {
+		if r.laggards.isEmpty() {
+			continue
+		}
+		all, err := r.progress(ctx)
+		if err != nil {
+			return // it stops
+		}
+		applied := r.AppliedIndex()
+		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
+		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
+			for _, id := range r.laggards.giveUp() {
+				tr.cfg.Logger.Warn("a member lags so far behind that the log is not kept for it any more: it needs another snapshot, "+
+					"and a faster link or fewer writes", "group", r.name, "member", FormatID(id), "log_bytes", held)
+			}
+		}
+	}
 }

@@ -34,9 +34,9 @@ func newLagging(t *testing.T) *lagging {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	routes, err := route.Parse("pods#pods", "/registry")
 	require.NoError(t, err)
-	l := &lagging{Member: &Member{scrub: &scrubber{wake: make(chan struct{}, 1)}, stopCtx: t.Context()}}
+	l := &lagging{Member: newMember(Config{})}
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	cfg := revline.Config{Sink: l, Advanced: func() { l.compact() }}
+	cfg := revline.Config{Sink: l, Advanced: l.compactions.advance}
 	for i, g := range routes.Groups() {
 		stores[g.ID], err = mvcc.Open(db, g.ID)
 		require.NoError(t, err)
@@ -44,7 +44,7 @@ func newLagging(t *testing.T) *lagging {
 		l.applied[i] = mvcc.Applied{Index: 1, Revision: 1}
 		cfg.Groups, cfg.Applied = append(cfg.Groups, g.ID), append(cfg.Applied, l.applied[i])
 	}
-	l.space, l.line = keyspace.New(routes, stores), revline.New(cfg)
+	l.backend.space, l.backend.line = keyspace.New(routes, stores), revline.New(cfg)
 	return l
 }
 
@@ -69,7 +69,7 @@ func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
 	a.Index++
 	a.Revision = max(a.Revision, revision)
 	observer{l.Member, place}.Applied(a.Index, out)
-	l.line.Applied(mvcc.CoreGroup+mvcc.GroupID(place), *a, out)
+	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(place), *a, out)
 }
 
 // decide has core apply compactions.
@@ -81,30 +81,29 @@ func (l *lagging) decide(revisions ...int64) {
 
 // promise promises that everything up to a revision is what is applied now.
 func (l *lagging) promise(closed int64) {
-	l.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
+	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
 }
 
 // A member that was the sequencer until now, and has heard of no other, does not show less than what it
 // has answered: neither to serializable reads nor to new watches, which begin behind Revision.
 func TestShownAfterTheEpoch(t *testing.T) {
 	l := newLagging(t)
-	l.ready = make(chan struct{})
-	close(l.ready)
+	close(l.readiness.ready)
 	for place := range l.applied {
 		l.applied[place].Epoch = 1
 		l.apply(place, 1, &mvcc.Outcome{})
 	}
-	require.True(t, l.line.Begin(1))
-	l.isSequencer.Store(true)
+	require.True(t, l.backend.line.Begin(1))
+	l.seq.isLocal.Store(true)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	shown := func(groups mvcc.GroupSet) int64 {
-		rev, err := l.readRevision(t.Context(), groups, true)
+		rev, err := l.reads.revision(t.Context(), groups, true)
 		require.NoError(t, err)
 		return rev
 	}
-	l.line.Next(mvcc.CoreGroup)     // 2
-	l.line.Next(mvcc.CoreGroup + 1) // 3
-	l.line.Next(mvcc.CoreGroup)     // 4
+	l.backend.line.Next(mvcc.CoreGroup)     // 2
+	l.backend.line.Next(mvcc.CoreGroup + 1) // 3
+	l.backend.line.Next(mvcc.CoreGroup)     // 4
 	l.apply(0, 2, &mvcc.Outcome{})
 	require.EqualValues(t, 2, shown(mvcc.OnlyCore))
 	type answer struct {
@@ -112,18 +111,18 @@ func TestShownAfterTheEpoch(t *testing.T) {
 		err      error
 	}
 	waits := make(chan answer, 1)
-	l.line.Next(mvcc.CoreGroup) // 5
+	l.backend.line.Next(mvcc.CoreGroup) // 5
 	l.apply(0, 4, &mvcc.Outcome{})
 	go func() {
-		rev, err := l.readRevision(t.Context(), pods, true)
+		rev, err := l.reads.revision(t.Context(), pods, true)
 		waits <- answer{rev, err}
 	}()
-	l.line.End()
+	l.backend.line.End()
 	// It was in the log already, and is answered.
 	l.apply(0, 5, &mvcc.Outcome{})
 	require.EqualValues(t, 5, l.Revision())
 	require.Equal(t, answer{2, nil}, <-waits, "3 may come yet, and nobody says so")
-	l.isSequencer.Store(false)
+	l.seq.isLocal.Store(false)
 	require.EqualValues(t, 5, shown(mvcc.OnlyCore))
 	l.apply(1, 3, &mvcc.Outcome{})
 	require.EqualValues(t, 5, shown(pods))
@@ -133,16 +132,15 @@ func TestShownAfterTheEpoch(t *testing.T) {
 // A serializable read that gives up on the closed revision has the newest keys of its group.
 func TestShownWithoutPromise(t *testing.T) {
 	l := newLagging(t)
-	l.ready = make(chan struct{})
-	close(l.ready)
+	close(l.readiness.ready)
 	l.cfg.TickInterval, l.cfg.ElectionTicks = time.Hour, 10
-	l.closedStill.ticks.Store(10)
+	l.health.closing.ticks.Store(10)
 	l.apply(0, 2, &mvcc.Outcome{})
 	l.apply(1, 4, &mvcc.Outcome{})
-	l.line.Saw(5)
+	l.backend.line.Saw(5)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	for groups, want := range map[mvcc.GroupSet]int64{pods: 4, mvcc.OnlyCore: 2, pods | mvcc.OnlyCore: 2} {
-		rev, err := l.readRevision(t.Context(), groups, true)
+		rev, err := l.reads.revision(t.Context(), groups, true)
 		require.NoError(t, err)
 		require.Equal(t, want, rev)
 	}
@@ -151,7 +149,7 @@ func TestShownWithoutPromise(t *testing.T) {
 // Between the snapshots of two groups a member can read nothing. A restart would not help.
 func TestAliveBetweenSnapshots(t *testing.T) {
 	l := newLagging(t)
-	l.space.SetCompacted(10)
+	l.backend.space.SetCompacted(10)
 	require.Less(t, l.Closed(), l.Compacted())
 	require.NoError(t, l.Alive([]byte("health")))
 }

@@ -22,6 +22,15 @@ const (
 	checkpointBatch = 1000
 )
 
+// leaseKeeper renews and expires leases while this member is the sequencer.
+type leaseKeeper struct {
+	*env
+	backend *backend
+	seq     *sequencerLink
+	leases  *leases
+	writes  *writePath
+}
+
 // LeaseInfo describes a lease.
 type LeaseInfo struct {
 	ID int64
@@ -34,7 +43,7 @@ type LeaseInfo struct {
 // LeaseRenew gives a lease its full time to live again and returns it, in
 // seconds, or lease.ErrNotFound.
 func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
-	reply, err := m.ask(ctx, methodRenew, binary.AppendVarint(nil, id))
+	reply, err := m.seq.ask(ctx, methodRenew, binary.AppendVarint(nil, id))
 	if err != nil {
 		return 0, err
 	}
@@ -48,22 +57,22 @@ func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
 var errBadLease = errors.New("member: bad question or answer about a lease")
 
 // serveRenew is LeaseRenew at the sequencer.
-func (m *Member) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
+func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
 	id, n := binary.Varint(payload)
 	if n <= 0 {
 		return nil, errBadLease
 	}
-	ttl, reset, err := m.leases.Renew(ctx, id)
+	ttl, reset, err := lk.leases.Renew(ctx, id)
 	if err != nil {
 		return nil, asSequencer(err)
 	}
 	if reset {
 		op := &evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: id}}}
-		if _, err := m.doLocal(ctx, op, TableVersion{}); err != nil {
+		if _, err := lk.writes.doLocal(ctx, op, TableVersion{}); err != nil {
 			return nil, err
 		}
-	} else if !m.core.Sole() {
-		if _, err = m.pointHere(ctx, mvcc.OnlyCore); err != nil {
+	} else if !lk.backend.core.Sole() {
+		if _, err = lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
 	}
@@ -80,7 +89,7 @@ func asSequencer(err error) error {
 
 // LeaseTimeToLive describes a lease, or returns lease.ErrNotFound.
 func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
-	reply, err := m.ask(ctx, methodTimeToLive, binary.AppendVarint(nil, id))
+	reply, err := m.seq.ask(ctx, methodTimeToLive, binary.AppendVarint(nil, id))
 	if err != nil {
 		return LeaseInfo{}, err
 	}
@@ -101,15 +110,15 @@ func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (Leas
 }
 
 // serveTimeToLive is LeaseTimeToLive at the sequencer, but for the keys.
-func (m *Member) serveTimeToLive(ctx context.Context, payload []byte) ([]byte, error) {
+func (lk *leaseKeeper) serveTimeToLive(ctx context.Context, payload []byte) ([]byte, error) {
 	id, n := binary.Varint(payload)
 	if n <= 0 {
 		return nil, errBadLease
 	}
-	if _, err := m.pointHere(ctx, mvcc.OnlyCore); err != nil {
+	if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 		return nil, err
 	}
-	granted, remaining, err := m.leases.TimeToLive(id)
+	granted, remaining, err := lk.leases.TimeToLive(id)
 	if err != nil {
 		return nil, asSequencer(err)
 	}
@@ -121,8 +130,8 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	if !m.hold() {
 		return nil, group.ErrStopped
 	}
-	defer m.workers.Done()
-	return m.space.LeaseKeys(id)
+	defer m.release()
+	return m.backend.space.LeaseKeys(id)
 }
 
 // Leases returns the IDs of all leases, in the order of their expiry. A member that has no leader
@@ -130,21 +139,21 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
 	defer cancel()
-	_, err := m.readRevision(election, mvcc.OnlyCore, false)
+	_, err := m.reads.revision(election, mvcc.OnlyCore, false)
 	if err != nil && (m.Leader() != 0 || errors.Is(err, group.ErrStopped)) {
-		if _, err := m.readRevision(ctx, mvcc.OnlyCore, false); err != nil {
+		if _, err := m.reads.revision(ctx, mvcc.OnlyCore, false); err != nil {
 			return nil, err
 		}
 	}
 	return m.leases.Leases(), nil
 }
 
-// expireLeases revokes leases that have expired and keeps the checkpoints of
+// expire revokes leases that have expired and keeps the checkpoints of
 // long ones.
-func (m *Member) expireLeases(ctx context.Context) {
-	for m.leases.Wait(ctx) == nil {
-		m.revokeExpired(ctx)
-		due := m.leases.DueCheckpoints(checkpointBatch)
+func (lk *leaseKeeper) expire(ctx context.Context) {
+	for lk.leases.Wait(ctx) == nil {
+		lk.revokeExpired(ctx)
+		due := lk.leases.DueCheckpoints(checkpointBatch)
 		if len(due) == 0 {
 			continue
 		}
@@ -152,23 +161,23 @@ func (m *Member) expireLeases(ctx context.Context) {
 		for _, d := range due {
 			op.Remaining = append(op.Remaining, evaluate.LeaseRemaining(d))
 		}
-		_, err := m.doLocal(ctx, op, TableVersion{})
-		m.leases.CheckpointDone(due, err)
+		_, err := lk.writes.doLocal(ctx, op, TableVersion{})
+		lk.leases.CheckpointDone(due, err)
 	}
 }
 
 // expired returns the leases that are to be revoked next, the oldest first.
-func (m *Member) expired(ctx context.Context) []int64 {
-	return together(m.leases.Expired, func(id int64) int {
+func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
+	return revocationBatch(lk.leases.Expired, func(id int64) int {
 		// What can't be read here, or comes meanwhile, the revocation finds.
-		attached, _ := m.space.AttachedKeys(ctx, id, expiryKeys)
+		attached, _ := lk.backend.space.AttachedKeys(ctx, id, expiryKeys)
 		return len(attached)
 	})
 }
 
-// together returns the leases that are revoked together: those that expired returns next, until
+// revocationBatch returns the leases that are revoked together: those that expired returns next, until
 // they are many, or have many keys.
-func together(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
+func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)
 		if len(next) == 0 {
@@ -182,16 +191,16 @@ func together(expired func(n int) []int64, keysOf func(id int64) int) (ids []int
 
 // revokeExpired proposes the revocations together, so that they share an entry;
 // each has a revision of its own.
-func (m *Member) revokeExpired(ctx context.Context) {
+func (lk *leaseKeeper) revokeExpired(ctx context.Context) {
 	var wg sync.WaitGroup
-	for _, id := range m.expired(ctx) {
+	for _, id := range lk.expired(ctx) {
 		wg.Go(func() {
-			_, err := m.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
+			_, err := lk.writes.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
 			if err == nil || errors.Is(err, lease.ErrNotFound) {
 				return
 			}
-			m.cfg.Logger.Warn("could not revoke an expired lease, will try again", "lease", id, "error", err)
-			m.leases.RevokeFailed(id)
+			lk.cfg.Logger.Warn("could not revoke an expired lease, will try again", "lease", id, "error", err)
+			lk.leases.RevokeFailed(id)
 		})
 	}
 	wg.Wait()

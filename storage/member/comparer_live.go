@@ -42,15 +42,15 @@ func (r *recheck) note(a hashAnswer) {
 
 // compareLive adds missing members to a comparison that has found no difference. They may take
 // as long as limit.
-func (m *Member) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
+func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	if len(c.Different) > 0 || len(ids) == 0 {
 		return c, nil
 	}
-	answers, err := m.askLive(ctx, ids, c.Revision, limit)
+	answers, err := cp.askLive(ctx, ids, c.Revision, limit)
 	if err != nil || len(answers) == 0 {
 		return c, err
 	}
-	own, err := m.hashLive(ctx, c.Revision)
+	own, err := cp.hasher.hashLive(ctx, c.Revision)
 	if err != nil || own.CompactRevision > c.Revision {
 		return c, err
 	}
@@ -61,7 +61,7 @@ func (m *Member) compareLive(ctx context.Context, c Comparison, ids []uint64, li
 	for id, theirs := range answers {
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
-		} else if now, err := m.ReadIndex(ctx); err == nil && theirs.CompactRevision > now {
+		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
 			hashes[id] = ^own.Hash // It is compacted at a revision that the cluster has never had.
 		}
 	}
@@ -71,7 +71,7 @@ func (m *Member) compareLive(ctx context.Context, c Comparison, ids []uint64, li
 }
 
 // askLive returns hashLive of the members that answer within limit.
-func (m *Member) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
+func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
 	question, err := json.Marshal(liveQuestion{rev})
 	if err != nil {
 		return nil, err
@@ -84,7 +84,7 @@ func (m *Member) askLive(ctx context.Context, ids []uint64, rev int64, limit tim
 	for _, id := range ids {
 		calls.Go(func() {
 			var res HashResult
-			if reply, err := m.callMember(ctx, id, methodHash, question); err == nil && json.Unmarshal(reply, &res) == nil {
+			if reply, err := cp.network.callMember(ctx, id, methodHash, question); err == nil && json.Unmarshal(reply, &res) == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				answers[id] = res
@@ -93,19 +93,4 @@ func (m *Member) askLive(ctx context.Context, ids []uint64, rev int64, limit tim
 	}
 	calls.Wait()
 	return answers, nil
-}
-
-// hashLive returns the checksum of the keys that are live at rev. If rev is compacted, the result has only
-// the compacted revision.
-func (m *Member) hashLive(ctx context.Context, rev int64) (HashResult, error) {
-	return m.hashAt(ctx, rev, func(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
-		err = m.storesAside(func(stores []*mvcc.Store) (err error) {
-			hash, compacted, err = mvcc.HashKV(ctx, stores, rev, max(rev, m.compactedFor()))
-			return err
-		})
-		if compacted := m.compactedFor(); errors.Is(err, mvcc.ErrCompacted) && compacted > rev {
-			return 0, compacted, nil
-		}
-		return hash, compacted, err
-	})
 }

@@ -1,0 +1,174 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/keyspace"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// backend has the member's data: the data directory, the logs, the state, and the replicas and the
+// revision line over them. Open sets the fields, and they do not change afterwards.
+type backend struct {
+	*env
+
+	dir    *DataDir
+	origin origin
+	routes *route.Table
+	logs   logStore
+	writer *group.LogWriter
+	state  *engine.DB
+	// cache is the block cache of state.
+	cache *engine.Cache
+	// flushed is signalled after each flush of state.
+	flushed chan struct{}
+	// replicas are in the order of the groups' IDs; core is the first. groups is the set of these IDs.
+	replicas []*replica
+	core     *replica
+	groups   mvcc.GroupSet
+	space    *keyspace.Space
+	line     *revline.Line
+}
+
+// replica is this member's replica of one group, with what it stands on.
+type replica struct {
+	*group.Group
+	id    mvcc.GroupID
+	name  string
+	log   *group.Log
+	store *mvcc.Store
+	// laggards are those for which the log is kept, if this replica leads.
+	laggards laggards
+	// taking counts the snapshots that are coming.
+	taking atomic.Int64
+	// acknowledged is the index that the last answer to an append had.
+	acknowledged atomic.Uint64
+}
+
+// progress returns what the group knows of the other replicas; nothing if it is led elsewhere.
+func (r *replica) progress(ctx context.Context) (map[uint64]group.Progress, error) {
+	got := make(chan map[uint64]group.Progress, 1)
+	if err := r.Progress(func(all map[uint64]group.Progress) { got <- all }); err != nil {
+		return nil, err
+	}
+	select {
+	case all := <-got:
+		return all, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (be *backend) openDatabases() error {
+	logs, err := be.openLogs()
+	if err != nil {
+		return err
+	}
+	be.logs = logs
+	be.cache = engine.NewCache(be.cfg.CacheBytes)
+	defer be.cache.Unref()
+	be.state, err = engine.Open(engine.Config{
+		Dir: be.dir.StateDir(), FS: be.cfg.FS,
+		Cache: be.cache, MemTableBytes: be.cfg.MemTableBytes,
+		Logger: be.cfg.Logger, Fatal: be.fail, Stalls: &be.metrics.stateStalls, Clock: be.cfg.Clock,
+		Flushed: func() {
+			select {
+			case be.flushed <- struct{}{}:
+			default:
+			}
+		},
+	})
+	return err
+}
+
+// founders returns the first voters and their rows, of a cluster that is made.
+func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
+	var ids []uint64
+	rows := map[uint64][]byte{}
+	for _, v := range be.id.Voters {
+		ids = append(ids, v.ID)
+		rows[v.ID] = Info{ID: v.ID, Name: v.Name, PeerURLs: v.PeerURLs}.row()
+	}
+	return ids, rows, nil
+}
+
+// flushState makes the state durable, so that the next start has little to
+// replay. It returns what the member has failed of, if it has or does.
+func (be *backend) flushState() error {
+	switch err := be.err(); {
+	case errors.Is(err, ErrRemoved):
+		return nil // nobody will start from it
+	case be.state == nil || err != nil:
+		return err
+	}
+	flushed, err := be.state.AsyncFlush()
+	if err != nil {
+		return fmt.Errorf("member: flush: %w", err)
+	}
+	select {
+	case <-flushed:
+		return nil
+	case <-be.failed:
+	}
+	return be.err()
+}
+
+// stores are the groups' states, core's first.
+func (be *backend) stores() []*mvcc.Store {
+	stores := make([]*mvcc.Store, len(be.replicas))
+	for i, r := range be.replicas {
+		stores[i] = r.store
+	}
+	return stores
+}
+
+// compactedFor is the greatest revision below which rows may be missing in any group.
+func (be *backend) compactedFor() int64 {
+	compacted := be.space.Compacted()
+	for _, s := range be.stores() {
+		compacted = max(compacted, s.Compacted())
+	}
+	return compacted
+}
+
+// noBulkDeleteAfter says whether no group has had a bulk delete after a revision.
+func (be *backend) noBulkDeleteAfter(rev int64) bool {
+	return !slices.ContainsFunc(be.stores(), func(s *mvcc.Store) bool { return s.LastBulk() > rev })
+}
+
+// Bytes returns what all versions of keys take here that no compaction has freed,
+// before compression.
+func (m *Member) Bytes() (n int64) { return m.backend.bytes() }
+
+func (be *backend) bytes() (n int64) {
+	for _, r := range be.replicas {
+		n += r.store.Bytes()
+	}
+	return n
+}
+
+// leads reports whether this member leads a group.
+func (be *backend) leads(r *replica) bool { return r.Status().Leader == be.id.MemberID }
+
+// hasAllReplicas says whether this member has a replica of every group.
+func (be *backend) hasAllReplicas() bool {
+	return !slices.ContainsFunc(be.replicas, func(r *replica) bool { return !r.Replicas().Has(be.id.MemberID) })
+}
+
+// isRestoring says whether a snapshot is coming, or being put into the state.
+func (be *backend) isRestoring() bool {
+	for _, r := range be.replicas {
+		if r.taking.Load() > 0 || r.Restoring() > 0 {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,79 @@
+package member
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// clocks knows the offsets of the other members' clocks. Clocks differ, and may be set at any time. So each
+// member counts monotonically from its start, and tells the others its time when they connect. A time that
+// one member has recorded is only compared with that member's clock.
+type clocks struct {
+	*env
+	network *network
+
+	mu sync.Mutex // guards ahead; no lock is taken after it
+	// ahead is how far each member's time is ahead of this member's.
+	ahead map[uint64]time.Duration
+}
+
+// TimeOf returns the time that a member has now, this one too, and false if that is not
+// known: they have not met since this one began.
+func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.timeOf(id) }
+
+func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
+	if id == ck.id.MemberID {
+		return ck.now(), true
+	}
+	ck.mu.Lock()
+	ahead, ok := ck.ahead[id]
+	ck.mu.Unlock()
+	return ck.now().Add(ahead), ok
+}
+
+// learn asks a member that has connected for its time.
+func (ck *clocks) learn(ctx context.Context, id uint64) error {
+	ahead, err := ck.ask(ctx, id)
+	if err != nil {
+		return err
+	}
+	ck.mu.Lock()
+	defer ck.mu.Unlock()
+	if ck.ahead == nil {
+		ck.ahead = map[uint64]time.Duration{}
+	}
+	ck.ahead[id] = ahead
+	return nil
+}
+
+// ask returns by how much another member's time is ahead of this one's. Members of the
+// first version do not know the question, and go by their clocks.
+func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
+	defer cancel()
+	asked := ck.now()
+	reply, err := ck.network.peers.Call(ctx, id, methodTime, nil)
+	var unknown *peer.RemoteError
+	if errors.As(err, &unknown) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	if len(reply) != 8 {
+		return 0, errors.New("member: bad answer to what time it is")
+	}
+	// It was answered somewhere between.
+	between := asked.Add(ck.now().Sub(asked) / 2)
+	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
+}
+
+// serve answers ask; any member does.
+func (ck *clocks) serve() []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(ck.now().UnixNano()))
+}

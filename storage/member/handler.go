@@ -1,0 +1,144 @@
+package member
+
+import (
+	"context"
+	"errors"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
+)
+
+// handler is the member as the other members see it.
+type handler struct{ m *Member }
+
+// Raft implements peer.Handler.
+func (h handler) Raft(from uint64, g uint16, payload []byte) {
+	h.m.network.heardFrom(from)
+	if g == progressGroup {
+		h.m.takeProgressWanted(payload)
+		return
+	}
+	i := int(g) - int(mvcc.CoreGroup)
+	if i < 0 || i >= len(h.m.backend.replicas) {
+		return
+	}
+	msg := &raftpb.Message{}
+	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != h.m.id.MemberID {
+		return
+	}
+	h.m.backend.replicas[i].Step(msg)
+}
+
+// Notice implements peer.Handler.
+func (h handler) Notice(_ uint64, payload []byte) {
+	p, err := revline.DecodePromise(payload, len(h.m.backend.replicas))
+	if err != nil {
+		return
+	}
+	h.m.promises.newest.Store(&p)
+	h.m.backend.line.Promised(p)
+	// The first one says how far this member has to get before it can serve.
+	h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
+	h.m.readiness.update()
+}
+
+// Call implements peer.Handler.
+func (h handler) Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error) {
+	m := h.m
+	if method == methodJoin {
+		return m.serveJoin(ctx, payload)
+	}
+	if from == 0 {
+		return nil, toRemote(errors.New("member: asked by nobody who is a member"))
+	}
+	var reply []byte
+	var err error
+	switch {
+	case method == methodHash:
+		reply, err = m.comparer.serveHash(ctx, payload)
+	case method == methodReach:
+		reply = m.handover.serveReach()
+	case method == methodCaughtUp:
+		reply, err = m.reconfig.serveCaughtUp(ctx, payload)
+	case method == methodFormats:
+		reply, err = m.formats.serve(payload)
+	case method == methodTime:
+		reply = m.clocks.serve()
+	case method == methodTokenKeys:
+		reply = m.tokenKeys.serve()
+	case method == methodReport:
+		reply = m.serveReport(ctx)
+	case method == methodLeaving:
+		err = m.handover.serveLeaving(ctx, from)
+	case !m.seq.isLocal.Load():
+		err = group.ErrNotSequencer
+	default:
+		reply, err = m.serveAsSequencer(ctx, method, payload)
+	}
+	if err != nil {
+		return nil, toRemote(err)
+	}
+	return reply, nil
+}
+
+// serveAsSequencer answers what another member, or this one, asks of the sequencer.
+func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+	switch method {
+	case methodDo, methodDoChecked:
+		return m.writes.serveWrite(ctx, method, payload)
+	case methodWorked:
+		return m.backend.serveWorked(), nil
+	case methodPoint:
+		return m.seq.servePoint(ctx, payload)
+	case methodRenew:
+		return m.leaseKeeper.serveRenew(ctx, payload)
+	case methodTimeToLive:
+		return m.leaseKeeper.serveTimeToLive(ctx, payload)
+	case methodMembers:
+		return m.reconfig.serveChange(ctx, payload)
+	case methodRecords:
+		return m.records.serveVersion(ctx, payload)
+	case methodMembersNow:
+		return m.reconfig.serveMembersNow(ctx)
+	}
+	return nil, errors.New("member: unknown method: asked by a newer version?")
+}
+
+// Snapshot implements peer.Handler.
+func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
+	return h.m.transport.receiveSnapshot(ctx, from, header, next)
+}
+
+// Admit implements peer.Handler.
+func (h handler) Admit(from uint64) error {
+	if h.m.membership.isRefused(from) {
+		return toRemote(ErrRemoved)
+	}
+	return nil
+}
+
+// Connected implements peer.Handler.
+func (h handler) Connected(id uint64) {
+	h.m.network.noteConnected(id)
+	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.clocks.learn) })
+	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.tokenKeys.learn) })
+	h.m.promises.send()
+	h.m.seq.changed.notify()
+}
+
+// Lost implements peer.Handler.
+func (h handler) Lost(id uint64) {
+	h.m.network.noteLost(id)
+	h.m.leads.lost(id)
+}
+
+// Refused implements peer.Handler. The transport logs the reason.
+func (h handler) Refused(_ uint64, err error) {
+	if errors.Is(fromRemote(err), ErrRemoved) {
+		h.m.fail(ErrRemoved)
+	}
+}

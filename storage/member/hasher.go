@@ -1,0 +1,194 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// hasher computes checksums of this member's keys.
+type hasher struct {
+	*env
+	backend     *backend
+	readiness   *readiness
+	compactions *compactions
+	scrubber    *scrubber
+
+	shared sharedHashes
+}
+
+// HashResult is a checksum of the store; see mvcc.Store.HashKV.
+type HashResult struct {
+	Hash uint32
+	// Revision is the store's, HashRevision the one that was hashed up to.
+	Revision, HashRevision, CompactRevision int64
+}
+
+// HashKV returns a checksum of the history up to rev, 0 for the head. It is of
+// what this member has, as in etcd. At the revision of the last compaction it is what it was
+// before that, with the compacted revision from before, unless the member has started since.
+func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
+	began := m.cfg.Clock.Now()
+	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
+	m.metrics.hashRev.Observe(m.cfg.Clock.Since(began).Seconds())
+	return res, err
+}
+
+// hashNow is HashKV of what is kept now, also where that of before a compaction is known: so
+// that members can be compared of which one has just started.
+func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
+	return hs.hashAt(ctx, rev, hs.hashCopy)
+}
+
+// hashCopy is Space.HashKV, and leaves the block cache to others.
+func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
+	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
+		// Nothing above it can be missing in stores, which are older.
+		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.compactedFor())
+		return err
+	})
+	return hash, compacted, err
+}
+
+// rememberedHash is hashCopy, but for the last compaction.
+func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
+	for {
+		last := hs.compactions.lastEffective()
+		if rev == last {
+			// By then it is remembered, or can't be.
+			if err := hs.scrubber.wait(ctx, rev); err != nil {
+				return 0, 0, err
+			}
+			if t := hs.scrubber.tail.Load(); t != nil && t.To == rev {
+				err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
+					hash, err = t.HashKV(ctx, stores, hs.backend.compactedFor)
+					return err
+				})
+				return hash, t.From, err
+			}
+		}
+		hash, compacted, err = hs.hashCopy(ctx, rev)
+		if compacted != rev || last == rev || err != nil {
+			return hash, compacted, err
+		}
+		// A compaction at rev has come in between.
+	}
+}
+
+func (hs *hasher) hashAt(
+	ctx context.Context, rev int64, hashOf func(context.Context, int64) (uint32, int64, error),
+) (HashResult, error) {
+	if err := hs.readiness.wait(ctx); err != nil {
+		return HashResult{}, err
+	}
+	present := hs.backend.line.Present()
+	switch {
+	case rev > present:
+		return HashResult{}, mvcc.ErrFutureRevision
+	case rev <= 0:
+		rev = present
+	}
+	// The wait is bounded; reading all keys takes as long as it takes.
+	wait, cancel := hs.bounded(ctx)
+	defer cancel()
+	if err := hs.backend.line.WaitClosed(wait, rev); err != nil {
+		return HashResult{}, hs.cause(wait)
+	}
+	if !hs.hold() {
+		return HashResult{}, group.ErrStopped
+	}
+	defer hs.release()
+	hash, compacted, err := hashOf(hs.untilStop(ctx), rev)
+	if err != nil {
+		return HashResult{}, err
+	}
+	if compacted == 0 {
+		compacted = -1 // as etcd shows it before the first compaction
+	}
+	return HashResult{Hash: hash, Revision: hs.backend.line.Present(), HashRevision: rev, CompactRevision: compacted}, nil
+}
+
+// Hash returns a checksum of all that is kept, and the store's revision.
+func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
+	began := m.cfg.Clock.Now()
+	res, err := m.hasher.hashNow(ctx, 0)
+	m.metrics.hash.Observe(m.cfg.Clock.Since(began).Seconds())
+	return res.Hash, res.Revision, err
+}
+
+// hashLive returns the checksum of the keys that are live at rev. If rev is compacted, the result has only
+// the compacted revision.
+func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
+	return hs.hashAt(ctx, rev, func(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
+		err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
+			hash, compacted, err = mvcc.HashKV(ctx, stores, rev, max(rev, hs.backend.compactedFor()))
+			return err
+		})
+		if compacted := hs.backend.compactedFor(); errors.Is(err, mvcc.ErrCompacted) && compacted > rev {
+			return 0, compacted, nil
+		}
+		return hash, compacted, err
+	})
+}
+
+// sharedHashes lets concurrent callers share one walk over the keys. After a power cut all members
+// ask each other for the same checksum at the same time.
+type sharedHashes struct {
+	mu      sync.Mutex // guards running, and the callers of each
+	running map[hashSpan]*sharedHash
+}
+
+// hashSpan is the history that a checksum covers.
+type hashSpan struct{ compacted, revision int64 }
+
+type sharedHash struct {
+	*task
+	result  HashResult
+	callers int
+	cancel  context.CancelFunc
+}
+
+// do returns the result of hash, or of a running one for the same span. The context of hash ends when
+// all callers have left.
+func (s *sharedHashes) do(ctx context.Context, span hashSpan, hash func(context.Context) (HashResult, error)) (HashResult, error) {
+	s.mu.Lock()
+	h := s.running[span]
+	if h == nil {
+		shared, cancel := context.WithCancel(context.WithoutCancel(ctx))
+		h = &sharedHash{cancel: cancel}
+		h.task = startTask(func() (err error) {
+			h.result, err = hash(shared)
+			return err
+		})
+		if s.running == nil {
+			s.running = map[hashSpan]*sharedHash{}
+		}
+		s.running[span] = h
+	}
+	h.callers++
+	s.mu.Unlock()
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if h.callers--; h.callers == 0 {
+			h.cancel()
+			delete(s.running, span)
+		}
+	}()
+	select {
+	case <-h.done:
+		return h.result, h.err
+	case <-ctx.Done():
+		return HashResult{}, ctx.Err()
+	}
+}
+
+// hashShared is hashNow for comparisons of members.
+func (hs *hasher) hashShared(ctx context.Context, rev int64) (HashResult, error) {
+	return hs.shared.do(ctx, hashSpan{hs.backend.space.Compacted(), rev}, func(ctx context.Context) (HashResult, error) {
+		return hs.hashNow(ctx, rev)
+	})
+}

@@ -1,0 +1,52 @@
+package member
+
+import (
+	"context"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// heldReader is the state as clients read it, who may do so at any time: reads hold the
+// databases, and end when the member stops.
+type heldReader struct {
+	evaluate.Reader
+	env *env
+}
+
+// Get implements evaluate.Reader.
+func (h heldReader) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
+	if !h.env.hold() {
+		return nil, group.ErrStopped
+	}
+	defer h.env.release()
+	return h.Reader.Get(key, rev)
+}
+
+// Scan implements evaluate.Reader.
+func (h heldReader) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error) {
+	if !h.env.hold() {
+		return nil, group.ErrStopped
+	}
+	cursor, err := h.Reader.Scan(h.env.untilStop(ctx), span, rev)
+	if err != nil {
+		h.env.release()
+		return nil, err
+	}
+	return &heldCursor{cursor, h.env}, nil
+}
+
+// heldCursor holds the databases until it is closed.
+type heldCursor struct {
+	mvcc.Cursor
+	env *env
+}
+
+// Close implements mvcc.Cursor.
+func (c *heldCursor) Close() error {
+	defer c.env.release()
+	return c.Cursor.Close()
+}

@@ -1,0 +1,228 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// joinAnswer tells a member that joins who the cluster is.
+type joinAnswer struct {
+	ClusterID uint64 `json:"cluster_id"`
+	Routes    string `json:"routes"`
+	Members   []Info `json:"members"`
+	// Formats is the level that is written in the cluster; 0 is for the first.
+	Formats group.Formats `json:"formats,omitempty"`
+	Origin  origin        `json:"origin,omitzero"`
+}
+
+// joinQuestion says which members a joinAnswer is to have. The level of formats that the
+// one who asks reads stands behind it, as a uvarint; if it does not, that is the first. Part of
+// the protocol between members.
+type joinQuestion byte
+
+const (
+	// knownMembers are those that the asked member knows of.
+	knownMembers joinQuestion = iota
+	// currentMembers are those that the sequencer knows of: a member that lags may not have
+	// heard of the one that asks.
+	currentMembers
+)
+
+func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
+	answer := joinAnswer{ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.backend.origin}
+	theirs := group.FirstFormats
+	if len(payload) > 1 {
+		level, _ := binary.Uvarint(payload[1:])
+		theirs = group.Formats(level)
+	}
+	if len(payload) > 0 && joinQuestion(payload[0]) == currentMembers {
+		// Without a quorum there is no sequencer, and the one that asks may be what the
+		// quorum waits for, as the second member does.
+		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
+		defer cancel()
+		if members, err := m.MembersNow(ctx); err == nil {
+			answer.Members = members
+		}
+		if err := m.formats.checkJoiner(ctx, theirs); err != nil {
+			return nil, toRemote(err)
+		}
+	}
+	answer.Formats = m.Formats()
+	return json.Marshal(answer)
+}
+
+// joinTimeout bounds one round of questions to the members of a cluster.
+const joinTimeout = 5 * time.Second
+
+// join asks the members of a cluster who this member, which they must have added,
+// is in it.
+func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinAnswer, error) {
+	others := othersOf(initial, self)
+	if len(others) == 0 {
+		return Identity{}, joinAnswer{}, errors.New("--initial-cluster-state=existing, but --initial-cluster names no other member to ask")
+	}
+	answer, err := askFirst(ctx, cfg, others, currentMembers, self.PeerURLs)
+	if err != nil {
+		return Identity{}, joinAnswer{}, fmt.Errorf("could not ask the cluster that is to be joined: %w", err)
+	}
+	// As etcd: every member of the cluster must be named, and nobody else.
+	named := map[string]string{}
+	for _, m := range initial.Members {
+		for _, u := range m.PeerURLs {
+			named[u] = m.Name
+		}
+	}
+	var me *Info
+	for i, m := range answer.Members {
+		for _, u := range m.PeerURLs {
+			if _, ok := named[u]; !ok {
+				return Identity{}, joinAnswer{}, fmt.Errorf("member %s (%s) of the cluster has the peer URL %s, which --initial-cluster does not name: give it all members as the cluster has them",
+					FormatID(m.ID), m.Name, u)
+			}
+			if slices.Contains(self.PeerURLs, u) {
+				me = &answer.Members[i]
+			}
+		}
+	}
+	if me == nil {
+		return Identity{}, joinAnswer{}, fmt.Errorf("the cluster has no member with the peer URLs %v: add it first (etcdctl member add %s --peer-urls=...)", self.PeerURLs, cfg.Name)
+	}
+	if hasServed(*me) {
+		return Identity{}, joinAnswer{}, errBootstrapped(*me)
+	}
+	if err := sameRoutes(cfg, answer); err != nil {
+		return Identity{}, joinAnswer{}, err
+	}
+	if len(named) != countURLs(answer.Members) {
+		return Identity{}, joinAnswer{}, errors.New("--initial-cluster names a member that the cluster does not have: give it all members as the cluster has them")
+	}
+	return Identity{
+		Name: cfg.Name, ClusterID: answer.ClusterID, MemberID: me.ID, Routes: answer.Routes, Joined: true,
+	}, answer, nil
+}
+
+// has says whether a member has one of these peer URLs.
+func (a joinAnswer) has(urls []string) bool {
+	return slices.ContainsFunc(a.Members, func(m Info) bool {
+		return slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
+	})
+}
+
+// othersThan returns the peer URLs of all members but one.
+func (a joinAnswer) othersThan(id uint64) (urls []string) {
+	for _, m := range a.Members {
+		if m.ID != id {
+			urls = append(urls, m.PeerURLs...)
+		}
+	}
+	return urls
+}
+
+func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
+	for _, m := range initial.Members {
+		if m.ID != self.ID {
+			urls = append(urls, m.PeerURLs...)
+		}
+	}
+	return urls
+}
+
+// meet connects a member that has joined to the others for as long as it has
+// nothing of core's state, and so does not know who they are.
+func (ms *membership) meet(ctx context.Context) {
+	if len(ms.list()) > 0 {
+		return
+	}
+	urls, err := ms.backend.dir.peers()
+	if err != nil {
+		ms.cfg.Logger.Warn("can't read where the other members are, --initial-cluster has to say it", "error", err)
+	}
+	if initial, err := ParseInitialCluster(ms.cfg.InitialCluster, ms.cfg.ClusterToken); err == nil {
+		if self, err := initial.Member(cmp.Or(ms.cfg.InitialName, ms.cfg.Name)); err == nil {
+			urls = append(urls, othersOf(initial, self)...)
+		}
+	}
+	slices.Sort(urls)
+	urls = slices.Compact(urls)
+	for len(ms.list()) == 0 {
+		changed := ms.changed.wait()
+		answer, err := askFirst(ctx, ms.cfg, urls, knownMembers, nil)
+		if err != nil {
+			ms.cfg.Logger.Warn("could not ask the cluster that is to be joined, will try again", "error", err)
+		}
+		for _, i := range answer.Members {
+			if i.ID != ms.id.MemberID {
+				ms.network.peers.SetPeer(i.ID, i.PeerURLs)
+			}
+		}
+		timer := ms.cfg.Clock.NewTimer(time.Second)
+		select {
+		case <-changed:
+		case <-timer.C():
+		case <-ctx.Done():
+		}
+		timer.Stop()
+		if ctx.Err() != nil {
+			return
+		}
+	}
+}
+
+func countURLs(members []Info) int {
+	n := 0
+	for _, m := range members {
+		n += len(m.PeerURLs)
+	}
+	return n
+}
+
+// askFirst asks the members at all the URLs at once, for one that is silent must not
+// hide what another knows, and returns the first answer; or the first that has a member with
+// one of the peer URLs wanted, if any has: who has just started may not have heard of it.
+func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion, wanted []string) (joinAnswer, error) {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	question := binary.AppendUvarint([]byte{byte(which)}, uint64(cfg.Formats))
+	answers := make(chan joinAnswer, len(urls))
+	failures := make(chan error, len(urls))
+	for _, url := range urls {
+		go func() {
+			reply, err := peer.Ask(ctx, []string{url}, cfg.origin(), methodJoin, question)
+			var answer joinAnswer
+			if err == nil {
+				err = json.Unmarshal(reply, &answer)
+			}
+			if err != nil {
+				failures <- err
+				return
+			}
+			answers <- answer
+		}()
+	}
+	var errs []error
+	var other *joinAnswer
+	for range urls {
+		select {
+		case answer := <-answers:
+			if len(wanted) == 0 || answer.has(wanted) {
+				return answer, nil
+			}
+			other = &answer
+		case err := <-failures:
+			errs = append(errs, err)
+		}
+	}
+	if other != nil {
+		return *other, nil
+	}
+	return joinAnswer{}, errors.Join(errs...)
+}

@@ -1,0 +1,236 @@
+package member
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// leadKeeper keeps the groups' leads where they belong. Only the goroutine of loop uses the fields below its
+// dependencies.
+type leadKeeper struct {
+	*env
+	backend  *backend
+	network  *network
+	seq      *sequencerLink
+	promises *promises
+	health   *health
+	pauses   *pauses
+	handover *handover
+
+	// since counts, for each group, the ticks since the last attempt to move its lead.
+	since []int
+	// leader has each group's last known leader, until that is lost.
+	leader []uint64
+	// elected is the tick at which core's leader last changed.
+	elected uint64
+	// ledCore reports whether this member led core at the last check.
+	ledCore bool
+	// waiting counts the ticks for which this member has led core without being the sequencer.
+	waiting int
+	// isSlow reports whether the log write in progress was logged as slow.
+	isSlow bool
+}
+
+// loop keeps the groups' leads where they belong: with core's leader or,
+// if they are spread, at their homes. It also repeats promises that may have been
+// lost, and gives leads away when the disk has stalled.
+func (g *leadKeeper) loop(ctx context.Context) {
+	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
+	defer ticker.Stop()
+	g.since, g.leader = make([]int, len(g.backend.replicas)), make([]uint64, len(g.backend.replicas))
+	for {
+		news := g.seq.changed.wait()
+		select {
+		case <-ctx.Done():
+			return
+		case <-news:
+			g.look()
+		case <-ticker.C():
+			g.network.ticks.Add(1)
+			for i := range g.since {
+				g.since[i]++
+			}
+			g.look()
+			g.promises.send()
+			g.pauses.tick()
+			g.health.tick()
+			g.checkDisk()
+			g.checkSequencer()
+		}
+	}
+}
+
+func (g *leadKeeper) look() {
+	leads := g.backend.core.Status().Leader == g.id.MemberID
+	if leads && !g.ledCore {
+		// A new leader of core does not wait for anything.
+		for i := range g.since {
+			g.since[i] = g.cfg.ElectionTicks
+		}
+	}
+	g.ledCore = leads
+	for i, r := range g.backend.replicas[1:] {
+		g.lookAt(i+1, r, leads)
+	}
+	g.abandonDeposed()
+}
+
+// lookAt does what is to be done about one group's lead.
+func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
+	s := r.Status()
+	isLost := func(id uint64) bool { return g.network.isAway(id) || !r.Replicas().Has(id) }
+	leaderless := s.Leader == 0 || isLost(s.Leader)
+	if !leaderless {
+		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
+	} else if last := g.leader[i]; last != 0 && isLost(last) {
+		// A transfer that this leader was asked for will not come.
+		g.leader[i], g.since[i] = 0, g.cfg.ElectionTicks
+	}
+	if g.since[i] < g.cfg.ElectionTicks/2 {
+		return
+	}
+	switch {
+	case s.Leader == g.id.MemberID && g.cfg.SpreadLeaders:
+		if home := g.home(r); home != g.id.MemberID && !g.network.isAway(home) && !g.network.isLeaving(home) {
+			g.since[i] = 0
+			r.GiveLead(home)
+		}
+	case !leadsCore || s.Leader == g.id.MemberID:
+	case leaderless:
+		// If this member's log is behind it can't win, and the others need time for an
+		// election of their own: up to twice the ticks.
+		g.since[i] = -2 * g.cfg.ElectionTicks
+		if !g.promises.lagsIn(i) {
+			r.TakeLead(true)
+		}
+	case !g.cfg.SpreadLeaders:
+		g.since[i] = 0
+		r.TakeLead(false)
+	}
+}
+
+// home returns the member that should lead a group when leads are spread.
+func (g *leadKeeper) home(r *replica) uint64 {
+	voters := g.backend.core.Replicas().Voters
+	if len(voters) == 0 || r.id == mvcc.CoreGroup {
+		return g.id.MemberID
+	}
+	core := max(slices.Index(voters, g.backend.core.Status().Leader), 0)
+	return voters[(core+int(r.id-mvcc.CoreGroup))%len(voters)]
+}
+
+// slowWrite is how long a write to the log may take before it is reported.
+const slowWrite = 5 * time.Second
+
+// reportSlow reports a write to the log that takes long, once, while it does. A database reports its own.
+func (g *leadKeeper) reportSlow(took time.Duration) {
+	_, isFiles := g.backend.logs.(logFiles)
+	if slow := isFiles && took >= slowWrite; slow != g.isSlow {
+		g.isSlow = slow
+		if slow {
+			g.metrics.logStalls.SlowDisk()
+			g.cfg.Logger.Warn("disk is slow", "path", g.backend.dir.path(logFilesName), "operation", "write", "took", took)
+		}
+	}
+}
+
+// checkDisk gives all leads away when the log has not been written for an
+// election timeout: raft's ticks do not wait for the disk, so that nobody else
+// would notice.
+func (g *leadKeeper) checkDisk() {
+	stalled := g.backend.writer.Stalled()
+	g.reportSlow(stalled)
+	if stalled < g.cfg.electionTimeout() {
+		return
+	}
+	if to := g.handover.successorNow(); to != 0 {
+		for _, r := range g.backend.replicas {
+			if r.Status().Leader == g.id.MemberID {
+				g.cfg.Logger.Warn("the disk of the log has stalled, giving the lead away", "group", r.name, "to", FormatID(to))
+				r.GiveLead(to)
+			}
+		}
+	}
+}
+
+// checkSequencer gives core's lead away if this member leads it and can't begin to
+// be the sequencer, or can't do so in all groups: it lags far behind in another one, has no
+// replica of it yet, or none any more, because the sequencer before was about to
+// remove this member.
+func (g *leadKeeper) checkSequencer() {
+	if g.backend.core.Status().Leader != g.id.MemberID || g.seq.isLocal.Load() && g.backend.hasAllReplicas() {
+		g.waiting = 0
+		return
+	}
+	if g.waiting++; g.waiting < 3*g.cfg.ElectionTicks {
+		return
+	}
+	g.waiting = 0
+	if to := g.handover.successorNow(); to != 0 {
+		g.cfg.Logger.Warn("this member leads core and can not be the sequencer of all groups, giving the lead away", "to", FormatID(to))
+		g.backend.core.GiveLead(to)
+	}
+}
+
+// lost is told that another member's process is gone. If it led, the others need
+// not wait out the election timeout: they stand for core one after another.
+func (g *leadKeeper) lost(id uint64) {
+	led := g.backend.core.Status().Leader == id
+	for _, rep := range g.backend.replicas {
+		rep.Lost(id, false)
+	}
+	r := g.backend.core.Replicas()
+	if !led || !slices.Contains(r.Voters, g.id.MemberID) {
+		return
+	}
+	rank := 0
+	for _, v := range r.Voters {
+		if v < g.id.MemberID && v != id && g.network.isConnected(v) {
+			rank++
+		}
+	}
+	g.run(func(ctx context.Context) { g.campaign(ctx, id, rank) })
+}
+
+// campaign has this member stand for core, in the place of a member that is gone,
+// until somebody leads it.
+func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
+	// The others need a moment to find out for themselves; and who comes later in
+	// the row gives those before it time to win.
+	wait := g.cfg.TickInterval / 10
+	wait += time.Duration(rank) * g.cfg.TickInterval
+	for range g.cfg.ElectionTicks / 2 {
+		timer := g.cfg.Clock.NewTimer(wait)
+		select {
+		case <-timer.C():
+		case <-ctx.Done():
+			timer.Stop()
+			return
+		}
+		if l := g.backend.core.Status().Leader; l != 0 && l != gone {
+			return
+		}
+		g.backend.core.Lost(gone, true)
+		wait = g.cfg.TickInterval
+	}
+}
+
+// abandonDeposed ends the calls that wait for a silent former sequencer, once core has another
+// leader. Questions are then asked again, and writes that were sent fail. A former sequencer that was
+// heard until the election answers by itself, and knows which writes had no effect. Its later silence
+// means nothing, because followers send each other no raft messages.
+func (g *leadKeeper) abandonDeposed() {
+	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
+	if leader != g.leader[0] {
+		g.leader[0], g.elected = leader, now
+	}
+	for _, id := range g.backend.core.Replicas().Voters {
+		wasOverdue := g.network.silentTicks(id)-int(now-g.elected) > g.cfg.ElectionTicks/2
+		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
+			g.network.peers.Abandon(id, isForSequencer)
+		}
+	}
+}

@@ -1,0 +1,117 @@
+package member
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+)
+
+// Info describes a member of the cluster. Its JSON is what core keeps of it, part
+// of the file format, and should not be changed.
+type Info struct {
+	ID         uint64   `json:"id"`
+	Name       string   `json:"name"`
+	PeerURLs   []string `json:"peer_urls"`
+	ClientURLs []string `json:"client_urls"`
+	IsLearner  bool     `json:"-"`
+}
+
+func (i Info) row() []byte {
+	b, err := json.Marshal(i)
+	if err != nil {
+		panic(err) // strings and a number
+	}
+	return b
+}
+
+// membership has the cluster's members as core has applied them here.
+type membership struct {
+	*env
+	backend *backend
+	network *network
+
+	// changed is notified when the members, or a group's replicas, have changed.
+	changed notifier
+	// loading is held while the members are read from core's state. mu may be taken after it.
+	loading sync.Mutex
+
+	mu sync.Mutex // guards the fields below; no lock is taken after it
+	// members is sorted by ID.
+	members []Info
+	// removed has the former members, and refused those of them that no group here needs any more.
+	removed, refused map[uint64]bool
+}
+
+// Members returns the cluster's members, as far as this one knows. A change of the
+// members is none of the revision line: no read of that says whether one is here.
+func (m *Member) Members() []Info { return m.membership.list() }
+
+func (ms *membership) list() []Info {
+	r := ms.backend.core.Replicas()
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	members := slices.Clone(ms.members)
+	for i := range members {
+		members[i].IsLearner = slices.Contains(r.Learners, members[i].ID)
+	}
+	return members
+}
+
+func find(members []Info, id uint64) (Info, bool) {
+	i := slices.IndexFunc(members, func(i Info) bool { return i.ID == id })
+	if i < 0 {
+		return Info{}, false
+	}
+	return members[i], true
+}
+
+// MembersNow returns the cluster's members with every change that was acknowledged
+// before the call.
+func (m *Member) MembersNow(ctx context.Context) ([]Info, error) {
+	reply, err := m.seq.ask(ctx, methodMembersNow, nil)
+	if err != nil {
+		return nil, err
+	}
+	return decodeMembers(reply)
+}
+
+type membersAnswer struct {
+	Members  []Info `json:"members"`
+	Learners []bool `json:"learners"`
+}
+
+func decodeMembers(reply []byte) ([]Info, error) {
+	var answer membersAnswer
+	if err := json.Unmarshal(reply, &answer); err != nil {
+		return nil, fmt.Errorf("member: bad answer of the leader: %w", err)
+	}
+	for i, learner := range answer.Learners {
+		answer.Members[i].IsLearner = learner
+	}
+	return answer.Members, nil
+}
+
+func (ms *membership) encode() ([]byte, error) {
+	answer := membersAnswer{Members: ms.list()}
+	for _, i := range answer.Members {
+		answer.Learners = append(answer.Learners, i.IsLearner)
+	}
+	return json.Marshal(answer)
+}
+
+func voters(members []Info) []Info {
+	return slices.DeleteFunc(slices.Clone(members), func(i Info) bool { return i.IsLearner })
+}
+
+// started counts the members that have told their client URLs.
+func started(members []Info) int {
+	n := 0
+	for _, i := range members {
+		if len(i.ClientURLs) > 0 {
+			n++
+		}
+	}
+	return n
+}

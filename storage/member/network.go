@@ -1,0 +1,165 @@
+package member
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// network has the transport to the other members, and tracks which of them are reachable.
+type network struct {
+	*env
+	backend *backend
+
+	// peers is nil if the member has no peer listeners.
+	peers *peer.Transport
+	// ticks counts the ticks of leadKeeper.loop. heard has, for each other member, the tick of its last raft
+	// message.
+	ticks atomic.Uint64
+	heard sync.Map
+	// leaving has the IDs of the members that have announced their stop, until they connect again.
+	leaving sync.Map
+
+	mu sync.Mutex // guards since; no lock is taken after it
+	// since has the time at which each connected member has connected.
+	since map[uint64]time.Time
+}
+
+func (nw *network) serve(ctx context.Context) {
+	if err := nw.peers.Serve(); err != nil && ctx.Err() == nil {
+		nw.fail(fmt.Errorf("member: serve other members: %w", err))
+	}
+}
+
+// callMember asks another member.
+// REQUIRES: m.peers.
+func (nw *network) callMember(ctx context.Context, id uint64, method byte, payload []byte) ([]byte, error) {
+	reply, err := nw.peers.Call(ctx, id, method, payload)
+	if err != nil && (ctx.Err() != nil || nw.stopCtx.Err() != nil) {
+		return nil, nw.cause(ctx)
+	}
+	if err != nil {
+		return nil, fromRemote(err)
+	}
+	return reply, nil
+}
+
+// untilAnswered asks a member that has connected something, until it answers or is gone.
+func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
+	for nw.isConnected(id) && ask(ctx, id) != nil {
+		timer := nw.cfg.Clock.NewTimer(nw.cfg.electionTimeout())
+		select {
+		case <-timer.C():
+		case <-ctx.Done():
+		}
+		timer.Stop()
+		if ctx.Err() != nil {
+			return
+		}
+	}
+}
+
+// noteConnected records a new connection. It replaces an earlier one, whose loss may have gone unnoticed.
+func (nw *network) noteConnected(id uint64) {
+	nw.mu.Lock()
+	nw.since[id] = nw.cfg.Clock.Now()
+	nw.mu.Unlock()
+	nw.leaving.Delete(id)
+}
+
+// noteLost records the end of a connection.
+func (nw *network) noteLost(id uint64) {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	delete(nw.since, id)
+}
+
+// IsConnected says whether this member is connected to another.
+func (m *Member) IsConnected(id uint64) bool { return m.network.isConnected(id) }
+
+func (nw *network) isConnected(id uint64) bool {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	_, ok := nw.since[id]
+	return ok || id == nw.id.MemberID
+}
+
+// isAway reports whether a member has ended or is silent.
+func (nw *network) isAway(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
+
+// heardFrom notes that a member has sent something.
+func (nw *network) heardFrom(id uint64) { nw.heard.Store(id, nw.ticks.Load()) }
+
+// isSilent says that a member has sent nothing for about an election timeout: it
+// is cut off, or stands still, though its connection does not say so yet.
+func (nw *network) isSilent(id uint64) bool {
+	return nw.silentTicks(id) > max(nw.cfg.ElectionTicks-2, 0)
+}
+
+// silentTicks returns the ticks since a member's last raft message, 0 if it has never sent one.
+func (nw *network) silentTicks(id uint64) int {
+	at, ok := nw.heard.Load(id)
+	if !ok {
+		return 0
+	}
+	return int(nw.ticks.Load() - at.(uint64))
+}
+
+// isGone says whether a member has been silent for so long that no log is kept for it.
+func (nw *network) isGone(id uint64) bool {
+	at, ok := nw.heard.Load(id)
+	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardPatience*nw.cfg.ElectionTicks)
+}
+
+// isLeaving reports whether a member has said that it stops.
+func (nw *network) isLeaving(id uint64) bool {
+	_, ok := nw.leaving.Load(id)
+	return ok
+}
+
+// connectedSince returns when a member was connected to, the zero time if it is not.
+func (nw *network) connectedSince(id uint64) time.Time {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	return nw.since[id]
+}
+
+func (nw *network) connectedMembers() (ids []uint64) {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	for id := range nw.since {
+		ids = append(ids, id)
+	}
+	return ids
+}
+
+// countHealthy returns how many of the members are this one or have been connected
+// for so long.
+func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
+	now := nw.cfg.Clock.Now()
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	n := 0
+	for _, i := range members {
+		since, ok := nw.since[i.ID]
+		if i.ID == nw.id.MemberID || ok && now.Sub(since) >= atLeast && !nw.isSilent(i.ID) {
+			n++
+		}
+	}
+	return n
+}
+
+// canElect says whether enough voters are connected to elect a leader.
+func (nw *network) canElect() bool {
+	n, all := 0, nw.backend.core.Replicas().Voters
+	for _, id := range all {
+		if nw.isConnected(id) {
+			n++
+		}
+	}
+	return n > len(all)/2
+}

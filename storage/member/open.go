@@ -1,0 +1,276 @@
+package member
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/keyspace"
+	"github.com/pebbledash/pebbledash/storage/lease"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
+	"github.com/pebbledash/pebbledash/storage/revline"
+	"github.com/pebbledash/pebbledash/storage/route"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
+)
+
+// Open opens the member's data, or makes it, and starts its groups. It serves
+// from when Ready is closed. A member that joins asks the others first, and a long log
+// takes time to read; ctx ends that.
+func Open(ctx context.Context, cfg Config) (*Member, error) {
+	m := newMember(cfg)
+	m.tokenKeys.renew(m.now())
+	opened := startTask(func() error { return m.open(ctx) })
+	select {
+	case <-opened.done:
+	case <-m.failed:
+		m.waitForTask(opened, failedLimit)
+	case <-ctx.Done():
+		m.waitForTask(opened, failedLimit)
+	}
+	if opened.finished() && opened.err == nil {
+		return m, nil
+	}
+	return nil, m.giveUp(ctx, opened)
+}
+
+func (m *Member) open(ctx context.Context) error {
+	var err error
+	if m.backend.dir, m.id, err = bind(ctx, m.cfg); err != nil {
+		return err
+	}
+	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
+		return err
+	}
+	if err := m.backend.openDatabases(); err != nil {
+		return err
+	}
+	// Snapshots that were under way when the member stopped come anew.
+	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
+		return err
+	}
+	if err := m.backend.removeCheckpoints(); err != nil {
+		return err
+	}
+	if err := m.openReplicas(); err != nil {
+		return err
+	}
+	if err := m.history.open(); err != nil {
+		return err
+	}
+	if err := m.backend.forceNewCluster(); err != nil {
+		return err
+	}
+	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
+	if err := m.leases.load(m.backend.core.store); err != nil {
+		return err
+	}
+	if err := m.lookAtMirror(); err != nil {
+		return err
+	}
+	if err := m.formats.load(); err != nil {
+		return err
+	}
+	if err := m.openLine(); err != nil {
+		return err
+	}
+	if err := m.openPeers(); err != nil {
+		return err
+	}
+	m.backend.writer = group.NewLogWriter(m.backend.logs, m.cfg.Clock, m.metrics.fsync)
+	if err := m.startGroups(); err != nil {
+		return err
+	}
+	m.register(m.cfg.Registerer)
+	m.startWorkers()
+	return nil
+}
+
+// openReplicas opens every group's state and log, and makes them if they are new.
+func (m *Member) openReplicas() error {
+	stores := map[mvcc.GroupID]*mvcc.Store{}
+	voters, rows, err := m.backend.founders()
+	if err != nil {
+		return err
+	}
+	for _, g := range m.backend.routes.Groups() {
+		r := &replica{id: g.ID, name: g.Name}
+		if r.store, err = mvcc.Open(m.backend.state, g.ID); err != nil {
+			return err
+		}
+		if r.log, err = group.OpenLog(m.backend.logs, g.ID); err != nil {
+			return err
+		}
+		if g.ID != mvcc.CoreGroup {
+			rows = nil
+		} else if err := m.backend.loadOrigin(r); err != nil {
+			return err
+		} else if err := m.backend.checkRestored(r); err != nil {
+			return err
+		}
+		switch {
+		case r.log.Bootstrapped():
+		case m.id.Joined:
+			err = r.log.BeginEmpty()
+		default:
+			err = group.Bootstrap(r.log, r.store, voters, rows, m.backend.flushState)
+		}
+		if err != nil {
+			return err
+		}
+		m.compactions.decide(r.store.DeferCompactions())
+		stores[g.ID] = r.store
+		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
+	}
+	m.backend.core = m.backend.replicas[0]
+	m.health.applying, m.health.committing = make([]stallCounter, len(m.backend.replicas)), make([]stallCounter, len(m.backend.replicas))
+	m.backend.space = keyspace.New(m.backend.routes, stores)
+	m.reads.reader = heldReader{m.backend.space, m.env}
+	if m.cfg.Through != nil {
+		m.reads.reader = m.cfg.Through(m.reads.reader)
+	}
+	return nil
+}
+
+// openLine makes the line and the sequencer over the groups' states.
+func (m *Member) openLine() error {
+	line := revline.Config{
+		Sink:     m.cfg.Events,
+		Advanced: m.advanced,
+		Tell:     m.promises.send,
+		Forgot:   m.forgot,
+	}
+	for _, r := range m.backend.replicas {
+		closed, err := r.store.Closed()
+		if err != nil {
+			return err
+		}
+		line.Groups = append(line.Groups, r.id)
+		line.Applied = append(line.Applied, r.store.Applied())
+		line.Closed = max(line.Closed, closed)
+	}
+	m.compactions.wakeScrubber()
+	m.backend.line = revline.New(line)
+	m.compactions.advance()
+	cfg := m.evaluation()
+	cfg.Next, cfg.NextAt = m.backend.line.NextMultiGroup, m.backend.line.TakeMultiGroup
+	m.seq.local = sequencer.New(sequencer.Config{
+		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
+		Begun: m.begun, Ended: m.ended, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
+	})
+	return nil
+}
+
+// evaluation is what evaluation needs to know of the member, in whichever group.
+func (m *Member) evaluation() evaluate.Config {
+	return evaluate.Config{
+		Leases: m.leases, MinTTL: m.minTTL(), Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
+		Mirroring: m.mirroring.Load, Limits: m.formats.limits, Panicked: m.panicked,
+		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
+	}
+}
+
+func (m *Member) startGroups() error {
+	var groups []*group.Group
+	for i, r := range m.backend.replicas {
+		cfg := group.Config{
+			ID: r.id, Replica: m.id.MemberID, Log: r.log, Writer: m.backend.writer, Store: r.store,
+			Line: m.backend.line, Evaluation: m.evaluation(),
+			Observer: observer{m, i}, Transport: m.transport,
+			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
+			Logger: m.cfg.Logger.With("group", r.name), Fatal: m.fail, ApplySeconds: m.metrics,
+			Traced: m.cfg.Traced, Formats: m.Formats,
+		}
+		if r.id == mvcc.CoreGroup {
+			cfg.Behind = m.promises.isBehind
+		} else {
+			cfg.Core = m.backend.core
+		}
+		var err error
+		if r.Group, err = group.Open(cfg); err != nil {
+			return err
+		}
+		groups = append(groups, r.Group)
+	}
+	if err := m.membership.load(); err != nil {
+		return err
+	}
+	m.seq.local.Start(groups)
+	for _, r := range m.backend.replicas {
+		r.Start()
+	}
+	return nil
+}
+
+func (m *Member) startWorkers() {
+	// The groups run, so they must be stopped, also if the member has failed meanwhile:
+	// not by run.
+	m.workers.Go(func() {
+		<-m.stopCtx.Done()
+		m.seq.local.End()
+		for _, r := range m.backend.replicas {
+			r.Stop()
+		}
+		m.seq.local.End() // one that has begun meanwhile
+		m.writes.failAnswers()
+	})
+	if m.network.peers != nil {
+		m.run(m.network.serve)
+		if m.id.Joined {
+			m.run(m.membership.meet)
+		}
+	}
+	m.run(m.publish)
+	m.run(m.scrubber.loop)
+	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, m.cfg.MemTableBytes, m.Bytes) })
+	if m.history.store != nil {
+		m.run(m.history.store.Run)
+	}
+	m.run(m.tombstones.loop)
+	m.run(m.truncator.loop)
+	m.run(m.leaseKeeper.expire)
+	m.run(m.leads.loop)
+	m.run(m.reconfig.followCore)
+	m.run(m.formats.raise)
+	m.run(m.tokenKeys.loop)
+}
+
+// advanced is told that the closed revision has grown.
+func (m *Member) advanced() {
+	m.compactions.advance()
+	m.readiness.update()
+	m.writes.releaseAnswers()
+}
+
+// forgot is told that events came faster than the groups have closed them.
+func (m *Member) forgot() {
+	if skipped, ok := m.forgotten.Allow(m.cfg.Clock.Now()); ok {
+		m.cfg.Logger.Warn("too many events wait for a group that is behind: watches will read them from the store",
+			"suppressed", skipped)
+	}
+}
+
+func (m *Member) minTTL() int64 { return lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks) }
+
+func (m *Member) panicked(op evaluate.Op, cause any, stack []byte) {
+	m.cfg.Logger.Error("evaluation of a request panicked, the request had no effect",
+		"request", fmt.Sprintf("%T", op), "cause", cause, "stack", string(stack))
+}
+
+// openPeers makes the transport to the other members. A member without
+// listeners, as in tests of one, has none.
+func (m *Member) openPeers() error {
+	if len(m.cfg.PeerListeners) == 0 {
+		return nil
+	}
+	m.network.peers = peer.New(peer.Config{
+		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.returned,
+		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.origin(),
+		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
+		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
+		// A follower waits for its leader for up to two election timeouts.
+		MaxSilence: 2 * m.cfg.electionTimeout(),
+	})
+	return nil
+}

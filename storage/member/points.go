@@ -1,0 +1,145 @@
+package member
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
+)
+
+// pointQueue asks the sequencer where to read: those who come while a question is
+// under way share the next.
+type pointQueue struct {
+	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	waiting []*pointWait
+	asking  bool
+}
+
+type pointWait struct {
+	groups mvcc.GroupSet
+	done   chan pointAnswer
+}
+
+type pointAnswer struct {
+	point revline.Point
+	err   error
+}
+
+// point returns where a linearizable read of the groups has to read.
+func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
+	if rp.seq.isLocal.Load() {
+		return rp.seq.localPoint(ctx, groups)
+	}
+	if rp.network.peers == nil {
+		return revline.Point{}, group.ErrNotSequencer
+	}
+	w := &pointWait{groups, make(chan pointAnswer, 1)}
+	p := &rp.points
+	p.mu.Lock()
+	p.waiting = append(p.waiting, w)
+	if !p.asking {
+		p.asking = true
+		go rp.askPoints()
+	}
+	p.mu.Unlock()
+	select {
+	case a := <-w.done:
+		return a.point, a.err
+	case <-ctx.Done():
+		return revline.Point{}, ctx.Err()
+	}
+}
+
+// askPoints asks until nobody waits.
+func (rp *readPath) askPoints() {
+	p := &rp.points
+	for {
+		p.mu.Lock()
+		waiting := p.waiting
+		p.waiting = nil
+		p.asking = len(waiting) > 0
+		p.mu.Unlock()
+		if len(waiting) == 0 {
+			return
+		}
+		var groups mvcc.GroupSet
+		for _, w := range waiting {
+			groups |= w.groups
+		}
+		all, err := rp.remotePoint(groups)
+		for _, w := range waiting {
+			w.done <- pointAnswer{all, err}
+		}
+	}
+}
+
+// remotePoint asks the sequencer. The question is the set of groups, with core at bit 0; part of
+// the protocol between members.
+func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
+	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)))
+	if err != nil {
+		return revline.Point{}, asQuestion(err)
+	}
+	return decodePoint(reply, len(rp.backend.replicas))
+}
+
+var errBadPoint = errors.New("member: bad answer of the leader to where to read")
+
+func decodePoint(data []byte, groups int) (revline.Point, error) {
+	p := revline.Point{Indexes: make([]uint64, groups)}
+	rev, n := binary.Uvarint(data)
+	data = data[max(n, 0):]
+	compacted, n := binary.Uvarint(data)
+	for i := range p.Indexes {
+		if n <= 0 {
+			return p, errBadPoint
+		}
+		data = data[n:]
+		p.Indexes[i], n = binary.Uvarint(data)
+	}
+	if n <= 0 || len(data) != n || rev == 0 {
+		return p, errBadPoint
+	}
+	p.Revision, p.Compacted = int64(rev), int64(compacted)
+	return p, nil
+}
+
+func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte, error) {
+	groups, n := binary.Uvarint(payload)
+	if n <= 0 || groups>>len(sl.backend.replicas) != 0 {
+		return nil, errBadPoint
+	}
+	p, err := sl.localPoint(ctx, mvcc.GroupSet(groups)<<mvcc.CoreGroup)
+	if err != nil {
+		return nil, err
+	}
+	reply := binary.AppendUvarint(nil, uint64(p.Revision))
+	reply = binary.AppendUvarint(reply, uint64(p.Compacted))
+	for _, index := range p.Indexes {
+		reply = binary.AppendUvarint(reply, index)
+	}
+	return reply, nil
+}
+
+// localPoint is point at the sequencer.
+func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
+	done := make(chan pointAnswer, 1)
+	// As of now, as the revision is: both are at least what was acknowledged.
+	compacted := sl.backend.space.Compacted()
+	sl.local.ReadPoint(groups, func(p revline.Point, err error) {
+		p.Compacted = compacted
+		done <- pointAnswer{p, err}
+	})
+	select {
+	case a := <-done:
+		return a.point, a.err
+	case <-ctx.Done():
+		return revline.Point{}, ctx.Err()
+	case <-sl.stopCtx.Done():
+		return revline.Point{}, group.ErrStopped
+	}
+}

@@ -1,0 +1,237 @@
+package member
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// snapshotChunk is about how many bytes of rows are sent at once.
+const snapshotChunk = 512 << 10
+
+// SendSnapshot implements group.Transport. Raft asks for the next one when it is told that
+// this one has failed.
+func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
+	if rt.network.peers == nil {
+		return
+	}
+	r := rt.backend.replicas[g-mvcc.CoreGroup]
+	l := r.laggards.begin(msg) // here, for the log may be truncated at any time
+	rt.run(func(ctx context.Context) {
+		began := rt.cfg.Clock.Now()
+		err := rt.streamSnapshot(ctx, r, msg, l)
+		if ctx.Err() != nil {
+			return
+		}
+		failures, news := r.laggards.end(l, err)
+		log := rt.cfg.Logger.With("group", r.name, "to", FormatID(msg.GetTo()), "failures", failures)
+		switch {
+		case err == nil && news:
+			log.Info("a snapshot was taken at last")
+		case errors.Is(err, errLedByAnother):
+			return
+		case err != nil:
+			if news {
+				log.Warn("could not send a snapshot, trying again with growing pauses", "error", err)
+			}
+			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
+		}
+		// Raft takes the outcome for that of the last snapshot that it has asked for. In another term it
+		// knows nothing of this one.
+		if r.Status().Term == l.term && r.laggards.isLast(l) {
+			r.SnapshotSent(l.to, err == nil)
+		}
+	})
+}
+
+// streamSnapshot sends the rows of p as they are now.
+func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *raftpb.Message, l *laggard) error {
+	export, err := r.store.Export(snapshotChunk)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = export.Close() }()
+	conf := &raftpb.ConfState{}
+	if err := proto.Unmarshal(export.ConfState(), conf); err != nil {
+		return err
+	}
+	applied := export.Applied()
+	// What is sent may be newer than what raft has asked for.
+	msg.Snapshot = &raftpb.Snapshot{Data: r.roomFor(), Metadata: &raftpb.SnapshotMetadata{
+		ConfState: conf, Index: &applied.Index, Term: &applied.Term,
+	}}
+	payload, err := proto.Marshal(msg)
+	if err != nil {
+		return err
+	}
+	header := append(binary.BigEndian.AppendUint16(nil, uint16(r.id)), payload...)
+	if l.failures == 0 { // written before l was shared
+		rt.cfg.Logger.Info("sending a snapshot", "group", r.name, "to", FormatID(msg.GetTo()), "index", applied.Index)
+	}
+	return rt.network.peers.SendSnapshot(ctx, msg.GetTo(), header, func() ([]byte, error) {
+		if err := rt.checkStillUseful(r, l); err != nil {
+			return nil, err
+		}
+		return export.Next()
+	})
+}
+
+// pauseAfter returns how long to wait after so many failures in a row.
+func pauseAfter(failures int) time.Duration {
+	pause := minPause
+	for ; failures > 1 && pause < maxPause; failures-- {
+		pause *= 2
+	}
+	return min(pause, maxPause)
+}
+
+// holdBack waits before a replica is sent the next snapshot, unless its member is connected
+// anew: what was wrong may have been mended.
+func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d time.Duration) {
+	before := rt.network.connectedSince(l.to)
+	timer := rt.cfg.Clock.NewTimer(d)
+	defer timer.Stop()
+	for {
+		news := rt.seq.changed.wait()
+		if since := rt.network.connectedSince(l.to); !since.IsZero() && !since.Equal(before) || r.Status().Term != l.term {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C():
+			return
+		case <-news:
+		}
+	}
+}
+
+// checkStillUseful returns an error if a snapshot that is on its way leads nowhere any more.
+func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
+	switch {
+	case r.Status().Term != l.term:
+		return errLedByAnother
+	case !r.laggards.isKept(l):
+		return errHeldTooMuch
+	}
+	return nil
+}
+
+// roomFor returns what a snapshot's message says of the room that it takes, in its data, of
+// which raft makes no use. It is less than what will be needed, rather than more.
+func (r *replica) roomFor() []byte {
+	onDisk, err := r.store.DiskUsage()
+	if err != nil {
+		return nil // and the other side sees how far it gets
+	}
+	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
+}
+
+// checkRoom refuses a snapshot that surely does not fit, so that it is not sent in vain again
+// and again.
+func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
+	size := s.GetData()
+	s.Data = nil
+	if len(size) != 8 {
+		return nil
+	}
+	left, _, known, err := engine.SpaceLeft(rt.cfg.FS, rt.cfg.Dir)
+	if err == nil && known && left < binary.BigEndian.Uint64(size) {
+		return errNoRoom
+	}
+	return nil
+}
+
+// receiveSnapshot receives a snapshot, or a raft message that is too long to be sent with others.
+func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
+	if len(header) < 2 {
+		return errors.New("member: bad snapshot")
+	}
+	i := int(binary.BigEndian.Uint16(header)) - int(mvcc.CoreGroup)
+	msg := &raftpb.Message{}
+	if err := proto.Unmarshal(header[2:], msg); err != nil || i < 0 || i >= len(rt.backend.replicas) || msg.GetTo() != rt.id.MemberID {
+		return errors.New("member: bad snapshot")
+	}
+	switch msg.GetType() {
+	case raftpb.MsgSnap:
+	case raftpb.MsgApp, raftpb.MsgProp:
+		rt.network.heardFrom(from)
+		return rt.receiveLong(i, next)
+	default:
+		return errors.New("member: bad snapshot")
+	}
+	r := rt.backend.replicas[i]
+	if err := rt.checkRoom(msg.GetSnapshot()); err != nil {
+		return err
+	}
+	r.taking.Add(1)
+	defer r.taking.Add(-1)
+	rt.cfg.Logger.Info("taking a snapshot", "group", r.name, "from", FormatID(from),
+		"index", msg.GetSnapshot().GetMetadata().GetIndex())
+	in, err := rt.receiveRows(r, next)
+	if err != nil {
+		return err
+	}
+	if meta := msg.GetSnapshot().GetMetadata(); in.Applied().Index != meta.GetIndex() || in.Applied().Term != meta.GetTerm() {
+		in.Drop()
+		return errors.New("member: the rows of a snapshot are not those that its message names")
+	}
+	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
+	// The answer has the leader go on behind the snapshot. If raft here did not know of it by
+	// then it would refuse what comes, and be sent another.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(rt.stopCtx, cancel)()
+	_, _ = r.progress(ctx)
+	return nil
+}
+
+// receivedRows are a group's rows that have come from another member, in files beside
+// the state.
+type receivedRows struct {
+	*mvcc.Ingest
+	store *mvcc.Store
+}
+
+// receiveRows takes what another member sends of a group.
+func (rt *raftTransport) receiveRows(r *replica, next func() ([]byte, error)) (receivedRows, error) {
+	in, err := mvcc.NewIngest(rt.backend.state, rt.cfg.FS, rt.backend.dir.StateDir(), r.id)
+	if err != nil {
+		return receivedRows{}, err
+	}
+	for {
+		chunk, err := next()
+		if err == io.EOF { //nolint:errorlint // next's own.
+			break
+		}
+		if err == nil {
+			err = in.Add(chunk)
+		}
+		if err != nil {
+			in.Drop()
+			return receivedRows{}, err
+		}
+	}
+	if err := in.Finish(); err != nil {
+		in.Drop()
+		return receivedRows{}, err
+	}
+	return receivedRows{in, r.store}, nil
+}
+
+// Commit implements group.Rows.
+func (r receivedRows) Commit() error {
+	return r.Ingest.Commit(context.Background(), r.store)
+}
+
+// Floor implements group.Rows.
+func (r receivedRows) Floor() int64 { return r.Scrubbed() }

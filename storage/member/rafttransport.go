@@ -1,0 +1,53 @@
+package member
+
+import (
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// raftTransport carries the groups' raft messages and snapshots. It implements group.Transport.
+type raftTransport struct {
+	*env
+	backend *backend
+	network *network
+	seq     *sequencerLink
+
+	longMessages longMessages
+}
+
+// Send implements group.Transport.
+func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
+	if rt.network.peers == nil {
+		return
+	}
+	for _, msg := range messages {
+		payload, err := proto.Marshal(msg)
+		if err != nil {
+			panic(err)
+		}
+		if len(payload) > rt.cfg.MaxMessageBytes {
+			rt.sendLong(g, msg, payload)
+			continue
+		}
+		rt.network.peers.Send(msg.GetTo(), uint16(g), payload, rt.canWait(rt.backend.replicas[g-mvcc.CoreGroup], msg))
+	}
+}
+
+// canWait says whether a message may wait a little for others that go to the same member.
+func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
+	switch msg.GetType() { //nolint:exhaustive // The others may not wait.
+	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
+		return len(msg.GetContext()) == 0 // One that confirms an epoch is waited for.
+	case raftpb.MsgApp:
+		// It says what is committed. From the sequencer soon follows what the next entry or promise
+		// says, without which nothing more could be shown. From others it is what the sequencer
+		// waits for to answer requests.
+		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
+	case raftpb.MsgAppResp:
+		// The answer to such a message says nothing new.
+		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
+	}
+	return false
+}

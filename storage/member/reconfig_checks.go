@@ -1,0 +1,99 @@
+package member
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+)
+
+// checkChange refuses what etcd refuses, and fills in what the change leaves as
+// it is.
+func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
+	members := rc.membership.list()
+	have, found := find(members, change.Info.ID)
+	removed := rc.membership.isRemoved(change.Info.ID)
+	for _, other := range members {
+		for _, u := range change.Info.PeerURLs {
+			if other.ID != change.Info.ID && slices.Contains(other.PeerURLs, u) {
+				return ErrPeerURLExists
+			}
+		}
+	}
+	adds := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
+	if adds {
+		if found || removed {
+			return ErrMemberExists
+		}
+		return rc.checkAdd(members, change.Kind == group.AddLearner)
+	}
+	if !found {
+		return ErrMemberNotFound
+	}
+	switch {
+	case change.Kind == group.RemoveReplica:
+		return rc.checkRemove(members, have)
+	case change.Promote:
+		change.Info = have
+		if !have.IsLearner {
+			return ErrNotLearner
+		}
+		return rc.checkPromote(ctx, have)
+	case change.Publish:
+		have.Name, have.ClientURLs = change.Info.Name, change.Info.ClientURLs
+	default:
+		have.PeerURLs = change.Info.PeerURLs
+	}
+	change.Info = have
+	return nil
+}
+
+// healthInterval is etcd's: how long a member must have been connected to count
+// as healthy.
+const healthInterval = 5 * time.Second
+
+func (rc *reconfig) checkAdd(members []Info, learner bool) error {
+	if learner && len(members)-len(voters(members)) >= rc.cfg.MaxLearners {
+		return ErrTooManyLearners
+	}
+	if rc.cfg.LaxReconfig {
+		return nil
+	}
+	v := voters(members)
+	if !learner {
+		// As in etcd: a cluster of one whose second member never started must be
+		// able to get on.
+		n, after := started(v), len(v)+1
+		if (n != 1 || after != 2) && n < after/2+1 {
+			return ErrNotEnoughStarted
+		}
+	}
+	// As in etcd: who comes may never start, also if it is a learner. Nobody can help a
+	// member that is alone but another.
+	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
+		return ErrUnhealthy
+	}
+	return nil
+}
+
+func (rc *reconfig) checkRemove(members []Info, gone Info) error {
+	v := voters(members)
+	if !gone.IsLearner && len(v) == 1 {
+		return ErrNotEnoughStarted // raft has no configuration without a voter
+	}
+	if gone.IsLearner || rc.cfg.LaxReconfig {
+		return nil
+	}
+	rest := slices.DeleteFunc(slices.Clone(v), func(i Info) bool { return i.ID == gone.ID })
+	if n, after := started(rest), len(rest); after == 0 || n < after/2+1 {
+		return ErrNotEnoughStarted
+	}
+	if gone.ID != rc.id.MemberID && rc.network.isAway(gone.ID) {
+		return nil // it is no part of the quorum that there is
+	}
+	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
+		return ErrUnhealthy
+	}
+	return nil
+}

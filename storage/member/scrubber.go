@@ -1,0 +1,168 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// scrubRows is how many rows a scrub deletes in one step.
+const scrubRows = 1000
+
+// scrubber deletes, in the background, the versions that compactions free.
+type scrubber struct {
+	*env
+	backend     *backend
+	compactions *compactions
+	history     *keyHistory
+
+	// tail preserves the hash at the last compaction. It is nil if there was none since the start.
+	tail atomic.Pointer[mvcc.HashTail]
+	// waiters receives channels, each of which is closed after the next scrub.
+	waiters chan chan struct{}
+}
+
+func milliseconds(d time.Duration) float64 { return float64(d / time.Millisecond) }
+
+func (s *scrubber) loop(ctx context.Context) {
+	for {
+		var waiter chan struct{}
+		select {
+		case <-ctx.Done():
+			return
+		case waiter = <-s.waiters:
+		case <-s.compactions.scrubDue:
+		}
+		err := s.scrub(ctx)
+		if waiter != nil {
+			close(waiter)
+		}
+		if err != nil {
+			s.fail(err)
+			return
+		}
+	}
+}
+
+// scrub deletes all that there is to delete now.
+func (s *scrubber) scrub(ctx context.Context) error {
+	if !s.pending() {
+		return nil
+	}
+	// The hash and the history read every freed version once.
+	defer s.backend.cache.Hold()()
+	for s.pending() && ctx.Err() == nil {
+		to := s.compactions.lastEffective()
+		// It goes by the tombstones.
+		if err := s.backend.finishDeletes(ctx, to); err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
+			return err
+		}
+		switch err := s.remember(ctx, to); {
+		case errors.Is(err, mvcc.ErrCompacted):
+			continue // the next compaction is effective: its hash it is
+		case err != nil:
+			return err
+		}
+		if err := s.scrubTo(ctx, to); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *scrubber) pending() bool {
+	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
+}
+
+// remember notes what the hash at a compaction needs of what is to be deleted for it. If it
+// can't be noted the hash is another one from now on; nothing else is.
+func (s *scrubber) remember(ctx context.Context, rev int64) error {
+	if t := s.tail.Load(); t != nil && t.To >= rev {
+		return nil
+	}
+	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), rev)
+	if err != nil && ctx.Err() == nil {
+		return fmt.Errorf("member: compaction: %w", err)
+	}
+	if tail != nil && err == nil {
+		s.tail.Store(tail)
+	}
+	return nil
+}
+
+// scrubTo deletes what compactions up to rev have freed.
+func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
+	began, worked := s.cfg.Clock.Now(), false
+	s.cfg.Logger.Debug("deleting what compactions have freed", "up_to_revision", rev)
+	defer s.cfg.Logger.Debug("deleted what compactions have freed", "up_to_revision", rev)
+	for _, r := range s.backend.replicas {
+		step := s.cfg.Clock.Now()
+		// Between steps everybody else goes first.
+		err := r.store.ScrubTo(rev, scrubRows, func() bool {
+			worked = true
+			s.metrics.pause.Observe(milliseconds(s.cfg.Clock.Since(step)))
+			s.history.makeRoom(ctx)
+			runtime.Gosched()
+			step = s.cfg.Clock.Now()
+			return ctx.Err() == nil
+		})
+		if err != nil {
+			return fmt.Errorf("member: compaction of %s: %w", r.name, err)
+		}
+	}
+	if worked {
+		s.metrics.compaction.Observe(milliseconds(s.cfg.Clock.Since(began)))
+		s.metrics.compacted.Store(s.cfg.Clock.Now().Unix())
+	}
+	return s.forgetTimes()
+}
+
+// scrubbed says whether what a compaction at rev freed is deleted everywhere.
+func (s *scrubber) scrubbed(rev int64) bool {
+	for _, r := range s.backend.replicas {
+		if !r.store.HasScrubbed(rev) {
+			return false
+		}
+	}
+	return true
+}
+
+// CompactWait returns when what a compaction at rev freed is deleted here.
+func (m *Member) CompactWait(ctx context.Context, rev int64) error {
+	return m.scrubber.wait(ctx, rev)
+}
+
+func (s *scrubber) wait(ctx context.Context, rev int64) error {
+	for !s.scrubbed(rev) {
+		done := make(chan struct{})
+		select {
+		case s.waiters <- done:
+			<-done
+		case <-s.stopCtx.Done():
+			return group.ErrStopped
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// forgetTimes deletes when revisions were made that nobody can ask about any more.
+func (s *scrubber) forgetTimes() error {
+	for _, r := range s.backend.replicas {
+		if err := r.store.ForgetTimes(s.cfg.Clock.Now().Add(-s.history.longestRetention() - 2*time.Hour)); err != nil {
+			return fmt.Errorf("member: group %s: %w", r.name, err)
+		}
+	}
+	return nil
+}

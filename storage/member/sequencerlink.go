@@ -1,0 +1,132 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
+)
+
+// sequencerLink runs calls at the sequencer, which may be this member or another, and waits for one if
+// there is none.
+type sequencerLink struct {
+	*env
+	backend *backend
+	network *network
+
+	// local is this member's sequencer. isLocal reports whether it has begun its epoch.
+	local   *sequencer.Sequencer
+	isLocal atomic.Bool
+	// changed is notified when the sequencer, or a group's leader, may have changed.
+	changed notifier
+	// serve answers a call if this member is the sequencer.
+	serve func(ctx context.Context, method byte, payload []byte) ([]byte, error)
+}
+
+// retryInterval is how long to wait for news of a sequencer before it is looked
+// for again.
+const retryInterval = 20 * time.Millisecond
+
+// retry runs fn, again and again, until it fails with another error than
+// group.ErrNotSequencer: there is no sequencer, or another one than was thought.
+func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) error) error {
+	err := fn(ctx)
+	if !errors.Is(err, group.ErrNotSequencer) {
+		return err
+	}
+	ctx, cancel := sl.bounded(ctx)
+	defer cancel()
+	for {
+		news := sl.changed.wait()
+		if err := fn(ctx); !errors.Is(err, group.ErrNotSequencer) {
+			if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
+				err = sl.cause(ctx)
+			}
+			return err
+		}
+		timer := sl.cfg.Clock.NewTimer(retryInterval)
+		select {
+		case <-news:
+		case <-timer.C():
+		case <-sl.stopCtx.Done():
+			timer.Stop()
+			return group.ErrStopped
+		case <-ctx.Done():
+			timer.Stop()
+			return sl.cause(ctx)
+		}
+		timer.Stop()
+	}
+}
+
+// call runs a method at the sequencer, wherever it is. If that is lost meanwhile, the outcome
+// is not known, and the error is group.ErrLeaderChanged. See ask.
+func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
+	err = sl.retry(ctx, func(ctx context.Context) error {
+		reply, err = sl.callOnce(ctx, method, payload)
+		return err
+	})
+	return reply, err
+}
+
+// callOnce is one try of call.
+func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+	if sl.isLocal.Load() {
+		return sl.serve(ctx, method, payload)
+	}
+	return sl.callRemote(ctx, method, payload)
+}
+
+// ask is call for a request that may be repeated: it has no effect, or the same one however often it
+// is sent. If the sequencer is lost, ask sends it to the next.
+func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
+	ctx, cancel := sl.bounded(ctx)
+	defer cancel()
+	err = sl.retry(ctx, func(ctx context.Context) error {
+		reply, err = sl.callOnce(ctx, method, payload)
+		return asQuestion(err)
+	})
+	if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
+		err = sl.cause(ctx)
+	}
+	return reply, err
+}
+
+// asQuestion translates the error of a question. An unknown outcome does no harm there: the next sequencer
+// can answer.
+func asQuestion(err error) error {
+	if errors.Is(err, group.ErrLeaderChanged) {
+		return group.ErrNotSequencer
+	}
+	return err
+}
+
+// remote returns the member to send requests to, or 0 if they should wait here. They also
+// wait while the leader's heartbeats are overdue: a write that was sent to a vanished leader fails,
+// but one that was kept goes to the next leader.
+func (sl *sequencerLink) remote() uint64 {
+	leader := sl.backend.core.Status().Leader
+	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
+		return 0
+	}
+	return leader
+}
+
+// callRemote asks the sequencer, which is another member.
+func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+	leader := sl.remote()
+	if leader == 0 || sl.network.peers == nil {
+		return nil, group.ErrNotSequencer
+	}
+	ctx, cancel := sl.bounded(ctx)
+	defer cancel()
+	return sl.network.callMember(ctx, leader, method, payload)
+}
+
+// awaitChange waits until who leads may have changed, for a tick at most.
+func (sl *sequencerLink) awaitChange(ctx context.Context) error {
+	return sl.await(ctx, sl.changed.wait(), sl.cfg.TickInterval)
+}

@@ -1,0 +1,55 @@
+package member
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+func TestStallCounter(t *testing.T) {
+	var s stallCounter
+	for i, step := range []struct {
+		at, goal uint64
+		ticks    int64
+	}{
+		{5, 5, 0}, {5, 6, 1}, {5, 6, 2}, {6, 9, 0}, {6, 9, 1}, {9, 9, 0}, {9, 9, 0}, {9, 10, 1},
+	} {
+		s.look(step.at, step.goal)
+		require.Equal(t, step.ticks, s.ticks.Load(), "step %d", i)
+	}
+}
+
+// TestSlowWriteIsReportedOnce: also where many ticks see the same write.
+func TestSlowWriteIsReportedOnce(t *testing.T) {
+	var out strings.Builder
+	m := newMember(Config{Logger: slog.New(slog.NewTextHandler(&out, nil))})
+	m.backend.dir, m.backend.logs = &DataDir{fs: engine.NewMem(), dir: "data"}, logFiles{}
+	for _, took := range []time.Duration{0, slowWrite - 1, slowWrite, slowWrite + 1, time.Hour, 0, slowWrite + 2, slowWrite + 3} {
+		m.leads.reportSlow(took)
+	}
+	require.Equal(t, 2, strings.Count(out.String(), "disk is slow"), out.String())
+	require.Contains(t, out.String(), "path=data/raft")
+}
+
+func TestGroupAndClosedProblems(t *testing.T) {
+	h := newMember(Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10}).health
+	const long = 3 * time.Second
+	require.NoError(t, h.groupProblem(1, 10, 10, long))
+	require.NoError(t, h.groupProblem(1, 10, 11, long), "committed was read before applied")
+	require.NoError(t, h.groupProblem(1, 10, 9, long-1))
+	require.NoError(t, h.groupProblem(1, 5000, 0, 0))
+	require.EqualError(t, h.groupProblem(0, 10, 10, 0), "no leader is known")
+	require.EqualError(t, h.groupProblem(1, 5001, 0, 0), "5001 entries behind: applied 0 of 5001 committed")
+	require.EqualError(t, h.groupProblem(1, 10, 9, long), "nothing was applied for 3s: applied 9 of 10 committed")
+	require.NoError(t, h.proposalProblem(0, long))
+	require.NoError(t, h.proposalProblem(2, long-1))
+	require.EqualError(t, h.proposalProblem(2, long), "nothing was committed for 3s, and 2 entries are proposed")
+	require.NoError(t, h.closedProblem(7, 7, long))
+	require.NoError(t, h.closedProblem(6, 7, long-1))
+	require.EqualError(t, h.closedProblem(6, 7, long), "the closed revision has been 6 for 3s, below 7")
+}
