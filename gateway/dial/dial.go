@@ -62,7 +62,7 @@ func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn 
 		errs = append(errs, err)
 	}
 	if len(errs) == 0 {
-		return nil, errors.New("no endpoint is given; say by --endpoints where a member is")
+		return nil, errors.New("no endpoint is given; set --endpoints")
 	}
 	return nil, errors.Join(errs...)
 }
@@ -80,7 +80,7 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	case scheme != "" && scheme != "http" && scheme != "unix":
 		return nil, fmt.Errorf("endpoint %q is neither an address nor a URL of http, https, unix or unixs", endpoint)
 	case cfg.TLS != nil:
-		return nil, fmt.Errorf("endpoint %q is without TLS, and certificates are given: write https://", endpoint)
+		return nil, fmt.Errorf("endpoint %q does not use TLS, but certificates are given: use https://", endpoint)
 	}
 	target := "passthrough:///" + address
 	if strings.HasPrefix(scheme, "unix") {

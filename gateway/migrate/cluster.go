@@ -63,7 +63,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	}
 	u, err := url.Parse(e.URLs[attempt%len(e.URLs)])
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, fmt.Errorf("endpoint %q is no http:// or https:// URL", e.URLs[attempt%len(e.URLs)])
+		return nil, fmt.Errorf("endpoint %q is not an http:// or https:// URL", e.URLs[attempt%len(e.URLs)])
 	}
 	transport := insecure.NewCredentials()
 	if u.Scheme == "https" {

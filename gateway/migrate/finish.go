@@ -15,7 +15,7 @@ import (
 )
 
 // ErrStillWritten means that a client has written to the source while it was compared.
-var ErrStillWritten = errors.New("the source is still written to: stop what writes to it, and finish again")
+var ErrStillWritten = errors.New("the source is still written to: stop its writers, and finish again")
 
 // Finished is the result of Finish.
 type Finished struct {
@@ -62,7 +62,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	m, ctx, err := open(ctx, cfg, 0)
 	if err != nil {
-		return 0, fmt.Errorf("the migration was finished, at revision %d, but the source can't be asked whether it has gone on: %w", revision, err)
+		return 0, fmt.Errorf("the migration was finished, at revision %d, but the source cannot be checked for later writes: %w", revision, err)
 	}
 	defer m.close()
 	return m.lost(ctx, revision), nil

@@ -297,7 +297,7 @@ func (t *TLS) Verify(r *http.Request) error {
 	}
 	opts, ok := t.ca.VerifyOptions()
 	if !ok {
-		return errors.New("there are no authorities")
+		return errors.New("no trusted CA is loaded")
 	}
 	opts.Intermediates = x509.NewCertPool()
 	for _, c := range shown[1:] {
@@ -345,9 +345,9 @@ func (t *TLS) admit(shown []*x509.Certificate) error {
 	isFor := func(host string) bool { return own.VerifyHostname(host) == nil }
 	switch names, hosts := t.cfg.AllowedNames, t.cfg.AllowedHosts; {
 	case len(names) > 0 && !slices.Contains(names, own.Subject.CommonName):
-		return fmt.Errorf("the certificate's common name %q is not one of those that are allowed", own.Subject.CommonName)
+		return fmt.Errorf("the certificate's common name %q is not allowed", own.Subject.CommonName)
 	case len(hosts) > 0 && !slices.ContainsFunc(hosts, isFor):
-		return fmt.Errorf("the certificate of %q is for none of the hosts that are allowed", own.Subject.CommonName)
+		return fmt.Errorf("the certificate of %q names none of the allowed hosts", own.Subject.CommonName)
 	case t.revoked == nil:
 		return nil
 	}

@@ -335,9 +335,9 @@ func TestWhoMayComeIn(t *testing.T) {
 	}{
 		{"anybody", func(*TLSConfig) {}, nil, ""},
 		{"the name", func(c *TLSConfig) { c.AllowedNames = []string{"bob", "alice"} }, nil, ""},
-		{"another name", func(c *TLSConfig) { c.AllowedNames = []string{"bob"} }, nil, `"alice" is not one of those`},
+		{"another name", func(c *TLSConfig) { c.AllowedNames = []string{"bob"} }, nil, `"alice" is not allowed`},
 		{"the host", func(c *TLSConfig) { c.AllowedHosts = []string{"h", "a.example"} }, []string{"*.example"}, ""},
-		{"another host", func(c *TLSConfig) { c.AllowedHosts = []string{"h"} }, []string{"a.example"}, "for none of the hosts"},
+		{"another host", func(c *TLSConfig) { c.AllowedHosts = []string{"h"} }, []string{"a.example"}, "names none of the allowed hosts"},
 		{"from its address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "127.0.0.1"}, ""},
 		{"from a name's address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "localhost"}, ""},
 		{"from another address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1"}, "was shown by 127.0.0.1"},

@@ -89,22 +89,22 @@ func (e *connError) Error() string {
 var (
 	errPreface      = &connError{codeProtocol, "the connection does not begin with HTTP/2's preface"}
 	errNoSettings   = &connError{codeProtocol, "the first frame is not SETTINGS"}
-	errFrameSize    = &connError{codeFrameSize, "a frame has a length that it may not have"}
-	errStreamZero   = &connError{codeProtocol, "a frame of a stream names none, or one of the connection names one"}
-	errIdleStream   = &connError{codeProtocol, "a frame is of a stream that was not opened"}
+	errFrameSize    = &connError{codeFrameSize, "invalid frame length"}
+	errStreamZero   = &connError{codeProtocol, "invalid stream ID for the frame type"}
+	errIdleStream   = &connError{codeProtocol, "frame on an idle stream"}
 	errEvenStream   = &connError{codeProtocol, "the client opened a stream with an even number"}
-	errClosedStream = &connError{codeClosed, "a frame is of a stream that was closed"}
-	errPadding      = &connError{codeProtocol, "a frame is padded with more than it has"}
-	errContinuation = &connError{codeProtocol, "a header block is interrupted, or continued where none was begun"}
+	errClosedStream = &connError{codeClosed, "frame on a closed stream"}
+	errPadding      = &connError{codeProtocol, "padding exceeds the frame"}
+	errContinuation = &connError{codeProtocol, "missing or unexpected CONTINUATION frame"}
 	errPush         = &connError{codeProtocol, "a client may not push"}
-	errSetting      = &connError{codeProtocol, "a setting has a value that it may not have"}
+	errSetting      = &connError{codeProtocol, "invalid value of a setting"}
 	errDependency   = &connError{codeProtocol, "a stream depends on itself"}
-	errWindow       = &connError{codeFlowControl, "a window is larger than it may be"}
-	errWindowZero   = &connError{codeProtocol, "a window grows by nothing"}
+	errWindow       = &connError{codeFlowControl, "flow control window overflows"}
+	errWindowZero   = &connError{codeProtocol, "WINDOW_UPDATE of zero"}
 	errOverrun      = &connError{codeFlowControl, "the client sent more than the window of the connection"}
-	errHeaderBlock  = &connError{codeCompression, "a header block can not be decoded"}
+	errHeaderBlock  = &connError{codeCompression, "a header block cannot be decoded"}
 	errHeaderSize   = &connError{codeCalm, "a header block is too large"}
-	errIdleFrames   = &connError{codeCalm, "too many frames that bring nothing"}
+	errIdleFrames   = &connError{codeCalm, "too many frames without progress"}
 	errPings        = &connError{codeCalm, "too_many_pings"} // grpc-go's clients look for this text
 )
 

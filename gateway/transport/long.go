@@ -59,7 +59,7 @@ func SendLong(ctx context.Context, size int) (*Long, error) {
 func (l *Long) Send(part mem.Buffer) error {
 	if l.left -= part.Len(); l.left < 0 {
 		part.Free()
-		return status.Error(codes.Internal, "transport: the message is longer than was said")
+		return status.Error(codes.Internal, "transport: the message is longer than announced")
 	}
 	return l.call.sendPart(part)
 }
@@ -124,7 +124,7 @@ func (s *Call) endedErr() error {
 // endLongLocked ends a call with a Long.
 func (s *Call) endLongLocked(err error) {
 	if err == nil && s.long.left > 0 {
-		err = status.Error(codes.Internal, "transport: the message is shorter than was said")
+		err = status.Error(codes.Internal, "transport: the message is shorter than announced")
 	}
 	if err != nil {
 		// The queued parts are useless now.

@@ -88,8 +88,8 @@ var (
 	descMisses  = resourceDesc("misses_total", "Reads of keys of a resource that were answered from the store.")
 	descBytes   = resourceDesc("bytes", "Bytes of recent events and objects in memory.")
 	descEvents  = resourceDesc("events", "Recent events in memory.")
-	descObjects = resourceDesc("objects", "Objects in memory, as far as events have been taken in.")
-	descLag     = resourceDesc("lag_events", "Events that have not been taken into the objects yet: the next read does so.")
+	descObjects = resourceDesc("objects", "Objects in memory, as of the last applied event.")
+	descLag     = resourceDesc("lag_events", "Events not yet applied to the objects in memory. The next read applies them.")
 )
 
 // Describe implements prometheus.Collector.

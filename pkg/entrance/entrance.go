@@ -73,7 +73,7 @@ func (e *Entrance) Enter(c net.Conn) (g *Guest, ok bool) {
 	case victim != nil:
 		_ = beneath(victim.conn).Close()
 		e.dropped.Add(1)
-		e.tell(now, "the oldest that had not said what it speaks", victim.conn)
+		e.tell(now, "the oldest pending one", victim.conn)
 	case !ok:
 		e.refused.Add(1)
 		e.tell(now, "the new one", c)

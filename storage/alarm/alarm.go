@@ -120,7 +120,7 @@ func decode(b []byte) (a Alarm, err error) {
 		b = b[n:]
 	}
 	if a.Kind != NoSpace && a.Kind != Corrupt {
-		return a, fmt.Errorf("there is no kind %d of alarms", a.Kind)
+		return a, fmt.Errorf("unknown kind of alarm %d", a.Kind)
 	}
 	return a, nil
 }

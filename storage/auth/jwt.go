@@ -67,7 +67,7 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 	case "simple", "jwt", "":
 		return kind, options, nil
 	}
-	return "", nil, fmt.Errorf("%w: there are no tokens of kind %q", errOptions, kind)
+	return "", nil, fmt.Errorf("%w: unknown kind of token %q", errOptions, kind)
 }
 
 // jwts issues and verifies JSON web tokens. A token names a user and an auth revision, and is valid

@@ -83,7 +83,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	}
 	for p := id; p <= id+more; p++ {
 		if c.seen[p/64]&(1<<(p%64)) != 0 {
-			return nil, fmt.Errorf("page %d is met twice", p)
+			return nil, fmt.Errorf("page %d is referenced twice", p)
 		}
 		c.seen[p/64] |= 1 << (p % 64)
 	}
@@ -128,7 +128,7 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 	b, err := c.take(id)
 	if err == nil && depth > maxDepth {
-		err = errors.New("too deep a tree")
+		err = errors.New("the tree is too deep")
 	}
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func (c *checker) elements(name string, b []byte, depth int, buckets bool, first
 		e := b[headerLen+i*elementLen:]
 		at, keyLen, valueLen := element(kind, e)
 		if uint64(at)+uint64(keyLen)+uint64(valueLen) > uint64(len(e)) || keyLen == 0 || keyLen > maxKey {
-			return fmt.Errorf("%s: element %d reaches out of it", name, i)
+			return fmt.Errorf("%s: element %d exceeds the page", name, i)
 		}
 		key := e[at : at+keyLen]
 		if order := bytes.Compare(last, key); last != nil && (order > 0 || order == 0 && i > 0) {
@@ -165,7 +165,7 @@ func (c *checker) elements(name string, b []byte, depth int, buckets bool, first
 		case binary.LittleEndian.Uint32(e)&flagBucket != 0:
 			err = c.bucket(e[at+keyLen:at+keyLen+valueLen], depth+1, buckets)
 		case buckets:
-			err = fmt.Errorf("%s: element %d is no bucket", name, i)
+			err = fmt.Errorf("%s: element %d is not a bucket", name, i)
 		}
 		if err != nil {
 			return err

@@ -131,7 +131,7 @@ const maxBulkKey = 512
 func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: only a plan has rows in bulk, and in a bucket")
+		return errors.New("bolt: Bulk is allowed only in a bucket of a plan")
 	case maxKey > maxBulkKey:
 		return fmt.Errorf("bolt: keys of %d bytes in bulk", maxKey)
 	}
@@ -195,7 +195,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	before := len(l.data)
 	l.data = value(l.data)
 	if n := len(l.data) - before; n != size {
-		w.err = fmt.Errorf("bolt: a value of %d bytes was to have %d", n, size)
+		w.err = fmt.Errorf("bolt: a value has %d bytes instead of %d", n, size)
 	}
 }
 

@@ -70,7 +70,7 @@ func NewCollector() *Collector {
 		desc := prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "engine", name), help, []string{"database", "level"}, nil)
 		c.levels = append(c.levels, collectedLevel{desc, kind, value})
 	}
-	add(gauge, "disk_usage_bytes", "What the database takes on disk.",
+	add(gauge, "disk_usage_bytes", "Size of the database on disk.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.DiskSpaceUsage()) })
 	add(gauge, "garbage_bytes", "Part of disk_usage_bytes that only open iterators need.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Table.ObsoleteSize + m.Table.ZombieSize) })

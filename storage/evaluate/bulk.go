@@ -24,7 +24,7 @@ import (
 type Uncounted struct{ need []*counted }
 
 // Error implements error.
-func (*Uncounted) Error() string { return "evaluate: keys that are to be deleted have to be counted" }
+func (*Uncounted) Error() string { return "evaluate: the keys to delete must be counted first" }
 
 // counted is the count of a selection in one store. At is 0 until it has been counted.
 type counted struct {

@@ -163,7 +163,7 @@ const maxBatchBytes = 16 << 20
 // number. The last batch of a message passes its response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
-		return 0, fmt.Errorf("entry %d is to be applied behind entry %d", first, before)
+		return 0, fmt.Errorf("entry %d is to be applied after entry %d", first, before)
 	}
 	batch := a.g.cfg.Store.NewBatch()
 	a.entries = a.entries[:0]

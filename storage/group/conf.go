@@ -78,7 +78,7 @@ func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint6
 		guard := confGuard{g.seq.epoch, from.digest()}
 		cc := &raftpb.ConfChange{Type: confChangeTypes[change].Enum(), NodeId: &member, Context: guard.append(row)}
 		if err := g.rn.ProposeConfChange(cc); err != nil {
-			g.cfg.Logger.Debug("raft did not take a change of the configuration", "error", err)
+			g.cfg.Logger.Debug("raft dropped a configuration change", "error", err)
 		}
 	})
 }
@@ -129,7 +129,7 @@ func (r Replicas) digest() uint64 {
 // raft.
 func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryConfChange {
-		return fmt.Errorf("entry %d: a change of the configuration of a kind that is not known: written by a newer version?", e.GetIndex())
+		return fmt.Errorf("entry %d: unknown kind of configuration change: written by a newer version?", e.GetIndex())
 	}
 	cc, guard, row, err := decodeConf(e)
 	if err != nil {
@@ -140,7 +140,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		cc.NodeId = nil // tells raft to ignore the change
 	} else if _, err := changed(a.conf, cc); err != nil {
 		// Raft would panic, and again at each start.
-		a.g.cfg.Logger.Error("a change of the configuration is impossible, and has no effect", "index", e.GetIndex(), "error", err)
+		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
 	// A forced change carries no row for the member that stays.
@@ -194,7 +194,7 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 		return
 	}
 	if err := conf.Equivalent(g.rn.ApplyConfChange(cc)); err != nil {
-		panic(fmt.Sprintf("group: raft's configuration is another than the state's: %v", err))
+		panic(fmt.Sprintf("group: raft's configuration differs from the state's: %v", err))
 	}
 	g.setConf(conf)
 }

@@ -229,8 +229,8 @@ func TestAppliedInOrder(t *testing.T) {
 			Entries: []*raftpb.Entry{{Index: &index, Term: &at.Term}}, Responses: []*raftpb.Message{{}},
 		}})
 	}
-	require.ErrorContains(t, apply(at.Index+2), "is to be applied behind")
-	require.ErrorContains(t, apply(at.Index), "is to be applied behind")
+	require.ErrorContains(t, apply(at.Index+2), "is to be applied after")
+	require.ErrorContains(t, apply(at.Index), "is to be applied after")
 	require.Equal(t, at, n.store.Applied())
 	require.NoError(t, apply(at.Index+1))
 }

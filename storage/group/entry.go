@@ -126,7 +126,7 @@ func looksRandom(data []byte) bool {
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
-		err = fmt.Errorf("%d bytes can't be an entry of %d", len(data), n)
+		err = fmt.Errorf("%d bytes cannot expand to an entry of %d", len(data), n)
 	}
 	if err == nil {
 		data, err = s2.Decode(nil, data)

@@ -82,7 +82,7 @@ func TestCompress(t *testing.T) {
 	}
 	// A few bytes that say they are many.
 	_, err := decodeEntry(append([]byte{compressedFormat}, binary.AppendUvarint(nil, 1<<30)...))
-	require.ErrorContains(t, err, "5 bytes can't be an entry of 1073741824")
+	require.ErrorContains(t, err, "5 bytes cannot expand to an entry of 1073741824")
 }
 
 // TestLooksRandom: S2 is spared what it could only copy, and nothing else.

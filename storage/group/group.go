@@ -414,7 +414,7 @@ func (g *Group) step(m *raftpb.Message) {
 		return // This replica lags, and would only hand the lead back.
 	}
 	if err := g.rn.Step(m); err != nil {
-		g.cfg.Logger.Debug("raft did not take a message", "type", m.GetType().String(), "error", err)
+		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
 	}
 	if m.GetType() == raftpb.MsgVote && g.cfg.ID != mvcc.CoreGroup {
 		g.maybeStandInstead(m.GetTerm())

@@ -103,7 +103,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) float64 { return float64(s.tailBytes) })
 	gauge("restoring_snapshots", "Snapshots that are being put into the state.",
 		func(s *sample) float64 { return float64(s.counts.restoring.Load()) })
-	gauge("staged_bytes", "Bytes of the pieces that are here of a long entry, which is applied with the last of them.",
+	gauge("staged_bytes", "Bytes of the received pieces of a long entry, which is applied with its last piece.",
 		func(s *sample) float64 { return float64(s.cfg.Store.StagedBytes()) })
 	counter("evaluated_requests_total", "Requests that were evaluated here.",
 		func(s *sample) *atomic.Int64 { return &s.counts.evaluated })
@@ -113,13 +113,13 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) *atomic.Int64 { return &s.counts.lost })
 	counter("proposals_abandoned_total", "Requests whose callers have not waited for their outcome.",
 		func(s *sample) *atomic.Int64 { return &s.counts.abandoned })
-	counter("proposals_refused_total", "Entries that raft did not take, and that were proposed again.",
+	counter("proposals_refused_total", "Entries that raft dropped, and that were proposed again.",
 		func(s *sample) *atomic.Int64 { return &s.counts.refused })
 	counter("log_appended_bytes_total", "Bytes of the entries that were appended to the log.",
 		func(s *sample) *atomic.Int64 { return &s.cfg.Log.appended })
 	counter("log_truncations_total", "How often entries that the state has on disk were dropped from the log.",
 		func(s *sample) *atomic.Int64 { return &s.cfg.Log.truncations })
-	counter("leader_changes_total", "How often another member than before was seen to lead.",
+	counter("leader_changes_total", "Leader changes seen by this member.",
 		func(s *sample) *atomic.Int64 { return &s.counts.leaderChanges })
 	counter("fences_total", "Fences that were applied: beginnings of epochs.",
 		func(s *sample) *atomic.Int64 { return &s.counts.fences })

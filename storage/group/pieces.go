@@ -61,7 +61,7 @@ func (g *Group) isLong(bytes int) bool {
 
 // cut splits an entry into pieces. It proposes all but the last, which it returns.
 func (g *Group) cut(e flying) flying {
-	g.cfg.Logger.Info("a request changes so much that it is logged in pieces", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
+	g.cfg.Logger.Info("logging a large request in pieces", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
 	for ; len(rest) > g.cfg.PieceBytes; rest = rest[g.cfg.PieceBytes:] {
 		data := g.compressor.encodePiece(KindPiece, e.epoch, e.number, e.piece, rest[:g.cfg.PieceBytes])
@@ -88,7 +88,7 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	for _, p := range pieces {
 		n, err := s2.DecodedLen(p)
 		if err == nil && n/maxExpansion > len(p) {
-			err = fmt.Errorf("%d bytes can't be %d", len(p), n)
+			err = fmt.Errorf("%d bytes cannot expand to %d", len(p), n)
 		}
 		if err != nil {
 			return entry{}, fmt.Errorf("piece: %w", err)

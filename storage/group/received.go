@@ -22,8 +22,8 @@ func (g *Group) Step(m *raftpb.Message) {
 }
 
 var (
-	errNothing = errors.New("it proposes nothing")
-	errForSelf = errors.New("a replica sends it only to itself")
+	errNothing = errors.New("the proposal is empty")
+	errForSelf = errors.New("the message type is local to a replica")
 	// errLent rejects a placeholder, which an older version could send (lent.go).
 	errLent = errors.New("an entry lacks its data")
 )

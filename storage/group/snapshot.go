@@ -81,7 +81,7 @@ func (g *Group) restore(m *raftpb.Message) {
 			return
 		}
 	}
-	panic(fmt.Sprintf("group: raft restores a snapshot at %d that has not come", index))
+	panic(fmt.Sprintf("group: raft restores a snapshot at %d that was not received", index))
 }
 
 // restore replaces the state with a snapshot's rows, and then has the log restarted. A crash in

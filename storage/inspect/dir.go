@@ -25,7 +25,7 @@ import (
 const cacheBytes = 32 << 20
 
 // advice tells the operator what to do about damage.
-const advice = "don't start a member from it; in a cluster whose other members are sound remove this one and let an empty one join in its place (etcdctl member remove, member add), otherwise restore a snapshot (pebbledash snapshot restore)"
+const advice = "don't start a member from it; if the other members are healthy, remove this one and add an empty one (etcdctl member remove, member add); otherwise restore a snapshot (pebbledash snapshot restore)"
 
 // Advice returns the remedy for a damaged data directory.
 func Advice() string { return advice }
@@ -74,7 +74,7 @@ func Open(cfg Config) (*Dir, error) {
 		return err
 	})
 	if err != nil {
-		return nil, errors.Join(&Damage{"", fmt.Sprintf("a database can't be opened: %v", err)}, d.Close())
+		return nil, errors.Join(&Damage{"", fmt.Sprintf("a database cannot be opened: %v", err)}, d.Close())
 	}
 	d.history, d.historyErr = history.Look(history.Config{Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix())})
 	if errors.Is(d.historyErr, fs.ErrNotExist) {
@@ -246,9 +246,9 @@ func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly 
 		case revision == 0:
 			revision = mvcc.Latest
 		case revision < 0 || revision > head:
-			return fmt.Errorf("revision %d is not there: the state is at revision %d", revision, head)
+			return fmt.Errorf("revision %d does not exist yet: the state is at revision %d", revision, head)
 		case revision < compacted:
-			return fmt.Errorf("revision %d is gone by a compaction: the oldest that can be read is %d, the newest %d", revision, compacted, head)
+			return fmt.Errorf("revision %d has been compacted: the oldest that can be read is %d, the newest %d", revision, compacted, head)
 		}
 		cur, err := space.Scan(ctx, prefixSpan(prefix), revision)
 		if err != nil {
@@ -284,7 +284,7 @@ func prefixSpan(prefix []byte) mvcc.Span {
 // Version is valid only during the call.
 func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) error) error {
 	if d.historyErr != nil {
-		return fmt.Errorf("the history can't be read: %w", d.historyErr)
+		return fmt.Errorf("the history cannot be read: %w", d.historyErr)
 	}
 	found := map[mvcc.Revision]*mvcc.Version{}
 	add := func(v *mvcc.Version) error {

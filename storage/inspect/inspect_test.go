@@ -137,8 +137,8 @@ func TestKeys(t *testing.T) {
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, "", 7))
 	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, "/registry/p", 8))
 	nothing := func(*mvccpb.KeyValue) error { return nil }
-	require.ErrorContains(t, d.Keys(t.Context(), nil, 3, false, nothing), "revision 3 is gone by a compaction: the oldest that can be read is 4, the newest 9")
-	require.ErrorContains(t, d.Keys(t.Context(), nil, 10, false, nothing), "revision 10 is not there: the state is at revision 9")
+	require.ErrorContains(t, d.Keys(t.Context(), nil, 3, false, nothing), "revision 3 has been compacted: the oldest that can be read is 4, the newest 9")
+	require.ErrorContains(t, d.Keys(t.Context(), nil, 10, false, nothing), "revision 10 does not exist yet: the state is at revision 9")
 	require.ErrorIs(t, d.Keys(t.Context(), nil, 0, true, func(kv *mvccpb.KeyValue) error {
 		require.Empty(t, kv.Value)
 		return os.ErrClosed
@@ -225,7 +225,7 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "impossible head", want: []string{
-				`core: key "core" at revision 5 can't be version 1, created at 69`,
+				`core: key "core" at revision 5 cannot be version 1, created at 69`,
 				`core: key "core" at revision 6 is version 2, created at 5, and not version 2, created at 69, after the version at 5`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
@@ -362,7 +362,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "strange table", want: []string{`core: there is a table 'z', which is not known`},
+			name: "strange table", want: []string{`core: unknown table 'z'`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(engine.AppendPrefix([]byte{0, core, 'z', 1}), nil, engine.NoSync))
@@ -525,7 +525,7 @@ func TestRealFiles(t *testing.T) {
 		defer func() { require.NoError(t, os.WriteFile(name, content, 0o600)) }()
 		damage, _ := verify(t, look(t, nil, dir))
 		require.NotEmpty(t, damage)
-		require.Contains(t, damage[0], "the state can't be read")
+		require.Contains(t, damage[0], "the state cannot be read")
 	})
 	t.Run("truncated table", func(t *testing.T) {
 		name := tables(t, dir)[0]

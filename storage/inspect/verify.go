@@ -39,7 +39,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verifi
 		check func() error
 	}{{"the logs", d.checkLogs}, {"the state", func() error { return engine.CheckLevels(d.state) }}} {
 		if err := d.guard(part.check); err != nil {
-			report(Damage{"", fmt.Sprintf("%s can't be read: %v", part.name, err)})
+			report(Damage{"", fmt.Sprintf("%s cannot be read: %v", part.name, err)})
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()

@@ -214,7 +214,7 @@ func (le *Lessor) Reset() {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	if le.primary {
-		panic("lease: the primary's leases can't be replaced")
+		panic("lease: the primary's leases cannot be replaced")
 	}
 	le.leases = map[int64]*lease{}
 	le.settleAllLocked()

@@ -389,8 +389,8 @@ func TestRestoreRefuses(t *testing.T) {
 		want       string
 	}{
 		{"no file", filepath.Join(t.TempDir(), "none"), false, "no such file"},
-		{"a folder", t.TempDir(), false, "empty, or no file"},
-		{"empty", file(nil), false, "empty, or no file"},
+		{"a folder", t.TempDir(), false, "empty, or not a regular file"},
+		{"empty", file(nil), false, "empty, or not a regular file"},
 		{"one bit", file(flipped), false, "its hash is"},
 		{"cut short", file(whole[:len(whole)-4096]), false, "its hash is"},
 		{"no hash", file(whole[:len(whole)-sha256.Size]), false, "--skip-hash-check"},

@@ -273,5 +273,5 @@ func TestNoRoom(t *testing.T) {
 	require.Equal(t, 1, leader.log.count("could not send a snapshot, trying again with growing pauses"))
 	// The leader hears of it after the member has begun to serve.
 	l.eventually(func() bool { return leader.log.count("a snapshot was taken at last") == 1 }, "the leader says nothing")
-	require.Equal(t, 1, l.lags.log.count("a snapshot was not taken"))
+	require.Equal(t, 1, l.lags.log.count("cannot accept a snapshot"))
 }

@@ -139,7 +139,7 @@ func (in *Ingest) add(chunk []byte) error {
 			return fmt.Errorf("a last chunk of %d bytes", len(chunk))
 		}
 		if want := binary.BigEndian.Uint64(body); want != in.rows {
-			return fmt.Errorf("%d rows have come of %d", in.rows, want)
+			return fmt.Errorf("%d rows have arrived, of %d", in.rows, want)
 		}
 		in.complete = true
 		return nil
@@ -208,7 +208,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 		}
 		in.scrubbed = int64(binary.BigEndian.Uint64(value))
 	case bytes.Equal(key, in.keys.closed), bytes.Equal(key, in.keys.restored):
-		return fmt.Errorf("row %x is another member's own", key)
+		return fmt.Errorf("row %x is local to the sending member", key)
 	}
 	return nil
 }
@@ -216,7 +216,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 // mark writes the metaRestored row, at its sorted position among the received rows.
 func (in *Ingest) mark() error {
 	if in.applied.Index == 0 {
-		return errors.New("no row says how far the log was applied")
+		return errors.New("the row of the applied index is missing")
 	}
 	in.marked = true
 	row := binary.BigEndian.AppendUint64(nil, in.applied.Index)
@@ -292,7 +292,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 		return err
 	}
 	if s.db != in.db || s.group != in.group {
-		panic(fmt.Sprintf("mvcc: rows of group %d are to be those of group %d", in.group, s.group))
+		panic(fmt.Sprintf("mvcc: cannot ingest rows of group %d into group %d", in.group, s.group))
 	}
 	if in.applied.Index < s.applied.Index {
 		return fmt.Errorf("mvcc: ingest: rows of entry %d are to replace those of entry %d", in.applied.Index, s.applied.Index)
@@ -382,21 +382,21 @@ func (s *Store) Restored() (index, term uint64, err error) {
 func (g GroupID) checkKey(key []byte) error {
 	// The shortest has the group, a table and 0x00.
 	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
-		return fmt.Errorf("row %x is not of group %d", key, g)
+		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}
 	switch key[2] {
 	case tableData:
 		prefix, main, sub, err := engine.SplitVersion(key)
 		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
 			(sub == 0) != (len(key) == len(prefix)+10) {
-			return fmt.Errorf("row %x is no version of a key", key)
+			return fmt.Errorf("row %x is not a version of a key", key)
 		}
 	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
 		if key[len(key)-1] != 0 {
 			return fmt.Errorf("row %x has a version", key)
 		}
 	default:
-		return fmt.Errorf("row %x is of a table that is not known: sent by a newer version?", key)
+		return fmt.Errorf("row %x belongs to an unknown table: sent by a newer version?", key)
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func (n *Selected) add(key []byte) {
 
 // ErrUnsettled means that keys cannot be counted now, because a long entry is being applied or a
 // compaction has overtaken the count. The caller should retry.
-var ErrUnsettled = errors.New("mvcc: the state is being changed in a way that nothing can be counted")
+var ErrUnsettled = errors.New("mvcc: the keys cannot be counted while the state changes")
 
 // Select counts the keys of a selection at the newest applied revision.
 func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {

@@ -155,7 +155,7 @@ func (k *bulkKeys) close() error {
 
 // ErrBulkDiffers means that a BulkDelete found different keys than the sequencer counted, so this
 // replica differs from the sequencer's. The deletion is completed anyway.
-var ErrBulkDiffers = errors.New("mvcc: a bulk delete has found other keys than those that were counted")
+var ErrBulkDiffers = errors.New("mvcc: a bulk delete has found different keys than were counted")
 
 // WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
 // remain. Any goroutine may call it. It blocks the applying goroutine while it writes.

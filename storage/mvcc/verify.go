@@ -133,12 +133,12 @@ func (v *verifier) known() error {
 	for ok := it.First(); ok; {
 		key := it.Key()
 		if len(key) <= tablePrefixLen {
-			v.damage("row %x is of no table", key)
+			v.damage("row %x belongs to no table", key)
 			ok = it.Next()
 			continue
 		}
 		if !bytes.Contains([]byte(tables), key[tablePrefixLen-1:tablePrefixLen]) {
-			v.damage("there is a table %q, which is not known", key[tablePrefixLen-1])
+			v.damage("unknown table %q", key[tablePrefixLen-1])
 		}
 		_, next := v.group.bounds(key[tablePrefixLen-1])
 		ok = it.SeekGE(next)
@@ -177,7 +177,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 		v.damage("key %q at revision %d: %v", user, rev.Main, err)
 		this.Head = Head{}
 	} else if !this.possible() {
-		v.damage("key %q at revision %d can't be version %d, created at %d", user, rev.Main, this.Version, this.Create)
+		v.damage("key %q at revision %d cannot be version %d, created at %d", user, rev.Main, this.Version, this.Create)
 	}
 	switch {
 	case !first:

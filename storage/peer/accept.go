@@ -315,7 +315,7 @@ func (s *inbound) begin(r *record) error {
 	if !busy {
 		if s.open[c.id] != nil {
 			s.mu.Unlock()
-			return fmt.Errorf("%w: a call with the id of another", ErrProtocol)
+			return fmt.Errorf("%w: duplicate call ID", ErrProtocol)
 		}
 		s.open[c.id] = c
 		s.bytes += c.size
@@ -388,7 +388,7 @@ func (s *inbound) answer(answers []record) {
 			continue
 		}
 		// The reply does not fit in the queue, or the connection is closed.
-		_ = s.fail(r.id, failure{class: classUnknown, message: "too many bytes of replies wait"})
+		_ = s.fail(r.id, failure{class: classUnknown, message: "too many bytes of replies are queued"})
 	}
 }
 

@@ -14,7 +14,7 @@ var (
 	// ErrBusy means that too many calls or bytes are in flight. The call was not handled.
 	ErrBusy = errors.New("peer: too many calls")
 	// ErrClusterMismatch means that the other side belongs to another cluster.
-	ErrClusterMismatch = errors.New("peer: the member is of another cluster")
+	ErrClusterMismatch = errors.New("peer: the member belongs to another cluster")
 	// ErrMemberMismatch means that a different member answers at a member's URL.
 	ErrMemberMismatch = errors.New("peer: another member is at this URL")
 	// ErrVersionMismatch means that two members have no protocol version in common.

@@ -70,11 +70,11 @@ func (h hello) check(cluster, member uint64) *failure {
 	case h.newest < oldestVersion || h.oldest > version:
 		return refuse(classVersion, "%d to %d here, %d to %d there", oldestVersion, version, h.oldest, h.newest)
 	case h.cluster != cluster:
-		return refuse(classCluster, "%x, and member %s is of %x; "+wrongClusterRemedy, h.cluster, formatID(member), cluster)
+		return refuse(classCluster, "%x, but member %s belongs to %x; "+wrongClusterRemedy, h.cluster, formatID(member), cluster)
 	case h.to != member:
 		return refuse(classMember, "member %s, and not %s", formatID(member), formatID(h.to))
 	case h.from == 0 || h.from == member:
-		return refuse(classMember, "member %s cannot come from elsewhere", formatID(h.from))
+		return refuse(classMember, "invalid sender ID %s", formatID(h.from))
 	default:
 		return nil
 	}

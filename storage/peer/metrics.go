@@ -80,14 +80,14 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 		}),
 		dropped: with.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "pebbledash", Subsystem: "peer", Name: "dropped_messages_total",
-			Help: "Raft messages to a member that were dropped, by why.",
+			Help: "Raft messages to a member that were dropped, by reason.",
 		}, []string{"To", "why"}),
 	}
 	for name, value := range map[string]struct {
 		help string
 		of   func() int
 	}{
-		"connections":       {"Connections that others have made.", t.entrance.Open},
+		"connections":       {"Accepted connections that are open.", t.entrance.Open},
 		"connections_limit": {"Limit of connections.", func() int { return t.cfg.MaxConnections }},
 	} {
 		with.NewGaugeFunc(prometheus.GaugeOpts{
@@ -96,7 +96,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 	}
 	with.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "peer", Name: "closed_connections_total",
-		Help: "Connections that others have made and that were closed because there were too many.",
+		Help: "Accepted connections that were closed because there were too many.",
 	}, func() float64 { return float64(t.entrance.Refused() + t.entrance.Dropped()) })
 	if reg != nil {
 		reg.MustRegister(newFullness(t))

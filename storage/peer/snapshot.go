@@ -167,7 +167,7 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 		m.failures.WithLabelValues(id).Inc()
 		// A snapshot is retried, and may fail for the same reason for hours.
 		if before, _ := t.notTaken.Swap(h.from, err.Error()); before != err.Error() {
-			t.log.Warn("a snapshot was not taken", slog.String("peer", id), slog.Any("error", err))
+			t.log.Warn("cannot accept a snapshot", slog.String("peer", id), slog.Any("error", err))
 		}
 		return st.SendMsg(outgoing(failureOf(err).append(nil)))
 	}

@@ -72,7 +72,7 @@ func TestParseNumbers(t *testing.T) {
 		"pods#many":            `must be a number between 0 and 10`,
 		"Pods#5":               `resource "Pods"`,
 		"apps.k8s/pods x#5":    `resource "apps.k8s/pods x"`,
-		"nodes#5,minions#6":    "both nodes#5 and minions#6 are about the keys minions/",
+		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys minions/",
 		"deploy/deployments#5": `Kubernetes has no API group "deploy"`,
 	} {
 		_, err := ParseNumbers(text, 0, 10)

@@ -44,7 +44,7 @@ func ParseNumbers(text string, least, most int) (Numbers, error) {
 			return nil, err
 		}
 		if before, ok := seen[path]; ok {
-			return nil, fmt.Errorf("both %s and %s are about the keys %s/; leave one of them out", before, s, path)
+			return nil, fmt.Errorf("both %s and %s refer to the keys %s/; leave one of them out", before, s, path)
 		}
 		seen[path] = s
 		numbers = append(numbers, Number{resource, path + "/", n})

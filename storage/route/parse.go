@@ -44,7 +44,7 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 		}
 	}
 	if len(byName) > MaxGroups-1 {
-		return nil, fmt.Errorf("--resource-groups names %d groups, and beside core there can be %d; give several resources to one group", len(byName), MaxGroups-1)
+		return nil, fmt.Errorf("--resource-groups names %d groups, and the limit is %d besides core; give several resources to one group", len(byName), MaxGroups-1)
 	}
 	if len(byName) == 0 {
 		return CoreOnly(), nil
@@ -82,7 +82,7 @@ func parseEntries(value, prefix string) (map[string]entry, error) {
 		}
 		at := strings.TrimSuffix(prefix, "/") + "/" + below
 		if other, ok := owners[at]; ok && other.group != e.group {
-			return nil, fmt.Errorf("both %s#%s and %s#%s are about the keys %s/; leave one of them out",
+			return nil, fmt.Errorf("both %s#%s and %s#%s refer to the keys %s/; leave one of them out",
 				other.resource, other.group, e.resource, e.group, at)
 		}
 		owners[at] = e
@@ -106,7 +106,7 @@ func parseEntry(s string) (entry, error) {
 // ones. Only "/" ends with a slash.
 func normalizePrefix(s string) (string, error) {
 	if !isPlain(s) {
-		return "", fmt.Errorf("%q has characters that can't be used; use letters, digits and any of ._-~:@+/", s)
+		return "", fmt.Errorf("%q has characters that cannot be used; use letters, digits and any of ._-~:@+/", s)
 	}
 	return path.Join("/", s), nil
 }
@@ -124,7 +124,7 @@ func isLowerAlnum(r rune) bool { return '0' <= r && r <= '9' || 'a' <= r && r <=
 func checkLabel(s string) error {
 	odd := func(r rune) bool { return !isLowerAlnum(r) && r != '-' }
 	if s == "" || len(s) > maxLabelBytes || strings.IndexFunc(s, odd) >= 0 || s[0] == '-' || s[len(s)-1] == '-' {
-		return fmt.Errorf("%q is no name; use up to %d lower-case letters, digits and, inside, hyphens", s, maxLabelBytes)
+		return fmt.Errorf("%q is not a valid name; use up to %d lower-case letters, digits and, inside, hyphens", s, maxLabelBytes)
 	}
 	return nil
 }

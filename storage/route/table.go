@@ -87,7 +87,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 	}
 	t.text = encode(prefix, groups)
 	if len(t.text) > maxTextBytes {
-		return nil, fmt.Errorf("the routes take %d bytes when they are written down, and %d is the most", len(t.text), maxTextBytes)
+		return nil, fmt.Errorf("the routes take %d bytes as text, and the limit is %d", len(t.text), maxTextBytes)
 	}
 	return t, nil
 }

@@ -48,7 +48,7 @@ func encode(prefix string, groups []routed) string {
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {
-		return nil, fmt.Errorf("routes %q can't be read: %w", text[:min(len(text), 200)], err)
+		return nil, fmt.Errorf("routes %q cannot be read: %w", text[:min(len(text), 200)], err)
 	}
 	return t, nil
 }
@@ -58,7 +58,7 @@ func decode(text string) (*Table, error) {
 		return CoreOnly(), nil
 	}
 	if len(text) > maxTextBytes {
-		return nil, fmt.Errorf("they have %d bytes, and %d is the most", len(text), maxTextBytes)
+		return nil, fmt.Errorf("they have %d bytes, and the limit is %d", len(text), maxTextBytes)
 	}
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
@@ -66,7 +66,7 @@ func decode(text string) (*Table, error) {
 		return nil, fmt.Errorf("they do not begin with %s, %s and a group", prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
-		return nil, fmt.Errorf("%q is no prefix of keys", prefix)
+		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)
 	}
 	var groups []routed
 	last := mvcc.CoreGroup
@@ -100,12 +100,12 @@ func decodeGroup(field string) (routed, error) {
 	}
 	id, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || id > MaxGroups {
-		return routed{}, fmt.Errorf("%q is no number of a group", number)
+		return routed{}, fmt.Errorf("%q is not a group ID", number)
 	}
 	names := strings.Split(list, ",")
 	for i, n := range names {
 		if !strings.HasPrefix(n, "/") || !isPlain(n) || i > 0 && names[i-1] >= n {
-			return routed{}, fmt.Errorf("%q is no key, or not in its place", n)
+			return routed{}, fmt.Errorf("%q is not a valid key, or is out of order", n)
 		}
 	}
 	return routed{Group{mvcc.GroupID(id), name}, names}, nil

@@ -55,7 +55,7 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 			return float64(n)
 		})
 	counter("begun_total", "Epochs that this member has begun as the sequencer.", &s.counts.begun)
-	counter("read_points_total", "How often the sequencer was asked, here, where to read.", &s.counts.points)
+	counter("read_points_total", "Read points that this member has served as the sequencer.", &s.counts.points)
 	counter("crossing_requests_total", "Requests of several groups that were taken into a round.", &s.counts.calls)
 	counter("crossing_rounds_total", "Rounds of requests of several groups.", &s.counts.rounds)
 	auto.NewCounterFunc(prometheus.CounterOpts{

@@ -51,7 +51,7 @@ func appendRevision(dst []byte, rev mvcc.Revision) []byte {
 func splitRevision(row []byte) (rev mvcc.Revision, tombstone bool, err error) {
 	n := len(row)
 	if n < revisionLen || n > revisionLen+1 || row[8] != '_' || n > revisionLen && row[revisionLen] != tombstoneMark {
-		return mvcc.Revision{}, false, fmt.Errorf("backup: %x is no revision", row)
+		return mvcc.Revision{}, false, fmt.Errorf("backup: %x is not a revision", row)
 	}
 	rev.Main = int64(binary.BigEndian.Uint64(row))
 	rev.Sub = int64(binary.BigEndian.Uint64(row[9:]))

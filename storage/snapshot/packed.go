@@ -27,7 +27,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, done f
 	none := func() {}
 	in, err := os.Open(path)
 	if err != nil {
-		return "", none, fmt.Errorf("can't open the snapshot: %w", err)
+		return "", none, fmt.Errorf("cannot open the snapshot: %w", err)
 	}
 	defer func() { _ = in.Close() }()
 	content, err := packedIn(in)
@@ -36,7 +36,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, done f
 	}
 	out, err := os.CreateTemp("", "snapshot-*.db")
 	if err != nil {
-		return "", none, fmt.Errorf("can't unpack the snapshot: %w", err)
+		return "", none, fmt.Errorf("cannot unpack the snapshot: %w", err)
 	}
 	done = func() { _ = os.Remove(out.Name()) }
 	n, err := io.Copy(out, &untilDone{ctx, io.LimitReader(content, limit+1)})
@@ -45,7 +45,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, done f
 	}
 	if err = errors.Join(err, out.Close()); err != nil {
 		done()
-		return "", none, fmt.Errorf("can't unpack %s to %s (set TMPDIR for another place): %w", path, out.Name(), err)
+		return "", none, fmt.Errorf("cannot unpack %s to %s (set TMPDIR for another place): %w", path, out.Name(), err)
 	}
 	return out.Name(), done, nil
 }

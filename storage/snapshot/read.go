@@ -19,7 +19,7 @@ import (
 )
 
 // ErrDamaged means that a file is not a snapshot, or is incomplete.
-var ErrDamaged = errors.New("the file is damaged, or is no snapshot of etcd")
+var ErrDamaged = errors.New("the file is damaged, or is not an etcd snapshot")
 
 // File is a snapshot that is open for reading. It is not safe for concurrent use.
 type File struct {
@@ -38,7 +38,7 @@ func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 		return nil, err
 	}
 	if !hashed && !skipHash {
-		return nil, fmt.Errorf("%s has no hash at its end: it was cut short, or copied from an etcd's data directory; if it is such a copy, of an etcd that did not run, give --skip-hash-check", path)
+		return nil, fmt.Errorf("%s has no hash at its end: it was cut short, or copied from an etcd's data directory; if it was copied while etcd was stopped, use --skip-hash-check", path)
 	}
 	if skipHash {
 		if err := checkPages(path, size); err != nil {
@@ -52,7 +52,7 @@ func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 func checkPages(path string, size int64) error {
 	in, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("can't open the snapshot: %w", err)
+		return fmt.Errorf("cannot open the snapshot: %w", err)
 	}
 	defer func() { _ = in.Close() }()
 	if err := bolt.Check(in, size); err != nil {
@@ -65,27 +65,27 @@ func checkPages(path string, size int64) error {
 func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed bool, err error) {
 	in, err := os.Open(path)
 	if err != nil {
-		return 0, false, fmt.Errorf("can't open the snapshot: %w", err)
+		return 0, false, fmt.Errorf("cannot open the snapshot: %w", err)
 	}
 	defer func() { _ = in.Close() }()
 	info, err := in.Stat()
 	if err != nil {
-		return 0, false, fmt.Errorf("can't open the snapshot: %w", err)
+		return 0, false, fmt.Errorf("cannot open the snapshot: %w", err)
 	}
 	size = info.Size()
 	if !info.Mode().IsRegular() || size == 0 {
-		return 0, false, fmt.Errorf("%s: %w: it is empty, or no file", path, ErrDamaged)
+		return 0, false, fmt.Errorf("%s: %w: it is empty, or not a regular file", path, ErrDamaged)
 	}
 	if !hasHash(size) || skip {
 		return size, hasHash(size), nil
 	}
 	sum := sha256.New()
 	if _, err := io.Copy(sum, io.LimitReader(stopping{ctx, in}, size-sha256.Size)); err != nil {
-		return 0, false, fmt.Errorf("can't read the snapshot: %w", err)
+		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	want := make([]byte, sha256.Size)
 	if _, err := io.ReadFull(in, want); err != nil {
-		return 0, false, fmt.Errorf("can't read the snapshot: %w", err)
+		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
 		return 0, false, fmt.Errorf("%s: %w: its hash is %x, it says %x; copy it again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, only the hash may be wrong: --skip-hash-check checks its pages instead", path, ErrDamaged, got, want)

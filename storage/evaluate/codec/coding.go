@@ -77,7 +77,7 @@ func (d *decoder) fail(what string) {
 // finish returns the first error. Trailing bytes are an error.
 func (d *decoder) finish() error {
 	if len(d.b) > 0 {
-		d.fail("bytes behind the end")
+		d.fail("trailing bytes")
 	}
 	return d.err
 }
@@ -118,7 +118,7 @@ func (d *decoder) uint() uint64 {
 	}
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 {
-		d.fail("a number that is cut short or too great")
+		d.fail("truncated or overflowing number")
 		return 0
 	}
 	d.b = d.b[n:]

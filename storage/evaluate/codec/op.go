@@ -71,7 +71,7 @@ func DecodeOp(b []byte) (evaluate.Op, error) {
 	d := newDecoder(b)
 	op := d.op(MaxTxnDepth)
 	if err := d.finish(); err != nil {
-		return nil, fmt.Errorf("wire: decoding a request: %w", err)
+		return nil, fmt.Errorf("codec: decoding a request: %w", err)
 	}
 	return op, nil
 }
@@ -119,7 +119,7 @@ func appendOp(b []byte, op evaluate.Op) []byte {
 	case *evaluate.Mirror:
 		return appendMirror(append(b, kindMirror), op)
 	default:
-		panic(fmt.Sprintf("wire: no encoding of %T", op))
+		panic(fmt.Sprintf("codec: no encoding of %T", op))
 	}
 }
 
@@ -288,7 +288,7 @@ func (d *decoder) branch(depth int) []evaluate.Op {
 			break
 		}
 		if kind := d.peek(); kind > kindTxn {
-			d.fail("a request that may not stand in a transaction")
+			d.fail("a request that is not allowed in a transaction")
 			break
 		}
 		ops = append(grow(ops, n), d.op(depth-1))

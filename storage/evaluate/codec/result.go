@@ -34,7 +34,7 @@ func DecodeResult(b []byte) (evaluate.Result, error) {
 	// The ops in the deepest transaction have results of their own.
 	d.result(&r, MaxTxnDepth+1)
 	if err := d.finish(); err != nil {
-		return evaluate.Result{}, fmt.Errorf("wire: decoding a result: %w", err)
+		return evaluate.Result{}, fmt.Errorf("codec: decoding a result: %w", err)
 	}
 	return r, nil
 }
