@@ -1,7 +1,6 @@
-# Everything that is done with this project has a target here; `make help` lists
-# them. Only Go, gcc, git and make are needed for build, run and test. What has
-# to be built besides (the linter, and the etcd and Kubernetes that tests run
-# beside us) is kept by version in $(CACHE), outside the checkout.
+# Every task of this project has a target here; `make help` lists them. Only Go, gcc, git and make are
+# needed for build, run and test. Other programs (the linter, and the etcd and Kubernetes that tests
+# use) are built and cached by version in $(CACHE), outside the checkout.
 
 # A pipe fails with any of its commands.
 SHELL := bash
@@ -22,9 +21,9 @@ MODULES := $(shell find . -name go.mod -not -path '*/testdata/*' -printf '%h\n' 
 GOLANGCI_VERSION := v2.15.0
 GOLANGCI := $(CACHE)/tools/golangci-lint-$(GOLANGCI_VERSION)/golangci-lint
 
-# What make dist makes packages for.
+# The platforms of make dist.
 ARCHS ?= amd64,arm64
-# Flags of benchmarks/run.sh, and what there is to measure.
+# Flags of benchmarks/run.sh, and the available benchmarks.
 BENCH ?=
 BENCH_MODES := apiserver quick full cluster lists leases large bulk compaction failover mix growth fanout proxies overload snapshot backup console
 # The clusters of make bench-weekly, as members x megabytes, and a regular expression for its chores.
@@ -35,17 +34,17 @@ ARGS ?=
 KILLS ?= 50
 # The size of the etcd that make kube-move moves, in MB.
 MOVE_MB ?= 8000
-# How many clusters make outages ends, and with which programs (today, released, upgraded).
+# The number of clusters that make outages kills, and their programs (today, released, upgraded).
 ROUNDS ?= 100
 PROGRAMS ?= today,upgraded
-# How long each fault goes on in make faults.
+# How long each fault lasts in make faults.
 DURATION ?= 30s
 # With SHORT_LOGS=1, in make faults and make simulate, members keep so little of their logs that
 # one that was away for a moment needs a snapshot. In make kill and make kube they always do.
 SHORT_LOGS ?= 0
 # With CLOCKS=1 the members' clocks are apart.
 CLOCKS ?= 0
-# Which faults, by their names with _ for blanks, and how many times all of them.
+# The faults to inject, by name with _ for spaces, and the number of rounds.
 FAULTS ?=
 COUNT ?= 1
 # How many times the default number of random histories make test-long runs.
@@ -54,10 +53,10 @@ FUZZTIME ?= 30s
 # How many requests make sequence sends, made from SEED; 0 is any.
 OPS ?= 10000
 SEED ?= 0
-# How many clusters make simulate goes through, and the seed of the first.
+# The number of clusters that make simulate runs, and the seed of the first.
 CLUSTERS ?= 1000
 FIRST ?= 1
-# What make kubemark runs: hollow nodes, pods, members of the store, which store
+# The settings of make kubemark: hollow nodes, pods, members of the store, which store
 # (pebbledash, etcd or both), and the run's name and folder in data/kubemark.
 NODES ?= 100
 PODS ?= 1000
