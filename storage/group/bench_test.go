@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// BenchmarkEntry evaluates puts into an entry for the log, as many as 64 clients have at a time or
-// as fit, and packs it.
+// BenchmarkEntry evaluates the puts of 64 clients, or as many as fit, into one entry and packs it.
 func BenchmarkEntry(b *testing.B) {
 	const clients = 64
 	random := make([]byte, 4<<20)

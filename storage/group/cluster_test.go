@@ -22,26 +22,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// cluster is a group of several replicas without goroutines: one seed decides
-// what happens next, to which replica, and what becomes of each message. So a
-// seed replays exactly.
+// cluster is a group of several replicas without goroutines: one seed decides what happens next, to
+// which replica, and the fate of each message. So a seed replays exactly.
 //
-// It keeps what every replica has published, by revision, and what every client
-// was told, and compares the two.
+// It records every replica's events by revision, and every client's answer, and compares the two.
 type cluster struct {
 	t     *testing.T
 	seed  uint64
 	rng   *rand.Rand
 	nodes []*node
 	net   []packet
-	// roaming says that the sequencer is whom the test has chosen last, as in a
-	// group other than core; else it is whoever leads the group's raft. epoch is
-	// then the greatest that was given.
+	// roaming is set if the test chooses the sequencer, as in a group other than core. epoch is
+	// then the greatest epoch so far. Otherwise the raft leader is the sequencer.
 	roaming bool
 	epoch   uint64
-	// asked are the confirmations of a roaming sequencer that are not answered.
+	// asked holds the unanswered confirmations of a roaming sequencer.
 	asked []question
-	// cut has the pairs of replicas, as from*10+to, that can't talk.
+	// cut has the pairs of replicas, as from*10+to, that cannot talk.
 	cut map[uint64]bool
 	// history has the changes of each revision, as the first replica that
 	// applied it published them.
@@ -53,12 +50,12 @@ type cluster struct {
 	tally clusterTally
 }
 
-// clusterTally counts what was done, so that a test can show it was not idle.
+// clusterTally counts events, so that a test can show that it was not idle.
 type clusterTally struct {
 	Answered, Unknown, Failed, Reads, Elections, Epochs, Crashes, Refused, Dropped, Snapshots int
 }
 
-// question is one of a roaming sequencer: does its epoch stand?
+// question is a roaming sequencer's request to confirm its epoch.
 type question struct {
 	epoch  uint64
 	answer func(error)
@@ -71,7 +68,7 @@ type packet struct {
 	rows    [][]byte
 }
 
-// node is one replica and what it stands on.
+// node is one replica with its storage.
 type node struct {
 	c      *cluster
 	id     uint64
@@ -93,7 +90,7 @@ type call struct {
 	// read is the answer of a read, at the revision at.
 	read chan error
 	at   int64
-	// shown is what had been shown to clients when it began.
+	// shown is the greatest revision shown to any client when the call began.
 	shown int64
 	ended bool
 }
@@ -186,7 +183,7 @@ func (n *node) SendSnapshot(_ mvcc.GroupID, m *raftpb.Message) {
 	n.c.net = append(n.c.net, p)
 }
 
-// ingest are the rows of a snapshot that has come.
+// ingest holds the rows of a received snapshot.
 type ingest struct {
 	*mvcc.Ingest
 	store *mvcc.Store
@@ -209,8 +206,7 @@ func (n *node) take(p packet) {
 	n.group.StepSnapshot(&Incoming{Message: proto.Clone(p.message).(*raftpb.Message), Rows: ingest{in, n.store}})
 }
 
-// Applied implements Observer: what a revision holds is the same on every
-// replica, and stays so.
+// Applied implements Observer. It checks that a revision has the same events on every replica.
 func (n *node) Applied(index uint64, out *mvcc.Outcome) {
 	n.seq.Applied(index, out)
 	byRevision := map[int64]string{}
@@ -263,7 +259,7 @@ func (n *node) Leads(term uint64) {
 // Fenced implements Observer.
 func (n *node) Fenced(epoch, completed uint64) { n.seq.Fenced(epoch, completed) }
 
-// isSequencer says whether a replica evaluates requests.
+// isSequencer reports whether a replica evaluates requests.
 func (n *node) isSequencer() bool { return n.group.seq.begun }
 
 // enthrone makes a replica the sequencer, in a cluster where it roams.
@@ -342,7 +338,7 @@ func (c *cluster) deliver(faults bool) {
 		c.tally.Dropped++
 	}
 	if p.rows != nil {
-		// The sender learns what has become of it, if it still is who it was.
+		// The sender learns the outcome, unless it has restarted.
 		c.nodes[p.message.GetFrom()-1].group.SnapshotSent(p.to, !lost)
 	}
 	switch {
@@ -400,8 +396,8 @@ func (c *cluster) fault() {
 		}
 	case 3:
 		c.tally.Crashes++
-		// What a crash keeps has randomness of its own: how much of it is asked for
-		// depends on Pebble's background work.
+		// A crash has its own source of randomness, because its use depends on Pebble's background
+		// work.
 		rng := rand.New(rand.NewPCG(c.seed, uint64(c.tally.Crashes)))
 		lost := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * c.rng.IntN(5), RNG: rng})
 		n.close()
@@ -410,7 +406,7 @@ func (c *cluster) fault() {
 	case 4:
 		require.NoError(c.t, n.files.state.Flush())
 	case 5:
-		// Whoever has not got what is truncated is given a snapshot.
+		// A replica that lacks the truncated entries gets a snapshot.
 		if l := c.leader(); l != nil {
 			n = l
 		}
@@ -427,8 +423,8 @@ func (c *cluster) fault() {
 	}
 }
 
-// succeed changes the sequencer in a cluster where the sequencer roams. Who was the sequencer
-// need not hear of it but by what it applies.
+// succeed changes a roaming sequencer. The old one may learn of that only from the entries that it
+// applies.
 func (c *cluster) succeed() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	if c.rng.IntN(3) == 0 {
@@ -514,7 +510,7 @@ func (c *cluster) request() {
 	c.sequencer().group.DoAsync([]*Proposal{k.p})
 }
 
-// answers looks which clients were answered.
+// answers collects the answered calls.
 func (c *cluster) answers() {
 	for _, k := range c.calls {
 		if k.ended {
@@ -554,7 +550,7 @@ func (c *cluster) answered(k *call) {
 	}
 }
 
-// unknown says whether a request with that answer may have taken effect.
+// unknown reports whether a request with that answer may have taken effect.
 func unknown(err error) bool { return errors.Is(err, ErrStopped) || errors.Is(err, ErrLeaderChanged) }
 
 // settle ends all faults and runs until every replica has applied the same, or
@@ -626,7 +622,7 @@ func (c *cluster) states() (revisions []int64, at map[int64]state) {
 	return revisions, at
 }
 
-// judge compares what clients were told with what there is in the end.
+// judge compares the clients' answers with the final state.
 func (c *cluster) judge() {
 	t := c.t
 	var hashes []string
@@ -683,8 +679,8 @@ func (c *cluster) judge() {
 	}
 }
 
-// effects returns at which revision each request has put its value.
-// A request is evaluated once, whatever becomes of its entry.
+// effects returns the revision at which each request put its value. A request must take effect at
+// most once.
 func (c *cluster) effects() map[int]int64 {
 	took := map[int]int64{}
 	for rev, events := range c.events {
@@ -701,7 +697,7 @@ func (c *cluster) effects() map[int]int64 {
 	return took
 }
 
-// changes says whether an answered request has changed a key.
+// changes reports whether an answered request has changed a key.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op.(type) {
 	case *evaluate.Put:
@@ -763,7 +759,7 @@ func TestReplicas(t *testing.T) {
 		for seed := range uint64(seeds) {
 			t.Run(fmt.Sprintf("roaming=%t/seed=%d", roaming, seed), func(t *testing.T) {
 				c := newCluster(t, seed, 3, roaming)
-				// Half of the seeds break nothing but lose and reorder messages.
+				// Half of the seeds only lose and reorder messages.
 				c.run(seed%2 == 1)
 				total.add(c.tally)
 			})
@@ -773,7 +769,7 @@ func TestReplicas(t *testing.T) {
 	}
 }
 
-// run is one history, and judges it.
+// run runs one history and judges it.
 func (c *cluster) run(faults bool) {
 	for range 20_000 {
 		c.step(true)

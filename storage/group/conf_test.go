@@ -34,12 +34,13 @@ func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member 
 	t.Helper()
 	before := r.AppliedIndex()
 	r.ProposeConfChange(from, change, member, []byte(row))
-	for applied := before; applied == before; { // as raft knows, which takes no other change before
+	for applied := before; applied == before; { // Wait for raft, which accepts no other change before.
 		r.inLoop(t, func() { applied = r.rn.BasicStatus().Applied })
 	}
 }
 
-// TestConfChangesFollow: who proposes a change when the one before is applied is not refused.
+// TestConfChangesFollow: a change that is proposed after the previous one is applied is not
+// refused.
 func TestConfChangesFollow(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -67,9 +68,8 @@ func TestConfChangesFollow(t *testing.T) {
 	require.Equal(t, map[uint64]string{1: "second"}, r.members(t))
 }
 
-// TestConfChange adds a learner that is never heard of. The configuration and the
-// member's row are kept with the state, with which the entry that made them is
-// applied.
+// TestConfChange adds a learner that never answers. The configuration and the member's row are
+// stored with the state.
 func TestConfChange(t *testing.T) {
 	fs := engine.NewMem()
 	r := startReplica(t, fs)
@@ -120,8 +120,8 @@ func TestConfChange(t *testing.T) {
 	require.ErrorIs(t, <-unanswered, ErrStopped)
 }
 
-// TestConfChangeOutOfPlace: a change that was proposed in another epoch, or for
-// another configuration, has no effect, neither on who is in it nor on the rows.
+// TestConfChangeOutOfPlace: a change from another epoch, or for another configuration, changes
+// neither the replicas nor the rows.
 func TestConfChangeOutOfPlace(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -164,11 +164,11 @@ func TestConfChangeOutOfPlace(t *testing.T) {
 		}
 		unmoved()
 	}
-	// What is in place still has one.
+	// A valid change still has an effect.
 	r.change(t, now, RemoveReplica, 2, "")
 	require.True(t, alone.Equal(r.Replicas()))
 
-	// Who is not the sequencer proposes none.
+	// Only the sequencer proposes changes.
 	r.End()
 	r.ProposeConfChange(alone, AddLearner, 4, []byte("four"))
 	r.inLoop(t, func() {})
@@ -244,7 +244,7 @@ func TestStopDuringConfChange(t *testing.T) {
 		}},
 		Responses: []*raftpb.Message{{}},
 	}})
-	// The applier has asked the loop, which never looks: it is told to stop.
+	// The applier waits for the loop, which stops without answering.
 	<-r.inbox.wake
 	r.once.Do(func() { close(r.Group.stop) })
 	release()

@@ -13,10 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// These tests hold the group to duties that raft's documentation names. doc.go lists all, with the tests
-// of other files.
+// These tests check the duties that raft's documentation names. doc.go lists them all.
 
-// crash has a replica lose its power, and with it everything that was not synced, and start again.
+// crash cuts a replica's power, which loses all unsynced data, and restarts it.
 func (n *node) crash() {
 	left := n.fs.CrashClone(engine.CrashCloneCfg{})
 	n.close()
@@ -254,8 +253,8 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage: a snapshot's message and its rows agree on the entry and the configuration. If
-// they do not, the replica stops, and goes by the rows at its next start.
+// TestSnapshotIsOfItsMessage: a snapshot's message and its rows agree on the entry and the configuration. If they do
+// not, the replica stops, and uses the rows at its next start.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },

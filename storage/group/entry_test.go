@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// sameEntry compares what entries say; a decoded one has empty others, not none.
+// sameEntry compares two entries. It treats nil and empty slices as equal.
 func sameEntry(t *testing.T, want, got entry) {
 	t.Helper()
 	require.Equal(t, string(want.effects), string(got.effects))
@@ -47,7 +47,7 @@ func TestEntry(t *testing.T) {
 	}
 }
 
-// Entries are compressed where it is worth it, and are the same then.
+// Entries are compressed where that pays, and decode to the same.
 func TestCompress(t *testing.T) {
 	random := make([]byte, 5000)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(random)
@@ -80,12 +80,12 @@ func TestCompress(t *testing.T) {
 			}
 		}
 	}
-	// A few bytes that say they are many.
+	// A few bytes that claim a huge length.
 	_, err := decodeEntry(append([]byte{compressedFormat}, binary.AppendUvarint(nil, 1<<30)...))
 	require.ErrorContains(t, err, "5 bytes cannot expand to an entry of 1073741824")
 }
 
-// TestLooksRandom: S2 is spared what it could only copy, and nothing else.
+// TestLooksRandom: only incompressible data bypasses S2.
 func TestLooksRandom(t *testing.T) {
 	rng := rand.NewChaCha8([32]byte{2})
 	for n := worthSampling; n < 2<<20; n = n*5/4 + 1 {
@@ -106,12 +106,12 @@ func TestLooksRandom(t *testing.T) {
 	}
 }
 
-// TestEntriesKeepTheirMemory: the memory in which entries are built is used again, but not what the
-// log has, and who has seen the changes; nor is that much longer than it needs to be.
+// TestEntriesKeepTheirMemory: the buffers for building entries are reused, but never those that the
+// log or an observer holds. Those have little spare capacity.
 func TestEntriesKeepTheirMemory(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
-	r.log.setAlone(false) // which has it keep entries in memory
+	r.log.setAlone(false) // so that it keeps entries in memory
 	rng := rand.New(rand.NewPCG(3, 0))
 	random := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{3}).Read(random)
@@ -157,16 +157,15 @@ func TestEntriesKeepTheirMemory(t *testing.T) {
 	}
 }
 
-// An entry that the log has taken is decoded, however long it is: to refuse it would be
-// to refuse it at every start.
+// An entry in the log is decoded however long it is. Refusing it would fail every start.
 func TestEntryOfAnyLength(t *testing.T) {
 	const repeats, each = 64, 1<<24 - 1 + 1<<16 + 4
 	const length = 1 + 4 + repeats*each
 	require.Greater(t, length, 1<<30)
 	header := appendHeader(nil, 300, 2)
 	data := binary.AppendUvarint([]byte{compressedFormat}, uint64(len(header)+length))
-	// By S2: the header and an "e", four more of what is one back, and again and again as
-	// many as one instruction can say.
+	// In S2: the header and an "e", a copy of four bytes at offset one, and then many repeats of
+	// the maximum length.
 	data = append(append(data, byte(len(header))<<2), header...)
 	data = append(data, 'e', 1, 1)
 	data = append(data, bytes.Repeat([]byte{7<<2 | 1, 0, 0xff, 0xff, 0xff}, repeats)...)
@@ -177,8 +176,7 @@ func TestEntryOfAnyLength(t *testing.T) {
 	require.Equal(t, byte('e'), e.effects[length-1])
 }
 
-// TestEntryIsAsWritten: the format of the log can't change without a new first
-// byte.
+// TestEntryIsAsWritten: the format of the log cannot change without a new first byte.
 func TestEntryIsAsWritten(t *testing.T) {
 	for _, c := range []struct {
 		e    entry

@@ -22,13 +22,11 @@ func (w *LogWriter) Waiting() int {
 	return len(w.queue)
 }
 
-// Write writes the first n of the requests that wait in one batch, with one sync,
-// and tells of it.
+// Write writes the first n queued requests in one batch, with one sync, and completes them.
 func (w *LogWriter) Write(n int) { w.write(w.first(n)) }
 
-// WriteUnsynced leaves the first n of the requests that wait as a crash in the
-// middle of their write may: they are in the database, but not synced, and
-// nobody was told. Nothing may follow but the crash.
+// WriteUnsynced writes the first n queued requests without syncing or completing them, as before a
+// crash. Only a crash may follow.
 func (w *LogWriter) WriteUnsynced(n int) error {
 	var changes []raftlog.Change
 	for _, r := range w.first(n) {
@@ -50,8 +48,7 @@ func (w *LogWriter) first(n int) []appendRequest {
 	return work
 }
 
-// Hand runs a Group by hand: none of its goroutines runs, and each turn of each
-// of them is a call.
+// Hand runs a Group without goroutines. Each turn of the loop or the applier is a call.
 type Hand struct {
 	*Group
 	box   inputs
@@ -65,7 +62,7 @@ func OpenByHand(cfg Config, between func()) (*Hand, error) {
 	if err != nil {
 		return nil, err
 	}
-	// As Open makes it, but for between.
+	// As in Open, except for between.
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
 	evaluation.Meanwhile = func() { between(); g.meanwhile() }
@@ -91,7 +88,7 @@ func (h *Hand) TickBetween() {
 	}
 }
 
-// Wake is what the loop does before its first turn.
+// Wake performs the loop's work before its first turn.
 func (h *Hand) Wake() {
 	if h.isAlone() {
 		h.standAlone()
@@ -99,7 +96,7 @@ func (h *Hand) Wake() {
 	h.handleReady()
 }
 
-// HasMail says whether something has arrived for the loop.
+// HasMail reports whether something has arrived for the loop.
 func (h *Hand) HasMail() bool {
 	h.inbox.mu.Lock()
 	defer h.inbox.mu.Unlock()
@@ -129,7 +126,7 @@ func (h *Hand) Unapplied() int {
 	return len(h.applier.queue)
 }
 
-// ApplyWaits says whether the applier waits for the loop in its next task.
+// ApplyWaits reports whether the applier waits for the loop in its next task.
 func (h *Hand) ApplyWaits() bool {
 	h.applier.mu.Lock()
 	defer h.applier.mu.Unlock()
@@ -158,16 +155,15 @@ func (h *Hand) InFlight() int {
 // Held reports whether a request of several groups keeps the group from evaluating others.
 func (h *Hand) Held() bool { return h.seq.hold != nil }
 
-// Quiet says that nothing waits in the group, and that everything that it knows
-// to be committed is applied.
+// Quiet reports whether the group has no pending requests and has applied all that it knows to be
+// committed.
 func (h *Hand) Quiet() bool {
 	n, _ := h.applier.flight.size()
 	return n == 0 && len(h.queue)+len(h.reads.waiting)+len(h.reads.asked)+len(h.incoming)+h.restoring == 0 &&
 		h.rn.BasicStatus().GetCommit() == h.AppliedIndex()
 }
 
-// Die ends the group as the end of its goroutines does: everybody who waits is
-// told.
+// Die ends the group as Stop does, and fails all pending requests.
 func (h *Hand) Die() {
 	h.failAll()
 	close(h.stopped)
@@ -181,7 +177,7 @@ func (h *Hand) Propose(ctx context.Context, op evaluate.Op) *Proposal {
 	return p
 }
 
-// Answered says whether the request is answered.
+// Answered reports whether the request is answered.
 func (p *Proposal) Answered() bool {
 	select {
 	case <-p.done:

@@ -16,8 +16,8 @@ func (n *node) place() [2]uint64 {
 	return [2]uint64{at.Epoch, at.Number}
 }
 
-// TestFences: a fence of an older epoch, or of the same once more, changes
-// nothing and nobody is told. One of a newer ends the epoch.
+// TestFences: an old or repeated fence changes nothing and is not reported. A newer one ends the
+// epoch.
 func TestFences(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -50,9 +50,8 @@ func TestFences(t *testing.T) {
 	a.propose(put("k", 3)).failed(t, ErrNotSequencer)
 }
 
-// TestBehindAFence: entries behind the fence of a later epoch are dropped by
-// everybody, and those who wait for them are told that the outcome is not known.
-// What lies before the fence takes effect.
+// TestBehindAFence: all replicas drop the entries after the fence of a later epoch, and their
+// callers get an unknown outcome. The entries before the fence take effect.
 func TestBehindAFence(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -83,7 +82,7 @@ func TestBehindAFence(t *testing.T) {
 		require.Equal(t, "before=1@2 ", contents(t, n.store))
 		require.Equal(t, [2]uint64{c.epoch, 0}, n.place())
 	}
-	// The revision of what was dropped was never shown, and is taken again.
+	// The dropped entry's revision was never shown, and is taken again.
 	p := d.propose(put("k", 1))
 	c.settle()
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
@@ -113,8 +112,8 @@ func TestDeposedUnheard(t *testing.T) {
 	c.judge()
 }
 
-// TestFenceBeginsABatch: a deposed sequencer applies the fence and what the next one has made since. It
-// does not take the latter for its own, which had the same revisions, and does not show it.
+// TestFenceBeginsABatch: a deposed sequencer applies the fence and the next sequencer's entries. It
+// does not mistake those for its own with the same revisions, and does not show them.
 func TestFenceBeginsABatch(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -175,7 +174,7 @@ func TestBegin(t *testing.T) {
 	require.False(t, a.isSequencer())
 }
 
-// hold holds a replica and returns how often it was told that it is held.
+// hold holds a replica, and returns a counter of the calls of its callback.
 func (n *node) hold(epoch uint64) *int {
 	held := new(int)
 	n.group.Hold(epoch, func() { *held++ })
@@ -183,9 +182,8 @@ func (n *node) hold(epoch uint64) *int {
 	return held
 }
 
-// TestHold: a hold waits until nothing is in flight, and then nothing is
-// evaluated until the release. What is submitted meanwhile is what evaluation
-// stands on afterwards.
+// TestHold: a hold waits until nothing is in flight, and then nothing is evaluated until the
+// release. Later evaluations see the entries submitted meanwhile.
 func TestHold(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -236,8 +234,8 @@ func TestHold(t *testing.T) {
 	c.judge()
 }
 
-// TestHoldOfAnIdleGroup: a hold of a group with nothing in flight holds at once;
-// the end of the epoch ends it, and nobody is told.
+// TestHoldOfAnIdleGroup: a group with nothing in flight is held at once. The end of the epoch ends
+// the hold without a callback.
 func TestHoldOfAnIdleGroup(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -265,8 +263,8 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	require.Zero(t, *held)
 }
 
-// TestDecisionsAndCompletions: a decision is kept by the id of its entry, and a completion
-// that a group has is dropped, though its number counts.
+// TestDecisionsAndCompletions: a decision's ID is the index of its entry. A repeated completion is
+// dropped, though its number counts.
 func TestDecisionsAndCompletions(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -298,15 +296,14 @@ func TestDecisionsAndCompletions(t *testing.T) {
 		require.EqualValues(t, 8, n.store.Applied().Completed)
 		require.Equal(t, [2]uint64{epoch, 5}, n.place())
 	}
-	// A fence leaves the last completion as it is, and tells of it.
+	// A fence keeps the last completion, and reports it.
 	c.enthrone(a)
 	c.settle()
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluatedOnTheNextEpoch: between what the next sequencer has made and the
-// news that this one's epoch is over, its loop may evaluate on the former. What
-// comes of it is dropped.
+// TestEvaluatedOnTheNextEpoch: before it learns that its epoch is over, a loop may evaluate on the
+// next sequencer's changes. The resulting entry is dropped.
 func TestEvaluatedOnTheNextEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

@@ -31,7 +31,7 @@ func TestAnswers(t *testing.T) {
 	require.True(t, r.Sole())
 	require.EqualValues(t, 2, r.do(t, put("a", 1)).Revision)
 	require.EqualValues(t, 3, r.do(t, put("b", 1)).Revision)
-	// What changes nothing has the revision of what it saw, and no entry.
+	// A request that changes nothing shows the revision that it saw, and makes no entry.
 	index := r.AppliedIndex()
 	require.EqualValues(t, 3, r.do(t, unchanged("a")).Revision)
 	require.EqualValues(t, 3, r.do(t, &evaluate.DeleteRange{Key: []byte("zz")}).Revision)
@@ -52,9 +52,8 @@ func TestAnswers(t *testing.T) {
 	require.EqualValues(t, 3, r.line.Closed())
 }
 
-// TestRestartReplays stops or loses the power of a replica again and again.
-// Everything that was acknowledged is there afterwards, and revisions go on
-// where they were.
+// TestRestartReplays repeatedly stops a replica or cuts its power. All acknowledged writes survive,
+// and revisions continue where they were.
 func TestRestartReplays(t *testing.T) {
 	for seed := range uint64(5) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -92,8 +91,7 @@ func TestRestartReplays(t *testing.T) {
 	}
 }
 
-// TestReplayBeginsBehindTheState: what the state holds already is not applied
-// again.
+// TestReplayBeginsBehindTheState: entries that the state already has are not applied again.
 func TestReplayBeginsBehindTheState(t *testing.T) {
 	fs := engine.NewMem()
 	r := startReplica(t, fs)
@@ -167,7 +165,7 @@ func TestCanceled(t *testing.T) {
 	cancel()
 	require.ErrorIs(t, <-errs, context.Canceled)
 
-	// It was not evaluated yet, and is not any more.
+	// It was not evaluated yet, and never will be.
 	release()
 	r.do(t, put("next", 1))
 	require.Equal(t, "next=1@2 ", contents(t, r.store))
@@ -297,7 +295,7 @@ type listener func([]*Proposal)
 
 func (l *listener) Finished(ps []*Proposal) { (*l)(ps) }
 
-// TestTellTellsEachItsOwn: those of several audiences may be answered together.
+// TestTellTellsEachItsOwn: proposals of several listeners may be answered together.
 func TestTellTellsEachItsOwn(t *testing.T) {
 	var told [2]int
 	var audiences [2]listener
@@ -319,8 +317,8 @@ func TestTellTellsEachItsOwn(t *testing.T) {
 	require.Equal(t, [2]int{5, 2}, told)
 }
 
-// TestAbandonedRequestsKeepNobodyOut: while nothing is evaluated, those whose callers have left
-// take no place in the queue.
+// TestAbandonedRequestsKeepNobodyOut: abandoned requests do not fill the queue while evaluation is
+// stalled.
 func TestAbandonedRequestsKeepNobodyOut(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -364,8 +362,8 @@ func (r *replica) inLoop(tb testing.TB, f func()) {
 	<-done
 }
 
-// TestAnswersAreVisible: whoever was answered with a revision, changed
-// something or not, finds the store at it.
+// TestAnswersAreVisible: a caller that gets a revision finds the store at it, whether or not it
+// changed anything.
 func TestAnswersAreVisible(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -417,7 +415,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 		}
 		first := <-answered
 		r.Stop()
-		r.Stop() // again is no harm
+		r.Stop() // A second Stop is harmless.
 		for _, err := range append([]error{first}, receive(answered, n-1)...) {
 			if err != nil {
 				require.ErrorIs(t, err, ErrStopped)
@@ -451,9 +449,8 @@ func waitForGoroutines(t *testing.T, n int) {
 	t.Fatalf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), n, stacks[:runtime.Stack(stacks, true)])
 }
 
-// TestFailedLog breaks the log's disk: what was not durable is not
-// acknowledged, whoever waits is told when the replica stops, and what was
-// acknowledged is there after a restart.
+// TestFailedLog breaks the log's disk. Writes that were not durable are not acknowledged, pending
+// callers get an error when the replica stops, and acknowledged writes survive a restart.
 func TestFailedLog(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	var broken atomic.Bool
@@ -489,8 +486,8 @@ func TestFailedLog(t *testing.T) {
 	require.Equal(t, "a=1@2 ", contents(t, r.store))
 }
 
-// TestCommitIsSeenBeforeApply: also where the loop applies by itself, Status shows what is
-// committed before that is applied, for the state's disk may stand still.
+// TestCommitIsSeenBeforeApply: Status shows the commit index before the entries are applied, even
+// if the loop applies them, because the state's disk may stall.
 func TestCommitIsSeenBeforeApply(t *testing.T) {
 	mem := engine.NewMem()
 	r := makeReplica(t, mem, mem, 1, []uint64{1}, nil)
@@ -508,8 +505,7 @@ func TestCommitIsSeenBeforeApply(t *testing.T) {
 	require.GreaterOrEqual(t, applied, 10)
 }
 
-// TestUnreadableEntry commits an entry that this version can't read: it stops,
-// and does not go on behind it.
+// TestUnreadableEntry commits an entry that this version cannot read. The replica stops there.
 func TestUnreadableEntry(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"format":  {9, 1, 1, 1},
@@ -537,8 +533,8 @@ func TestUnreadableEntry(t *testing.T) {
 	}
 }
 
-// TestDrain runs a transaction that reads a revision which is still in flight:
-// it waits until that is applied, and those behind it wait with it.
+// TestDrain runs a transaction that reads a revision in flight. It waits until that is applied, and
+// so do the requests after it.
 func TestDrain(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

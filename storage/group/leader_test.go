@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// elect has replica id lead the group's raft, and lets everybody come to rest.
+// elect makes replica id the raft leader, and lets the cluster settle.
 func (c *cluster) elect(id uint64) *node {
 	n := c.nodes[id-1]
 	if c.settle(); n.leads == 0 {
@@ -77,7 +77,7 @@ func (c *cluster) calm(nodes ...*node) {
 	}
 }
 
-// TestNothingIsWrittenForACommit: a replica that is told what is committed answers at once.
+// TestNothingIsWrittenForACommit: a replica answers a new commit index without a write.
 func TestNothingIsWrittenForACommit(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	p := c.elect(1).propose(&evaluate.Put{Key: []byte("a")})
@@ -107,7 +107,7 @@ func TestNothingIsWrittenForACommit(t *testing.T) {
 	require.Equal(t, 4, answers, "two replicas answer the entry, and that it is committed")
 }
 
-// until lets things happen without faults until what is waited for has.
+// until runs the cluster without faults until done is true.
 func (c *cluster) until(done func() bool) {
 	for range 100_000 {
 		if done() {
@@ -118,7 +118,7 @@ func (c *cluster) until(done func() bool) {
 	c.t.Fatal("it does not happen")
 }
 
-// later is a request that somebody looks after by answered.
+// later returns a proposal whose outcome the test polls.
 func later(op evaluate.Op) *Proposal {
 	p := new(Proposal)
 	p.Set(context.Background(), op, nil)
@@ -167,9 +167,8 @@ func (c *cluster) end() {
 	}
 }
 
-// TestRefusedProposal has raft refuse an entry: while the lead is handed over,
-// it takes none. It is proposed again when raft takes entries again, and those
-// that were evaluated after it go behind it.
+// TestRefusedProposal has raft drop an entry during a transfer of the lead. The entry is proposed again afterwards,
+// ahead of those that were evaluated later.
 func TestRefusedProposal(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -205,9 +204,8 @@ func TestRefusedProposal(t *testing.T) {
 	require.Equal(t, "before=1@2 behind=1@4 refused=1@3 ", contents(t, a.store))
 }
 
-// TestLostEntry deposes a leader whose newest entry nobody else has. The caller
-// is told as soon as the old leader learns of it, and when that leads again it
-// knows nothing of the entry.
+// TestLostEntry deposes a leader whose newest entry no other replica has. The caller is answered as soon as the old
+// leader notices, and the entry does not return when it leads again.
 func TestLostEntry(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -240,8 +238,8 @@ func TestLostEntry(t *testing.T) {
 	c.judge()
 }
 
-// TestNewSequencerWaits: a replica that has won does not evaluate before it has
-// applied its own fence, and with it everything of the sequencers before.
+// TestNewSequencerWaits: a new leader evaluates only after it has applied its own fence, and so all entries of earlier
+// sequencers.
 func TestNewSequencerWaits(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -294,9 +292,8 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.judge()
 }
 
-// TestLostConfirmation loses a leader's question. It is asked again, and those
-// who came meanwhile share the next. Nobody else is confirmed, and an answer to a
-// question before a restart is none.
+// TestLostConfirmation loses a round of confirmation. It is repeated, and reads that arrive meanwhile share the next
+// round. Followers are not confirmed, and answers from before a restart do not count.
 func TestLostConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -326,7 +323,7 @@ func TestLostConfirmation(t *testing.T) {
 	}
 	require.Zero(t, a.group.inbox.reading.Load())
 
-	// The number of a question is not one of the run before.
+	// Round numbers differ from those before the restart.
 	number := a.group.reads.number
 	a.close()
 	a.open()
@@ -357,8 +354,7 @@ func TestForgottenConfirmation(t *testing.T) {
 	require.NoError(t, <-answer)
 }
 
-// TestAnswersOfADeposedLeader: what a sequencer has evaluated that was deposed
-// without knowing is not answered, whoever confirms what.
+// TestAnswersOfADeposedLeader: a sequencer that was deposed unnoticed never answers successfully.
 func TestAnswersOfADeposedLeader(t *testing.T) {
 	for _, roaming := range []bool{false, true} {
 		c := newCluster(t, 1, 3, roaming)
@@ -391,14 +387,13 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 	}
 }
 
-// TestStep drops what no other member may send, and takes what the sequencer
-// forwards.
+// TestStep drops messages that no other member may send, and accepts forwarded proposals.
 func TestStep(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
 	a := c.elect(1)
 	epoch := a.seq.epoch
-	// Of another epoch, of which no place is the next.
+	// An entry of another epoch, which is never the next.
 	forged := appendHeader(nil, epoch+1, 1)
 	forged = append(forged, mvccPut("forged", 2)...)
 	for _, m := range []*raftpb.Message{
@@ -484,7 +479,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	require.ErrorContains(t, <-r.fatal, "format 99, kind 1 is not known")
 	p := later(put("after", 1))
 	r.DoAsync([]*Proposal{p})
-	for range 2 { // The second call finds done what the first came with.
+	for range 2 { // The second call runs after all that arrived with the first.
 		turned := make(chan struct{})
 		r.post(func() { close(turned) })
 		<-turned
@@ -495,9 +490,8 @@ func TestFailedApplyInLoop(t *testing.T) {
 	p.failed(t, ErrStopped)
 }
 
-// TestFailedApply commits, after a good entry and in the same batch, one that
-// can't be applied. Nothing of the batch is there, and whoever waits for the good
-// one is not left alone.
+// TestFailedApply commits a good entry and an invalid one in the same batch. Nothing of the batch is applied, and the
+// good entry's caller gets an error.
 func TestFailedApply(t *testing.T) {
 	c := newCluster(t, 1, 1, false)
 	n := c.nodes[0]
@@ -505,7 +499,7 @@ func TestFailedApply(t *testing.T) {
 	n.group.handleReady()
 	c.calm(n)
 	require.True(t, n.isSequencer())
-	n.group.applier.applying.Lock() // so that it is left to it
+	n.group.applier.applying.Lock() // so that the applier does the work
 	p := n.propose(put("k", 1))
 	require.NoError(t, n.group.rn.Propose([]byte{99, 1}))
 	n.group.handleReady()
@@ -524,8 +518,7 @@ func TestFailedApply(t *testing.T) {
 	p.failed(t, ErrStopped)
 }
 
-// TestManyLentEntries: what stands for entries in raft is short, and yet no message has much more
-// than it may.
+// TestManyLentEntries: messages stay near their size limit, although raft counts only the placeholders.
 func TestManyLentEntries(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
@@ -551,8 +544,8 @@ func TestManyLentEntries(t *testing.T) {
 	require.Greater(t, most, 1, "a message has several entries")
 }
 
-// TestNothingIsSaidBehindAFailedWrite: the only voter answers for nothing once a write of the log has
-// failed, which may have been another group's.
+// TestNothingIsSaidBehindAFailedWrite: a sole voter acknowledges nothing after a write of the log has failed, even
+// another group's.
 func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	c := newCluster(t, 1, 1, false)
 	n := c.elect(1)
@@ -569,7 +562,7 @@ func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	require.Len(t, c.net, 1, "the vote is not on the disk")
 }
 
-// TestCommitIndexIsStored: what a replica has learned to be committed is written with the next entries.
+// TestCommitIndexIsStored: a new commit index is written with the next entries.
 func TestCommitIndexIsStored(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -589,8 +582,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart: what a replica finds to be committed when it starts is written with the next entries,
-// too. The log alone may not say it any more when they have replaced others.
+// TestCommitIndexOfTheStart: the commit index that a replica infers at its start is written with the next entries too.
+// They may replace the entries from which it was inferred.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -613,8 +606,8 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	require.Equal(t, committed, log.hard.GetCommit())
 }
 
-// TestMarkAtANewLeader: the group's new leader does not know yet that an entry is committed, which the sequencer
-// has applied. Of any majority one member knows it after a crash all the same, when the mark behind it is applied.
+// TestMarkAtANewLeader: the group's new leader does not know yet that an entry is committed, which the sequencer has
+// applied. Once the following mark is applied, one member of any majority knows it, even after a crash.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
@@ -692,7 +685,7 @@ func TestUnreadableLog(t *testing.T) {
 		c.calm(a, c.nodes[1])
 	}
 	c.net = nil
-	a.log.setAlone(true) // Nothing that is applied stays in memory.
+	a.log.setAlone(true) // No applied entry stays in memory.
 	a.propose(put("b", 1))
 	c.calm(a, c.nodes[1])
 	a.log.logs = unreadableLogs{a.log.logs}

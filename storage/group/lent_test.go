@@ -44,7 +44,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c.net = nil
 }
 
-// TestBadMessages drops what raft, or this package, would not take from another member without a panic.
+// TestBadMessages drops messages that would make raft or this package panic.
 func TestBadMessages(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

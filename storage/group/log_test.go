@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// entry makes a log entry whose data names it.
+// logEntry makes a log entry whose data names it.
 func logEntry(index, term uint64, size int) *raftpb.Entry {
 	data := append(fmt.Appendf(nil, "%d.%d ", index, term), bytes.Repeat([]byte{'x'}, size)...)
 	return &raftpb.Entry{Index: &index, Term: &term, Type: raftpb.EntryNormal.Enum(), Data: data}
@@ -167,7 +167,7 @@ func TestLogOverwritten(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, "5 1 3", fmt.Sprint(hard.GetTerm(), hard.GetVote(), hard.GetCommit()))
 
-			// The log that a file of it begins goes on.
+			// The reopened log continues.
 			l.write(appendMessage(6, 1, 6, logEntry(7, 6, 0)))
 			require.Equal(t, "(1.1 2.2 3.2 4.3 5.4 6.5 7.6]", render(t, l.log))
 			l.close(t)
@@ -183,7 +183,7 @@ func TestRowsTruncated(t *testing.T) {
 	l := openRows(t, engine.NewMem())
 	testLogTruncated(t, l)
 	l = l.on(t, l.fs)
-	// Nothing is left of what is truncated.
+	// No rows of truncated entries remain.
 	it, err := l.db.NewIter(&engine.IterOptions{LowerBound: entryKey(nil, mvcc.CoreGroup, 0), UpperBound: entryKey(nil, mvcc.CoreGroup, 6)})
 	require.NoError(t, err)
 	require.False(t, it.First())
@@ -204,7 +204,7 @@ func testLogTruncated(t *testing.T, l *logs) {
 	require.NoError(t, l.log.Truncate(6)) // more than there is
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
 
-	// What is gone is refused, and what is not there yet.
+	// Truncated and future entries are refused.
 	_, err := l.log.Entries(3, 5, 1<<62)
 	require.ErrorIs(t, err, raft.ErrCompacted)
 	_, err = l.log.Entries(4, 7, 1<<62)
@@ -224,7 +224,7 @@ func testLogTruncated(t *testing.T, l *logs) {
 	l.close(t)
 }
 
-// TestLogStarts compares the log with what the state says.
+// TestLogStarts compares the log with the state's applied index.
 func TestLogStarts(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -336,8 +336,8 @@ func TestLogsShareADatabase(t *testing.T) {
 	l.close(t)
 }
 
-// TestWritesShareASync holds the disk up during one sync: everything that is
-// asked for meanwhile goes with the next.
+// TestWritesShareASync blocks the disk during one sync. All appends that arrive meanwhile share the
+// next.
 func TestWritesShareASync(t *testing.T) {
 	var counting atomic.Bool
 	var syncs atomic.Int32
@@ -454,8 +454,7 @@ func (h *logHistory) step() {
 	}
 }
 
-// message is the next that raft could ask for: more entries, or other ones
-// instead of those that are not committed.
+// message returns a random next append: new entries, or replacements for uncommitted ones.
 func (h *logHistory) message() *raftpb.Message {
 	from := h.last() + 1
 	if h.rng.IntN(4) == 0 {
@@ -491,8 +490,7 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted takes over where the log begins, if it was truncated less far than
-// was asked for.
+// restarted adopts the log's beginning, because a crash may have lost a truncation.
 func (h *logHistory) restarted() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)
@@ -550,13 +548,13 @@ func (h *logHistory) compare() {
 	for i := range want {
 		require.True(t, proto.Equal(want[i], got[i]), "entry %d", want[i].GetIndex())
 	}
-	// What is applied leaves memory.
+	// Applied entries leave memory.
 	if unapplied := h.last() - h.applied; unapplied == 0 {
 		require.LessOrEqual(t, h.log.Bytes(), tailBytes+4*5*300<<10)
 	}
 }
 
-// TestTailIsBounded: what is applied does not pile up in memory.
+// TestTailIsBounded: applied entries do not pile up in memory.
 func TestTailIsBounded(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -574,7 +572,7 @@ func TestTailIsBounded(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, entries, 38)
 
-	// Without other replicas nobody is sent what is applied.
+	// Without other replicas, applied entries need not be cached.
 	l.log.setAlone(true)
 	l.log.setApplied(39)
 	l.write(appendMessage(2, 1, 40, logEntry(40, 2, 1<<20), logEntry(41, 2, 1<<20)))
@@ -586,7 +584,7 @@ func TestTailIsBounded(t *testing.T) {
 }
 
 func TestLogRowsAreAsWritten(t *testing.T) {
-	// Part of the file format: these rows can't change.
+	// Part of the file format: these rows cannot change.
 	l := openRows(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(7, 3))
 	l.write(appendMessage(4, 2, 7, &raftpb.Entry{
@@ -618,8 +616,7 @@ func (l heldLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) boo
 	return l.closingLogs.Read(g, lo, hi, fn)
 }
 
-// TestLogIsFreeDuringRead: who reads old entries from a slow disk keeps nobody from writing to the log,
-// nor from truncating it.
+// TestLogIsFreeDuringRead: a slow read of old entries blocks neither appends nor truncation.
 func TestLogIsFreeDuringRead(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	defer l.close(t)
@@ -657,7 +654,7 @@ func TestLogIsFreeDuringRead(t *testing.T) {
 	require.Equal(t, 2, reads)
 }
 
-// TestCommittedChanges: a log that has a change of the configuration says that those before it are
+// TestCommittedChanges: a configuration change in the log implies that the earlier ones are
 // committed, even if no commit index was written since.
 func TestCommittedChanges(t *testing.T) {
 	change := func(index uint64) *raftpb.Entry {

@@ -14,8 +14,8 @@ func (c *cluster) isolate(n *node) {
 	c.net = nil
 }
 
-// TestStandsBack: a replica that is behind elsewhere leaves an election to others for a while,
-// and stands if nobody else does.
+// TestStandsBack: a lagging member leaves an election to others for a while, and campaigns if none
+// of them does.
 func TestStandsBack(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -33,8 +33,8 @@ func TestStandsBack(t *testing.T) {
 	clear(c.cut)
 }
 
-// TestGiveLeadToNobodyFar: a replica that needs a snapshot is not handed the lead, which
-// would keep the group from taking anything meanwhile.
+// TestGiveLeadToNobodyFar: the lead is not transferred to a replica that needs a snapshot, which
+// would block the group meanwhile.
 func TestGiveLeadToNobodyFar(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

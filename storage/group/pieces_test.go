@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// scales are wires that know the longest message.
+// scales are wires that record the longest message.
 type scales struct {
 	wires
 	longest atomic.Int64
@@ -102,8 +102,8 @@ func keysOf(t *testing.T, s *mvcc.Store) (keys []string) {
 	return keys
 }
 
-// TestTooLarge: where not all members read pieces, what does not fit is refused and
-// changes nothing.
+// TestTooLarge: unless all members support pieces, an oversized request is refused and changes
+// nothing.
 func TestTooLarge(t *testing.T) {
 	for formats, want := range map[Formats]error{FirstFormats: ErrTooLargeYet, PieceFormats: nil} {
 		r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)

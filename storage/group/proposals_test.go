@@ -37,8 +37,8 @@ func (c *cluster) forwarded(to uint64) (ps []packet) {
 	return ps
 }
 
-// TestForwarded has a sequencer that follows in raft propose to the leader. It
-// goes on evaluating while entries are on their way, but not without bound.
+// TestForwarded has a sequencer that is a raft follower propose to the leader. It keeps evaluating
+// while entries are in flight, up to a limit.
 func TestForwarded(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -167,9 +167,8 @@ func TestLeaderOfTheGroupLost(t *testing.T) {
 	c.judge()
 }
 
-// TestSequencerUnderAnotherLeader: a leader that is the sequencer, and whose entry the others do
-// not have, goes on being the sequencer in the next term. What was lost is proposed to the
-// new leader.
+// TestSequencerUnderAnotherLeader: a sequencer loses the raft lead with an entry that the others
+// lack. It stays the sequencer, and proposes the lost entry to the new leader.
 func TestSequencerUnderAnotherLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
@@ -215,8 +214,7 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 	c.judge()
 }
 
-// TestFlightIsBounded: a sequencer does not evaluate without bound what is not
-// applied, in bytes either.
+// TestFlightIsBounded: the bytes in flight are limited too.
 func TestFlightIsBounded(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()

@@ -77,7 +77,7 @@ func idleWriter(logs Logs) *LogWriter {
 	return w
 }
 
-// seen keeps what an Observer is told, and knows the leases.
+// seen records the calls of an Observer, and tracks the leases.
 type seen struct {
 	mu     sync.Mutex // guards the fields below
 	events []*mvccpb.Event
@@ -141,8 +141,8 @@ func (s *seen) Joined(id int64, _ mvcc.GroupID) bool { return s.Exists(id) }
 // Groups implements evaluate.Leases.
 func (s *seen) Groups(int64) []mvcc.GroupID { return nil }
 
-// testSequencer is an Observer that does for a group that is alone what storage/sequencer
-// does for several: whoever leads its raft is the sequencer, and the term is the epoch.
+// testSequencer is an Observer that replaces storage/sequencer for a single group. The raft leader
+// is the sequencer, and the term is the epoch.
 type testSequencer struct {
 	*seen
 	group *Group
@@ -201,7 +201,7 @@ func (c *testSequencer) Fenced(epoch, completed uint64) {
 	}
 }
 
-// replica is a group of one voter that runs, with all that it stands on.
+// replica is a running group of one voter, with its storage.
 type replica struct {
 	*Group
 	fs     *engine.MemFS
@@ -252,8 +252,8 @@ func makeReplica(
 	return r
 }
 
-// replicaConfig opens a replica's store and log, bootstraps them, and fills in a
-// Config but for what depends on the test.
+// replicaConfig opens a replica's store and log, bootstraps them, and fills in a Config except for
+// the test's own fields.
 func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *seen) Config {
 	tb.Helper()
 	store, err := mvcc.Open(f.state, mvcc.CoreGroup)

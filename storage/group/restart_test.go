@@ -270,8 +270,8 @@ func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.
 	in.Drop()
 }
 
-// TestFinishRestore opens logs that a crash has left behind a state that was
-// ingested, and others: only those that must be are restarted.
+// TestFinishRestore opens logs that a crash has left behind an ingested state, and others. Only the
+// former are restarted.
 func TestFinishRestore(t *testing.T) {
 	begin := appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0), logEntry(5, 2, 0), logEntry(6, 2, 0))
 	for _, c := range []struct {
@@ -328,7 +328,7 @@ func TestFinishRestore(t *testing.T) {
 			store, closeState := restoredState(t, max(c.index, 1), max(c.term, 1), c.upTo)
 			defer closeState()
 			if c.index == 0 {
-				// As any state comes to be.
+				// A state that was not ingested.
 				db := openDB(t, engine.NewMem(), "state", func(err error) { t.Error(err) })
 				defer func() { require.NoError(t, db.Close()) }()
 				var err error
@@ -380,13 +380,13 @@ type raftReplica struct {
 	rn *raft.RawNode
 	// sent are the messages to the other.
 	sent []*raftpb.Message
-	// source is whose rows a snapshot has.
+	// source is the replica from which snapshots take their rows.
 	source *raftReplica
-	// dieBeforeLog has it lose its power when the rows of a snapshot are in the
-	// state; dead says that it has, and left what is left.
+	// dieBeforeLog cuts the power once a snapshot's rows are in the state. dead is set then, and
+	// left is the surviving file system.
 	dieBeforeLog, dead bool
 	left               *engine.MemFS
-	// appends are what raft has asked the log for.
+	// appends records the log writes that raft has requested.
 	appends []*raftpb.Message
 }
 
@@ -424,7 +424,7 @@ func (r *raftReplica) close() {
 	r.logs.close(r.t)
 }
 
-// work does what raft asks for, until it asks for nothing.
+// work processes raft's Ready until there is none.
 func (r *raftReplica) work() {
 	for !r.dead && r.rn.HasReady() {
 		for _, m := range r.rn.Ready().Messages {
@@ -477,8 +477,7 @@ func (r *raftReplica) respond(m *raftpb.Message) {
 	}
 }
 
-// exchange has both work, and take each other's messages, until none says
-// anything.
+// exchange delivers messages between two replicas until both are quiet.
 func exchange(a, b *raftReplica) {
 	for {
 		a.work()
@@ -595,9 +594,8 @@ func TestRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestPowerLostWhileRaftRestores loses power when the rows are in the state, and
-// the log knows nothing of it: it goes on from the rows, and asks for nothing
-// again.
+// TestPowerLostWhileRaftRestores cuts the power after the rows are in the state and before the log
+// is restarted. The replica continues from the rows, without another snapshot.
 func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
@@ -611,7 +609,7 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 
 	learner = openReplica(t, 2, learner.left, nil)
 	require.Equal(t, "(10.2 10.2]", span(t, learner.log))
-	// Raft waits until it is told what has become of the snapshot.
+	// Raft waits for the snapshot's outcome.
 	leader.rn.ReportSnapshot(2, raft.SnapshotFinish)
 	meet(t, leader, learner)
 	for _, m := range learner.appends {

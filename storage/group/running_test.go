@@ -34,9 +34,9 @@ func (w *wires) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
 // SendSnapshot implements Transport.
 func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) { panic("nobody lags") }
 
-// TestRunningReplicas runs three replicas with all their goroutines, hands the
-// lead over, and compares them. No time passes: nothing has to be asked twice. The values are of all
-// lengths, and what the replicas have told of them stays as it is while others come.
+// TestRunningReplicas runs three replicas with all their goroutines, transfers the lead, and
+// compares them. No time passes, so nothing is retried. The values have all lengths, and published
+// events must not change afterwards.
 func TestRunningReplicas(t *testing.T) {
 	random := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{4}).Read(random)

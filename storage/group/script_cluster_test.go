@@ -111,7 +111,7 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
-		// The loop asks whether somebody still waits for this one when it has evaluated the other.
+		// The loop checks this proposal's context after it has evaluated the other.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})

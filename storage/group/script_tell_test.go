@@ -9,22 +9,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// scriptTeller keeps what a script has printed.
+// scriptTeller collects a script's output.
 type scriptTeller struct {
 	out strings.Builder
-	// known is what was printed of each replica that runs.
+	// known holds the last printed state of each running replica.
 	known map[replica]known
 	// sequencers are the members that are the sequencer, or think so.
 	sequencers map[uint64]bool
 }
 
-// replica is a member's of the group at a place.
+// replica identifies one group's replica on a member.
 type replica struct {
 	member uint64
 	group  int
 }
 
-// known is what a replica knows.
+// known is the state of a replica.
 type known struct {
 	leader, term     uint64
 	voters, learners []uint64
@@ -125,7 +125,7 @@ func (s *script) look(m *member, g int) known {
 	return now
 }
 
-// beginning says what a replica knows when it starts.
+// beginning describes a replica's state at its start.
 func beginning(now known) []string {
 	if now.last() == 0 {
 		return []string{"knows nothing"}
@@ -149,7 +149,7 @@ func members(k known) string {
 	return "voters" + name(k.voters)
 }
 
-// changes says what a replica has done, or learned.
+// changes describes the changes of a replica's state.
 func (s *script) changes(m *member, g int, before, now known) (all []string) {
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	if now.leader != before.leader || now.term != before.term {
@@ -208,8 +208,8 @@ func (s *script) entry(m *member, g int, index uint64) group.Described {
 	return group.Describe(entries[0], s.keys)
 }
 
-// applied says which entries a replica has applied and which it has dropped, by the rules of
-// docs/protocol.md, 2. It holds the replica's place to them.
+// applied describes which entries a replica has applied or dropped, by the rules of
+// docs/protocol.md, 2. It checks the replica's place against them.
 func (s *script) applied(m *member, g int, before, now known) (all []string) {
 	at := before
 	var done runs
@@ -239,7 +239,7 @@ func (s *script) applied(m *member, g int, before, now known) (all []string) {
 	return all
 }
 
-// runs are indexes that follow each other, with what is said of them.
+// runs are ranges of consecutive indexes, each with a description.
 type runs []run
 
 type run struct {
@@ -262,7 +262,7 @@ func (r run) indexes() string {
 	return fmt.Sprintf("%d-%d", r.from, r.to)
 }
 
-// String says of each run what it is.
+// String describes each run.
 func (rs runs) String() string {
 	var all []string
 	for _, r := range rs {

@@ -18,9 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScripts runs the scenarios in testdata. The members are those of TestSimulation: each has
-// all that a member has but sockets and clocks, and does something only when the script says
-// so.
+// TestScripts runs the scenarios in testdata. The members are those of TestSimulation: complete
+// except for sockets and clocks. They act only on the script's commands.
 //
 // A step is one command or several, one a line. Its output says what has changed, by member and
 // group:
@@ -67,7 +66,7 @@ type scriptCall struct {
 func (s *script) end() {
 	if found := recover(); found != nil {
 		if _, ok := found.(violation); !ok {
-			// The product's own check: nothing can be ended in good order.
+			// An assertion of the product has failed, so no clean shutdown is possible.
 			fmt.Fprintf(os.Stderr, "%v\n%s", found, debug.Stack())
 			panic(found)
 		}
@@ -108,10 +107,10 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "run":
 		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
 
-	// The steps of run: receive [MEMBER...] [from=MEMBER] [n=N] has all messages arrive that are
-	// on their way to a member, or N of each other one; turn [MEMBER...] [GROUP...] has the loops
-	// of groups take in what has come; write [MEMBER...] has the log writer write and sync what
-	// the loops have given it; apply [MEMBER...] [GROUP...] has the appliers apply what is committed.
+	// The steps of run. receive [MEMBER...] [from=MEMBER] [n=N] delivers all pending messages to a
+	// member, or N from each sender. turn [MEMBER...] [GROUP...] lets the groups' loops process
+	// their inboxes. write [MEMBER...] lets the log writer write and sync its queue. apply
+	// [MEMBER...] [GROUP...] lets the appliers apply the committed entries.
 	case "receive":
 		s.receive(d, members)
 	case "turn":
@@ -132,8 +131,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "put":
 		s.put(d, members[0], args)
 
-	// read MEMBER KEY: a client reads a key there, and is content with a state that is not the
-	// newest.
+	// read MEMBER KEY: a client makes a serializable read there.
 	case "read":
 		k := s.c.send(members[0], &evaluate.Range{Key: []byte("/" + args[0])}, readsSerializable)
 		s.calls = append(s.calls, &scriptCall{k, "read " + args[0]})
@@ -151,7 +149,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	s.tell()
 }
 
-// fault runs what is done to members from outside.
+// fault runs the commands that inject faults.
 func (s *script) fault(d *datadriven.TestData, members []*member, args []string) {
 	for _, m := range members {
 		switch d.Cmd {
@@ -174,7 +172,7 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 			s.lose(m)
 			s.c.reach(m, d.Cmd == "join")
 
-		// lose MEMBER: what is on its way between the member and the others is lost.
+		// lose MEMBER: the messages in flight between the member and the others are lost.
 		case "lose":
 			s.lose(m)
 
@@ -203,7 +201,7 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 	}
 }
 
-// lose loses what is on its way from or to a member.
+// lose drops the messages in flight from or to a member.
 func (s *script) lose(m *member) {
 	for _, o := range s.c.members {
 		s.c.net.drop(m.id, o.id)

@@ -6,13 +6,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Loops and appliers run beside each other and beside callers, and messages come at any time. So the
-// cluster lets others act not only between the turns of a loop but also within them: where the loop
-// sends messages, in the middle of an evaluation, and when an applier has committed and has told
-// nobody yet. These are places where the product calls the simulation and holds no lock that
-// others need.
+// Loops, appliers and callers run concurrently, and messages arrive at any time. So the cluster
+// lets others act within a loop's turn too: when the loop sends messages, during an evaluation, and
+// after an applier has committed and before it reports that. At these points the product calls the
+// simulation and holds no lock that others need.
 
-// busy says what of a group has a turn.
+// busy records whether a group's loop or applier is in a turn.
 type busy struct{ loop, applier bool }
 
 // within runs a turn of a loop or an applier, in which busy is set.
@@ -22,11 +21,11 @@ func within(busy *bool, turn func()) {
 	*busy = false
 }
 
-// nobody is the place of a group whose loop and applier have no turn.
+// nobody is the group index for a turn that belongs to no group.
 const nobody = -1
 
-// between lets others act while group g of a member has a turn, or nobody but a request of several
-// groups.
+// between lets others act during a turn of a member's group g, or of a multi-group request if g is
+// nobody.
 func (c *cluster) between(m *member, g int) {
 	// An applier that runs on a goroutine does so while the cluster waits for it.
 	if c.inside || !m.up || g != nobody && m.waits[g] != nil {
@@ -71,7 +70,7 @@ func (m *member) follows(before *member, g int) bool {
 	return now.Leader == m.id && old.Leader == before.id && now.Term > old.Term
 }
 
-// mayBeWithin reports whether an action is of another than those who have a turn.
+// mayBeWithin reports whether an action may run inside the current turns.
 func (a action) mayBeWithin() bool {
 	switch a.kind { //nolint:exhaustive // the others are nobody's turn.
 	case turns:

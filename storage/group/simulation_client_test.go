@@ -11,23 +11,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// call is one request of a client, and what came of it.
+// call is one request of a client, and its outcome.
 type call struct {
 	n    int
 	op   evaluate.Op
 	kind callKind
 	task *task
-	// cancel ends the patience of the client.
+	// cancel makes the client give up.
 	cancel context.CancelFunc
-	// began is the step in which it began. What was true then: shown is the
-	// greatest revision that was answered, ever the greatest that anybody was shown
-	// anywhere, compacted the greatest compaction that was answered.
+	// began is the step in which the call began. At that step, shown was the greatest revision
+	// answered, ever the greatest shown anywhere, and compacted the greatest compaction answered.
 	began                  int
 	shown, ever, compacted int64
 	// own is the greatest revision that was answered at the same member, in its run.
 	own int64
-	// leaseStood says that the request's lease was there and nobody had asked for
-	// its end, leaseGone that its end was answered.
+	// leaseStood is set if the request's lease existed and no revocation had been sent. leaseGone
+	// is set if a revocation had been answered.
 	leaseStood, leaseGone bool
 
 	ended bool
@@ -41,10 +40,9 @@ const (
 	writes callKind = iota
 	reads
 	readsSerializable
-	// probes are writes that are sent until they are answered well.
+	// probes are writes that are retried until they succeed.
 	probes
-	// writesBriefly are writes whose answers may not be long: some are refused when they have taken
-	// a revision.
+	// writesBriefly are writes with a limit on the answer's size, which some of them exceed.
 	writesBriefly
 )
 
@@ -88,7 +86,7 @@ func (k *call) begin(c *cluster, m *member) {
 	})
 }
 
-// leaseTruth is what clients know of a lease.
+// leaseTruth is the clients' knowledge of a lease.
 type leaseTruth struct {
 	granted, revoked bool
 	// revokes counts the requests for its end.
@@ -104,7 +102,7 @@ func (c *cluster) lease(id int64) *leaseTruth {
 	return l
 }
 
-// end takes in the answer to a call.
+// end records the answer to a call.
 func (c *cluster) end(k *call, res evaluate.Result, err error) {
 	if k.ended {
 		return
@@ -135,7 +133,7 @@ func isRefusal(err error) bool {
 	return sim.Semantic(err) != nil || errors.Is(err, evaluate.ErrAnswerTooLong)
 }
 
-// endWell holds an answer to the order of real time.
+// endWell checks a successful answer against the order of real time.
 func (c *cluster) endWell(k *call) {
 	rev := k.res.Revision
 	c.truth.show(rev, fmt.Sprintf("the answer to call %d", k.n))
@@ -151,7 +149,7 @@ func (c *cluster) endWell(k *call) {
 	}
 	k.checkMember()
 	if changed(k.op, k.res) {
-		// What is answered is applied somewhere: it can't be lost any more.
+		// An answered revision is applied somewhere, and can no longer be lost.
 		if c.truth.at[rev] == nil {
 			violated("call %d is answered with revision %d, which nobody has applied", k.n, rev)
 		}
@@ -186,9 +184,8 @@ func (c *cluster) endWell(k *call) {
 	}
 }
 
-// checkMember holds that the member which has answered shows nothing older from then on, and that a
-// compaction is in effect there. That concerns the reads of those who do not ask the sequencer, and
-// watches that begin now.
+// checkMember checks that the answering member shows nothing older from then on, and that a
+// compaction is in effect there. That matters to serializable reads and new watches.
 func (k *call) checkMember() {
 	m, rev := k.task.at, k.res.Revision
 	if k.kind == readsSerializable && rev < k.own && !k.task.lapsed {
@@ -206,7 +203,7 @@ func (k *call) checkMember() {
 	}
 }
 
-// endRefused holds an error to what it may be about.
+// endRefused checks that an error is justified.
 func (c *cluster) endRefused(k *call) {
 	bad := false
 	switch err := k.err; {
@@ -216,7 +213,7 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// Whoever asks for the future may be told so only if it was.
+		// A revision may be refused as future only if it was.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.shown
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// maxMembers bounds the members that there ever are in a cluster.
+// maxMembers limits the members over the life of a cluster.
 const maxMembers = 14
 
 // cluster is a cluster of several members and groups in which one source of
@@ -35,7 +35,7 @@ type cluster struct {
 	net      network
 	faults   faults
 	requests requests
-	// What is the same for the life of the cluster.
+	// Settings for the life of the cluster.
 	electionTicks int
 	heldBytes     int
 	// pieceBytes and longBytes have many entries come in pieces, and be written in several
@@ -53,16 +53,16 @@ type cluster struct {
 
 	truth truth
 	model *sim.Model
-	// open are the calls that are not answered, sent all of this schedule, answers
-	// those that were answered well. owners has who was answered with a revision of
-	// its own, made what each call has made.
+	// open holds the unanswered calls, sent all calls of this schedule, and answers the successful
+	// ones. owners maps a revision to the call that was answered with it, and made maps a call to
+	// the revision that it made.
 	open []*call
 	sent map[int]*call
 	// deposing is the member that will be deposed when it has nothing in flight, deposed the
 	// one that was deposed last and may not know it.
 	deposing, deposed *member
-	// newsWaits says that what was sent to deposed waits, and is not lost: it goes on as before, and
-	// may hear of it in the middle of a turn.
+	// newsWaits is set if messages to deposed are delayed rather than lost. It continues as before,
+	// and may receive them in the middle of a turn.
 	newsWaits bool
 	// apart says that a deposed member gets no requests of several groups. The first of them would
 	// wait for a confirmation and hold the groups meanwhile, so that no other request is evaluated.
@@ -71,9 +71,10 @@ type cluster struct {
 	overtaken *member
 	// calmUntil is the step before which nothing else goes wrong.
 	calmUntil int
-	// inside says that something happens in the middle of a turn.
+	// inside is set during an action in the middle of a turn.
 	inside bool
-	// behind is the member that is cut off until it needs a snapshot, back one that is given one.
+	// behind is the member that is cut off until it needs a snapshot, and back one that is
+	// restoring one.
 	behind, back *member
 	// again are the members at which a probe has failed.
 	again []*member
@@ -95,11 +96,11 @@ type cluster struct {
 	tracing bool
 	out     io.Writer
 	digest  uint64
-	// failure is what another goroutine has found.
+	// failure is a violation that another goroutine has found.
 	failure any
 }
 
-// tally counts what was done, to show that it was not idle.
+// tally counts events, to show that the simulation was not idle.
 type tally struct {
 	Schedules, Steps, Ticks                                 int
 	Answered, Refused, Unknown, Reads                       int
@@ -117,8 +118,8 @@ type tally struct {
 	// each step of a change. LostForGood counts the members that never came back.
 	Outages, FirstBack, LostForGood                                              int
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
-	// ReadsOfOwn counts the serializable reads of what a member has made as the sequencer, after its
-	// epoch. ConfNotes counts the changes of the members behind which all groups have committed more.
+	// ReadsOfOwn counts the serializable reads of a former sequencer's own revisions. ConfNotes
+	// counts the membership changes after which all groups have committed another entry.
 	ReadsOfOwn, ConfNotes int
 	// Overthrown counts the sequencers that did not know that there was another, Overtaken those that
 	// heard of it by the fences of other groups than core.
@@ -130,18 +131,17 @@ type tally struct {
 	LongestHeal int
 }
 
-// faults say what goes wrong in a schedule: numbers are "once in so many", 0 is
-// never.
+// faults sets the rates of faults in a schedule. A rate n means once in n, and 0 never.
 type faults struct {
-	// tick and request are about steps, as is some, which is about everything that
-	// is no matter of single packets.
+	// tick, request and some are rates per step. some covers all faults other than those of single
+	// packets.
 	tick, request, some int
 	// between is about the places within turns at which others may act.
 	between                  int
 	lose, duplicate, reorder int
 	// guided has the leads of the groups follow core's.
 	guided bool
-	// kinds are the faults that there are.
+	// kinds lists the enabled faults.
 	kinds []func(*cluster)
 }
 
@@ -207,8 +207,8 @@ func (c *cluster) newMember(joined bool) *member {
 	return m
 }
 
-// synced returns when nothing runs beside the cluster: the few goroutines that
-// the product starts for a moment, and those of the databases.
+// synced waits until all other goroutines are idle: the product's short-lived ones, and those of
+// the databases.
 func (c *cluster) synced() {
 	synctest.Wait()
 	if c.failure != nil {
@@ -228,7 +228,7 @@ func (c *cluster) trace(format string, args ...any) {
 	}
 }
 
-// note takes what happens into the digest of the schedule.
+// note adds an event to the schedule's digest.
 func (c *cluster) note(values ...uint64) {
 	const prime = 1099511628211 // as FNV-1a's
 	for _, v := range values {
@@ -236,15 +236,14 @@ func (c *cluster) note(values ...uint64) {
 	}
 }
 
-// begun is told that a member is the sequencer.
+// begun is called when a member becomes the sequencer.
 func (c *cluster) begun(m *member, epoch uint64) {
 	c.epochs++
 	c.tally.Epochs++
 	c.trace("member %d is the sequencer of epoch %d from revision %d on", m.id, epoch, m.line.Present())
 }
 
-// closes holds that a member has everything up to rev: in every group, and for
-// good.
+// closes checks that a member permanently has everything up to rev, in every group.
 func (c *cluster) closes(m *member, rev int64, what string) {
 	t := &c.truth
 	t.show(rev, fmt.Sprintf("member %d, %s,", m.id, what))
@@ -254,7 +253,7 @@ func (c *cluster) closes(m *member, rev int64, what string) {
 	t.closed = max(t.closed, rev)
 }
 
-// hasAll holds that a member has everything of a group up to rev, for good.
+// hasAll checks that a member permanently has everything of a group up to rev.
 func (c *cluster) hasAll(m *member, g int, rev int64, what string) {
 	t := &c.truth.groups[g]
 	if n := t.upTo(rev); m.pos[g] < n {
@@ -402,8 +401,8 @@ func (c *cluster) tick() {
 // maxOpen bounds the calls at a member that are not answered.
 const maxOpen = 6
 
-// request sends something to some member. Where more than one think that they
-// the sequencer, it is most often one of those.
+// request sends a random request to a member. If several believe that they are the sequencer, it
+// usually picks one of those.
 func (c *cluster) request() {
 	open := map[*member]int{}
 	for _, k := range c.open {
@@ -435,11 +434,11 @@ func (c *cluster) request() {
 	op, kind := c.requests.next()
 	switch {
 	case c.overtaken != nil:
-		// One of several groups would wait for core, and hold the others.
+		// A multi-group request would wait for core, and hold the other groups.
 		c.requests.put = 0
 		op, kind = c.requests.putOf(c.requests.group()), writes
 	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.newsWaits:
-		// What changes something would never be committed, and hold up the rest.
+		// A write would never be committed, and would block the other requests.
 		op, kind = c.requests.unchanging()
 	case m == c.deposed && m.isSequencer:
 		op, kind = c.requests.long(), writes
@@ -447,7 +446,7 @@ func (c *cluster) request() {
 	c.send(m, op, kind)
 }
 
-// after is what follows on each step.
+// after runs after each step.
 func (c *cluster) after() {
 	c.synced()
 	for _, m := range c.members {

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// elections are what raft promises of a group's leaders: a term has at most one, a replica
-// gives one vote in a term, and a majority of the voters has elected each.
+// elections checks raft's guarantees for a group: a term has at most one leader, a replica votes
+// once in a term, and a majority of the voters elects each leader.
 type elections struct {
 	// leaders are those of each term, votes the votes that were given in it.
 	leaders map[uint64]uint64
@@ -26,7 +26,7 @@ func newElections(founders []uint64) elections {
 	}
 }
 
-// configured takes in the configuration that a replica has behind an entry.
+// configured records a replica's configuration after an entry.
 func (e *elections) configured(index uint64, r group.Replicas) {
 	if index <= e.newest {
 		return
@@ -37,7 +37,7 @@ func (e *elections) configured(index uint64, r group.Replicas) {
 	}
 }
 
-// said takes in what a replica says by a message.
+// said checks a message that a replica sends.
 func (c *cluster) said(g int, m *raftpb.Message) {
 	for _, e := range m.GetEntries() {
 		if e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 {
@@ -57,7 +57,7 @@ func (c *cluster) said(g int, m *raftpb.Message) {
 	}
 }
 
-// votes holds that a replica gives one vote in a term, also after a restart.
+// votes checks that a replica gives one vote in a term, also after a restart.
 func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e := &c.truth.groups[g].elections
 	if e.votes[term] == nil {
@@ -69,7 +69,7 @@ func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e.votes[term][voter] = candidate
 }
 
-// leads holds that a leader is the only one of its term, and that a majority has elected it: of
+// leads checks that a leader is the only one of its term, and that a majority has elected it: of
 // the newest configuration that any replica has applied, or of the one before. A leader proposes a
 // change only when it has applied the one before, so a candidate whose log is up to date knows all
 // changes to be committed but the last.

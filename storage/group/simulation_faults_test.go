@@ -48,7 +48,7 @@ func (c *cluster) plan() {
 	}
 }
 
-// one returns one of the members for which is holds, nil if there is none.
+// one returns a random member for which is returns true, or nil.
 func (c *cluster) one(is func(*member) bool) *member {
 	var some []*member
 	for _, m := range c.members {
@@ -153,7 +153,7 @@ func (c *cluster) cutOne() {
 	c.net.cutOff(a.id, b.id, true)
 }
 
-// cutSome parts some of the members from the others.
+// cutSome partitions the members.
 func (c *cluster) cutSome() {
 	side := map[uint64]bool{}
 	if m := c.likely(); m != nil {
@@ -200,7 +200,7 @@ func (c *cluster) breakConnection() {
 // aWhile returns a step that is some time away.
 func (c *cluster) aWhile() int { return c.now + 1<<c.rng.IntN(10) + c.rng.IntN(50) }
 
-// pauseMember has a member stand still: when it goes on the world may be another.
+// pauseMember pauses a whole member.
 func (c *cluster) pauseMember() {
 	if m := c.likely(); m != nil {
 		c.tally.Pauses++
@@ -270,7 +270,7 @@ func (c *cluster) moveLead() {
 	}
 }
 
-// standForCore has somebody take core, most often from the sequencer.
+// standForCore makes a member take core's lead, usually from the sequencer.
 func (c *cluster) standForCore() {
 	if m := c.one(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 		c.trace("member %d stands for core", m.id)
@@ -278,10 +278,9 @@ func (c *cluster) standForCore() {
 	}
 }
 
-// depose makes another member the sequencer, and the old one does not hear of it: it goes on
-// as if nothing had happened, and is asked (request). What it had in flight would never be
-// committed, and hold up all its answers. So most often clients change nothing until it has
-// nothing in flight.
+// depose makes another member the sequencer without telling the old one, which keeps receiving
+// requests. Its entries in flight would never be committed, and would block all its answers. So
+// clients usually stop writing until it has none.
 func (c *cluster) depose() {
 	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil {
@@ -296,7 +295,7 @@ func (c *cluster) depose() {
 	c.deposeNow(m)
 }
 
-// isIdle says that the member that is to be deposed has nothing in flight.
+// isIdle reports whether the member to be deposed has nothing in flight.
 func (c *cluster) isIdle() bool {
 	m := c.deposing
 	if m != nil && (!m.up || !m.isSequencer) {
@@ -329,7 +328,7 @@ func (c *cluster) deposeNow(m *member) {
 			c.net.cutOff(o.id, m.id, true)
 		}
 	}
-	// An epoch begins when all groups are led by who can be reached.
+	// An epoch begins when all groups have reachable leaders.
 	all := c.rng.IntN(4) > 0
 	for g, h := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {
@@ -338,9 +337,8 @@ func (c *cluster) deposeNow(m *member) {
 	}
 }
 
-// overthrow deposes a sequencer whose clock stands still, and all else is well. So there is another
-// soon, and clients ask both. When the faults of a schedule depose one, most often it has stepped down
-// by then.
+// overthrow deposes a sequencer whose clock stands still, without other faults. So there are soon
+// two, and clients use both. Under random faults the old one has usually stepped down by then.
 func (c *cluster) overthrow() {
 	f := &c.faults
 	f.tick, f.request, f.some, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
@@ -418,7 +416,7 @@ func (c *cluster) hearNews() {
 	}
 }
 
-// flush has what a member has applied survive a crash.
+// flush makes a member's applied state durable.
 func (c *cluster) flush() {
 	if m := c.likely(); m != nil {
 		must(m.state.Flush())
@@ -453,8 +451,8 @@ func (c *cluster) truncate() {
 // it lacks.
 const lead = 5
 
-// leaveBehind cuts a member off; or lets the one that is come back, when the others
-// have truncated what it lacks: it needs a snapshot then.
+// leaveBehind cuts a member off, or reconnects it once the others have truncated entries that it
+// lacks. It then needs a snapshot.
 func (c *cluster) leaveBehind() {
 	m := c.behind
 	if m == nil || !m.up {
@@ -497,7 +495,7 @@ func (c *cluster) reach(m *member, reached bool) {
 	}
 }
 
-// isRestored says that a member, back from then on, is putting a snapshot into its state.
+// isRestored reports whether a member is restoring a snapshot, and sets c.back to it.
 func (c *cluster) isRestored() bool {
 	c.back = c.one(func(m *member) bool {
 		return m.up && slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.Restoring() > 0 })
@@ -535,8 +533,8 @@ func (c *cluster) impatience() {
 	c.end(k, evaluate.Result{}, errGaveUp)
 }
 
-// heal ends all faults. What was asked is answered soon, what is asked then is
-// answered well, and in the end all members have the same.
+// heal ends all faults. Pending requests must be answered soon, new ones must succeed, and all
+// members must converge.
 func (c *cluster) heal() {
 	c.faults = faults{tick: 400, guided: true}
 	c.deposing, c.deposed, c.behind, c.back, c.calmUntil, c.newsWaits = nil, nil, nil, nil, 0, false
@@ -580,7 +578,7 @@ func (c *cluster) heal() {
 	c.tally.LongestHeal = max(c.tally.LongestHeal, c.tally.Ticks-before)
 }
 
-// patience is how many election timeouts everything may take at the most.
+// patience is the maximum wait, in election timeouts.
 const patience = 30
 
 func (c *cluster) until(what string, is func() bool) {
@@ -598,7 +596,7 @@ func (c *cluster) until(what string, is func() bool) {
 	}
 }
 
-// quiet says that nothing is under way, and that everybody has everything.
+// quiet reports whether nothing is in flight and all members are up to date.
 func (c *cluster) quiet() bool {
 	c.look()
 	if len(c.can)+len(c.tasks) > 0 {
@@ -634,7 +632,7 @@ func (c *cluster) quiet() bool {
 	return true
 }
 
-// hasLink says whether something is on its way.
+// onItsWay returns the number of packets in flight.
 func (n *network) onItsWay() (k int) {
 	for i := range n.links {
 		for j := range n.links[i] {
