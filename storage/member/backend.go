@@ -38,22 +38,22 @@ type backend struct {
 	line     *revline.Line
 }
 
-// replica is this member's replica of one group, with what it stands on.
+// replica is this member's replica of one group, with its log and its state.
 type replica struct {
 	*group.Group
 	id    mvcc.GroupID
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards are those for which the log is kept, if this replica leads.
+	// laggards are the replicas for which this one keeps its log while it leads.
 	laggards laggards
-	// taking counts the snapshots that are coming.
+	// taking counts the snapshots being received.
 	taking atomic.Int64
-	// acknowledged is the index that the last answer to an append had.
+	// acknowledged is the index in the last response to an append.
 	acknowledged atomic.Uint64
 }
 
-// progress returns what the group knows of the other replicas; nothing if it is led elsewhere.
+// progress returns raft's progress of the other replicas. It is empty unless this replica leads.
 func (r *replica) progress(ctx context.Context) (map[uint64]group.Progress, error) {
 	got := make(chan map[uint64]group.Progress, 1)
 	if err := r.Progress(func(all map[uint64]group.Progress) { got <- all }); err != nil {
@@ -89,7 +89,7 @@ func (be *backend) openDatabases() error {
 	return err
 }
 
-// founders returns the first voters and their rows, of a cluster that is made.
+// founders returns the initial voters of a new cluster, and their rows.
 func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 	var ids []uint64
 	rows := map[uint64][]byte{}
@@ -100,12 +100,12 @@ func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 	return ids, rows, nil
 }
 
-// flushState makes the state durable, so that the next start has little to
-// replay. It returns what the member has failed of, if it has or does.
+// flushState makes the state durable, so that the next start has little to replay. If the member has
+// failed, or fails meanwhile, it returns that failure.
 func (be *backend) flushState() error {
 	switch err := be.err(); {
 	case errors.Is(err, ErrRemoved):
-		return nil // nobody will start from it
+		return nil // The member will not start again.
 	case be.state == nil || err != nil:
 		return err
 	}
@@ -121,7 +121,7 @@ func (be *backend) flushState() error {
 	return be.err()
 }
 
-// stores are the groups' states, core's first.
+// stores returns the groups' states, core's first.
 func (be *backend) stores() []*mvcc.Store {
 	stores := make([]*mvcc.Store, len(be.replicas))
 	for i, r := range be.replicas {
@@ -130,7 +130,7 @@ func (be *backend) stores() []*mvcc.Store {
 	return stores
 }
 
-// compactedFor is the greatest revision below which rows may be missing in any group.
+// compactedFor returns the greatest revision below which rows may be missing in any group.
 func (be *backend) compactedFor() int64 {
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
@@ -139,13 +139,12 @@ func (be *backend) compactedFor() int64 {
 	return compacted
 }
 
-// noBulkDeleteAfter says whether no group has had a bulk delete after a revision.
+// noBulkDeleteAfter reports whether no group has applied a bulk delete after rev.
 func (be *backend) noBulkDeleteAfter(rev int64) bool {
 	return !slices.ContainsFunc(be.stores(), func(s *mvcc.Store) bool { return s.LastBulk() > rev })
 }
 
-// Bytes returns what all versions of keys take here that no compaction has freed,
-// before compression.
+// Bytes returns the uncompressed size of all versions that no compaction has freed.
 func (m *Member) Bytes() (n int64) { return m.backend.bytes() }
 
 func (be *backend) bytes() (n int64) {
@@ -158,12 +157,12 @@ func (be *backend) bytes() (n int64) {
 // leads reports whether this member leads a group.
 func (be *backend) leads(r *replica) bool { return r.Status().Leader == be.id.MemberID }
 
-// hasAllReplicas says whether this member has a replica of every group.
+// hasAllReplicas reports whether this member has a replica of every group.
 func (be *backend) hasAllReplicas() bool {
 	return !slices.ContainsFunc(be.replicas, func(r *replica) bool { return !r.Replicas().Has(be.id.MemberID) })
 }
 
-// isRestoring says whether a snapshot is coming, or being put into the state.
+// isRestoring reports whether a snapshot is being received or applied.
 func (be *backend) isRestoring() bool {
 	for _, r := range be.replicas {
 		if r.taking.Load() > 0 || r.Restoring() > 0 {

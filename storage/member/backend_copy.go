@@ -10,16 +10,16 @@ import (
 )
 
 const (
-	// copyCacheBytes is enough for a walk, which needs a block once.
+	// copyCacheBytes is enough for a scan, which reads each block once.
 	copyCacheBytes = 4 << 20
-	// smallShare is the part of the block cache that a walk may fill: a copy takes longer than to read
-	// so little.
+	// smallShare divides the block cache to give the size of a state that is scanned in place. Copying it
+	// would take longer than reading it.
 	smallShare = 16
 )
 
-// withCopy calls fn with a copy of the state that is to be read only, and that has everything applied
-// before the call; or with the state itself, if that is small. It is for walks over everything: they
-// would else fill the block cache with what nobody reads again, in the place of what others do.
+// withCopy calls fn with a read-only copy of the state, which has everything applied before the call. A
+// small state is not copied. Full scans use the copy, so that they do not evict hot blocks from the block
+// cache.
 // REQUIRES: the member is held.
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if be.bytes() < be.cfg.CacheBytes/smallShare {
@@ -27,7 +27,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	}
 	db, remove, err := be.copyState()
 	if err != nil {
-		// The disk may be full, and somebody may want to know by what.
+		// The disk may be full. That is when an operator needs the scan most.
 		be.cfg.Logger.Warn("the state can't be copied, and is read through the block cache", "error", err)
 		defer be.cache.Hold()()
 		return fn(be.state)
@@ -36,7 +36,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	return fn(db)
 }
 
-// withCopiedStores is aside for who reads by the groups' stores.
+// withCopiedStores is like withCopy, but passes the groups' stores.
 // REQUIRES: the member is held.
 func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 	return be.withCopy(func(db *engine.DB) error {
@@ -54,14 +54,13 @@ func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 	})
 }
 
-// copyState opens a copy of the state, whose files are hard links. After it is closed, remove removes
-// them.
+// copyState opens a copy of the state that consists of hard links. Call remove after closing it.
 func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	dir, err := be.linkState()
 	if dir == "" {
 		return nil, nil, err
 	}
-	// What can't be removed now is when the member starts again.
+	// If this fails, the next start removes the files.
 	remove = func() error { return be.cfg.FS.RemoveAll(dir) }
 	if err == nil {
 		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: be.cfg.FS, CacheBytes: copyCacheBytes, Fatal: be.fail})
@@ -72,13 +71,13 @@ func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	return db, remove, nil
 }
 
-// linkState makes a directory of hard links to the state's tables, with what was only in memory. It
-// may be there after an error, too.
+// linkState flushes the state, and makes a directory of hard links to its tables. The directory may exist
+// after an error, too.
 func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err
 	}
-	// What has failed meanwhile may not be flushed.
+	// After a failure the flush may be incomplete.
 	if err := be.err(); err != nil {
 		return "", err
 	}
@@ -86,7 +85,7 @@ func (be *backend) linkState() (dir string, err error) {
 	return dir, engine.Checkpoint(be.state, dir)
 }
 
-// removeCheckpoints removes what the process before has left.
+// removeCheckpoints removes the checkpoints that an earlier process has left.
 func (be *backend) removeCheckpoints() error {
 	if err := be.dir.removed(checkpointsName, be.cfg.FS.RemoveAll(be.dir.checkpointsDir())); err != nil {
 		return fmt.Errorf("member: remove old checkpoints: %w", err)

@@ -18,11 +18,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxCheckpoints bounds the checkpoints that there are at a time: each may keep files that
-// the state has replaced.
+// maxCheckpoints bounds the open checkpoints, because each may keep obsolete files of the state.
 const maxCheckpoints = 2
 
-// ErrTooManyBackups means that other backups are being taken of this member.
+// ErrTooManyBackups means that too many backups of this member are in progress.
 var ErrTooManyBackups = fmt.Errorf("pebbledash: %d backups are being taken of this member already", maxCheckpoints)
 
 // backups makes checkpoints, change sets and snapshot files of the running member.
@@ -45,16 +44,16 @@ type CheckpointFile struct {
 	Size int64
 }
 
-// Checkpoint is the state of all groups in files, which do not change any more. It must
-// be closed. It is for one goroutine.
+// A Checkpoint is the state of all groups in immutable files. It must be closed, and is not safe for
+// concurrent use.
 type Checkpoint struct {
 	backups *backups
 	dir     string
 
 	ClusterID, MemberID uint64
 	Name, Routes        string
-	// Revision is that of the backup: the files have every change up to it, and of later
-	// ones some. Compacted is the compacted revision.
+	// Revision is the backup's revision. The files have every change up to it, and some later ones.
+	// Compacted is the compacted revision.
 	Revision, Compacted int64
 	// Mark identifies Revision, which was the newest at Time.
 	Mark backup.Mark
@@ -63,14 +62,12 @@ type Checkpoint struct {
 	Files []CheckpointFile
 }
 
-// Checkpoint fixes the state for a backup: a hard link for each of its tables, and what is
-// only in memory is flushed. It has everything that was acknowledged before the call; or,
-// where nobody can confirm that, everything that this member knows to be closed.
+// Checkpoint flushes the state and makes a hard link to each of its tables, for a backup. It includes every
+// write acknowledged before the call or, without a quorum, every revision that is closed here.
 //
-// The groups apply their logs each for itself, so that at no moment all are at one
-// revision, and to have them wait for each other would make writes wait. So nobody is
-// stopped. A revision is chosen that all have applied; the files have it, and some of what
-// came while they were made; and who restores them drops that (mvcc.Adopt).
+// The groups apply their logs independently, and stopping them at one revision would delay writes. So
+// Checkpoint chooses a revision that all have applied. The files may also have later changes, which a
+// restore drops (mvcc.Adopt).
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
 	return m.backups.checkpoint(ctx)
 }
@@ -112,8 +109,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Nothing above what is compacted now can be missing, for the files are older. A
-		// compaction may overtake it, as it may a read.
+		// The files are older than this reading, so they lack nothing above it. If a compaction has
+		// overtaken the revision, try again.
 		c.Compacted = bk.backend.compactedFor()
 		named := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (named || tries >= maxBulkTries) {
@@ -125,11 +122,11 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries is how many checkpoints are made to get one without bulk deletes. Older versions
-// leave them in the state that they restore, where they would delete what was put later. Adopt does not.
+// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. Older versions leave these in
+// a restored state, where they would delete later puts. mvcc.Adopt removes them.
 const maxBulkTries = 5
 
-// revision is the revision that a backup is to be of, which is applied here.
+// revision returns the revision for a backup, once it is applied here.
 func (bk *backups) revision(ctx context.Context) (int64, error) {
 	rev, err := bk.reads.readIndex(ctx)
 	if errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader) {
@@ -181,13 +178,13 @@ func (c *Checkpoint) list() error {
 	return nil
 }
 
-// Open opens a file to read.
+// Open opens a file for reading.
 func (c *Checkpoint) Open(f CheckpointFile) (io.ReadCloser, error) {
 	return c.backups.cfg.FS.Open(c.backups.cfg.FS.PathJoin(c.dir, f.Name))
 }
 
-// Sum returns the SHA-256 of a file, and how much had to be read for that: nothing of a
-// table that an earlier checkpoint of this process had.
+// Sum returns the SHA-256 of a file, and the number of bytes that it has read. It does not read a table
+// that it has summed for an earlier checkpoint of this process.
 func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Size]byte, read int64, err error) {
 	s := c.backups
 	s.mu.Lock()
@@ -218,7 +215,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		return sum, read, fmt.Errorf("member: checkpoint: %s has %d bytes, and had %d", f.Name, read, f.Size)
 	}
 	sum = [sha256.Size]byte(hash.Sum(nil))
-	// Others than tables have the same names in every checkpoint, and other content.
+	// Only tables are immutable. Other files reuse their names in every checkpoint.
 	if strings.HasSuffix(f.Name, ".sst") || strings.HasSuffix(f.Name, ".blob") {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -230,7 +227,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 	return sum, read, nil
 }
 
-// sumBuffer is how much of a file is in memory.
+// sumBuffer is the size of the buffer that Sum reads into.
 const sumBuffer = 256 << 10
 
 func (c *Checkpoint) remove() error {
@@ -244,7 +241,7 @@ func (c *Checkpoint) remove() error {
 	return nil
 }
 
-// Close removes the files. What can't be removed now is when the member starts again.
+// Close removes the files. If that fails, the member's next start removes them.
 func (c *Checkpoint) Close() error {
 	s := c.backups
 	s.mu.Lock()

@@ -11,10 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// bind opens the data directory and finds out who this member is: who the
-// directory says it is or, if it is new, who the flags say, or the cluster that it
-// joins. As in etcd the flags of the first start mean nothing for a later one,
-// but for the routes, which must be the same.
+// bind opens the data directory and returns the member's identity. An existing directory has it. For a new
+// one it comes from the flags, or from the cluster that the member joins. As in etcd, later starts ignore
+// the bootstrap flags, except that the routes must be the same.
 func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger, Formats: cfg.Formats})
 	if err != nil {
@@ -39,7 +38,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		return known, nil
 	}
 	if cfg.ForceNewCluster {
-		// A mistyped directory would become an empty cluster that serves.
+		// Otherwise a mistyped path would serve an empty cluster.
 		return Identity{}, fmt.Errorf("--force-new-cluster: %s holds no member: correct --data-dir, or restore a snapshot there (pebbledash snapshot restore)", cfg.Dir)
 	}
 	if err != nil {
@@ -78,14 +77,12 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// newTimeout bounds the question whether a cluster that is to be new is there
-// already. It is etcd's: others that start just now take the connection, and can
-// not answer yet.
+// newTimeout bounds the check whether a new cluster exists already. It is short, as in etcd, because
+// members that start at the same time accept the connection and cannot answer yet.
 const newTimeout = time.Second
 
-// checkNew returns an error if the cluster that is to be new is there and has had
-// this member, which would have forgotten its votes and what it has acknowledged; or
-// if it has other routes.
+// checkNew returns an error if the cluster exists and has other routes, or if this member has served in it
+// before. The member would have forgotten its votes and the writes that it acknowledged.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -138,7 +135,7 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
-// sameRoutes returns an error if the flags say other routes than the cluster has.
+// sameRoutes returns an error if the routes of the flags differ from the cluster's.
 func sameRoutes(cfg Config, answer joinAnswer) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("the cluster has other routes than the flags say, and all its members must have the same: correct --resource-groups and --etcd-prefix; the cluster has %q, the flags say %q",
@@ -147,7 +144,7 @@ func sameRoutes(cfg Config, answer joinAnswer) error {
 	return nil
 }
 
-// hasServed says that a member has served, and so has had data.
+// hasServed reports whether a member has served clients, and so has had data.
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
 func errBootstrapped(m Info) error {

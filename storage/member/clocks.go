@@ -22,8 +22,8 @@ type clocks struct {
 	ahead map[uint64]time.Duration
 }
 
-// TimeOf returns the time that a member has now, this one too, and false if that is not
-// known: they have not met since this one began.
+// TimeOf returns the current time of a member, which may be this one. It returns false if the two have not
+// been connected since this one started.
 func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.timeOf(id) }
 
 func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
@@ -36,7 +36,7 @@ func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
 	return ck.now().Add(ahead), ok
 }
 
-// learn asks a member that has connected for its time.
+// learn asks a connected member for its time, and records the offset.
 func (ck *clocks) learn(ctx context.Context, id uint64) error {
 	ahead, err := ck.ask(ctx, id)
 	if err != nil {
@@ -51,8 +51,8 @@ func (ck *clocks) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// ask returns by how much another member's time is ahead of this one's. Members of the
-// first version do not know the question, and go by their clocks.
+// ask returns how far another member's time is ahead of this one's. Members of the first release do not
+// know the method, and use their wall clocks.
 func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()
@@ -68,12 +68,12 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	if len(reply) != 8 {
 		return 0, errors.New("member: bad answer to what time it is")
 	}
-	// It was answered somewhere between.
+	// Assume that the answer was made halfway through the call.
 	between := asked.Add(ck.now().Sub(asked) / 2)
 	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
 }
 
-// serve answers ask; any member does.
+// serve answers ask.
 func (ck *clocks) serve() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(ck.now().UnixNano()))
 }

@@ -8,17 +8,17 @@ import (
 )
 
 const (
-	// closeLimit is how long closing may take. Most of it is the flush of the state;
-	// what is not flushed is read from the log at the next start.
+	// closeLimit bounds Close, most of which is the flush of the state. The next start replays from the log
+	// what was not flushed.
 	closeLimit = 20 * time.Second
-	// failedLimit is how long what works on a member may take to end once the member has
-	// failed, or is not to be opened any more.
+	// failedLimit bounds the wait for a member's goroutines after it has failed, or after Open was
+	// cancelled.
 	failedLimit = 3 * time.Second
 )
 
-// giveUp releases what a member has taken that could not be opened, and returns why it
-// could not. What does not come back from the disk is released when it does; until then
-// the data directory stays locked, since it may still be written to.
+// giveUp releases the resources of a member that could not be opened, and returns the reason. If a disk
+// operation hangs, they are released when it returns. Until then the data directory stays locked, because
+// it may still be written to.
 func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
@@ -39,13 +39,11 @@ func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	return opened.err
 }
 
-// Close stops the member. Requests under way get group.ErrStopped. The state is
-// flushed, so that the next start has little to replay. The sequencer
-// hands over first, if there is somebody to take over.
+// Close stops the member. It first hands its leads over, if another member can take them. Requests in
+// progress fail with group.ErrStopped. The state is flushed, so that the next start has little to replay.
 //
-// It returns in bounded time. An error may mean that the databases are open still, for
-// their disk has failed or does not answer: then the process should end, which loses
-// nothing that was acknowledged.
+// Close returns in bounded time. After an error the databases may still be open, because the disk has
+// failed or hangs. The process should then exit, which loses no acknowledged write.
 func (m *Member) Close() error {
 	var err error
 	m.closing.Do(func() {
@@ -54,7 +52,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // also if it did not come so far
+		m.stop() // The handover may not have returned.
 	})
 	return err
 }
@@ -64,7 +62,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // its databases are in order
+		failed = nil // Its databases are intact.
 	}
 	select {
 	case <-closed.done:
@@ -84,7 +82,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	return closed.err
 }
 
-// close ends all that uses the databases, and closes them.
+// close waits for all users of the databases, and closes them.
 // REQUIRES: stop was called.
 func (m *Member) close() error {
 	if m.network.peers != nil {
@@ -101,8 +99,8 @@ func (m *Member) closeFiles() error {
 		m.backend.writer.Close()
 	}
 	if err := m.backend.flushState(); err != nil {
-		// A database that has failed may never come back from Close. Its files
-		// are as a crash leaves them, which is all that a restart needs.
+		// Closing a failed database may hang. Its files are as after a crash, which is enough for a
+		// restart.
 		return err
 	}
 	var errs []error

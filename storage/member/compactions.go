@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 )
 
-// maxPending bounds the compactions that are not in effect yet.
+// maxPending bounds the compactions that are decided and not yet effective.
 const maxPending = 64
 
 // compactions has the compactions that core has decided, and makes them effective (docs/protocol.md, 5).
@@ -29,7 +29,7 @@ type compactions struct {
 	pending keyspace.Pending
 }
 
-// decide notes what core has applied. It may be told of the same again.
+// decide records a compaction that core has applied. It is idempotent.
 func (c *compactions) decide(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -38,8 +38,8 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// advance makes compactions effective if everything up to them is here. It must be published, too:
-// the publisher reads events of bulk deletes from the store.
+// advance makes a compaction effective once every revision up to it is published. Being applied is not
+// enough, because the publisher reads the events of bulk deletes from the store.
 func (c *compactions) advance() {
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
@@ -47,12 +47,12 @@ func (c *compactions) advance() {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// NB: the space may refuse reads below rev already, because of a snapshot; its
-	// stores are told only here.
+	// NB: after a snapshot the space may refuse reads below rev already. Its stores still learn of the
+	// compaction only here.
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// A caller that finds it done must find it done in every store.
+		// Under the lock, so that a caller sees the compaction in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()
@@ -70,7 +70,7 @@ func compacts(op evaluate.Op) int64 {
 	return 0
 }
 
-// wait returns when reads below rev are refused here.
+// wait returns when this member refuses reads below rev.
 // REQUIRES: core has decided a compaction at rev or later.
 func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {
@@ -96,7 +96,7 @@ func (c *compactions) wakeScrubber() {
 	}
 }
 
-// lastEffective returns the last compaction that is effective, in all groups.
+// lastEffective returns the revision of the last compaction that is effective in all groups.
 func (c *compactions) lastEffective() (rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -22,21 +22,21 @@ type comparer struct {
 	hasher     *hasher
 }
 
-// Comparison is what came of comparing what the members have.
+// Comparison is the result of comparing the members' data.
 type Comparison struct {
-	// Revision is the one up to which keys and their history were compared.
+	// Revision is the revision up to which keys and their history were compared.
 	Revision int64
-	// Different are the members whose keys are not those of most, sorted; where no
-	// keys are those of most, all members that were compared.
+	// Different lists the members whose keys differ from the majority's, sorted. Without a majority it
+	// lists all compared members.
 	Different []uint64
-	// Compared are the members that have answered, this one among them, from the same
-	// compacted revision on; the others are Missing.
+	// Compared lists the members whose checksums were comparable, including this one. Missing lists the
+	// others.
 	Compared, Missing []uint64
 }
 
-// Compare compares checksums of the members' keys, at a revision that has every write acknowledged
-// before the call. Every member reads all its keys for that. A member that does not answer in time
-// is Missing; an error is one of this member.
+// Compare compares checksums of the members' keys, at a revision that has every write acknowledged before
+// the call. Every member reads all its keys for that. A member that does not answer in time is Missing. An
+// error means that this member has failed to compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	return m.comparer.compare(ctx)
 }
@@ -54,9 +54,9 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	return cp.compareLive(ctx, c, slices.Concat(again.unlike, again.beyond), again.limit)
 }
 
-// CompareSelf is Compare for a member that starts, and needs to know only whether its own keys are
-// right. It returns as soon as a majority has the same keys. A member that lags, or has lost its
-// quorum, is compared as far as it has come.
+// CompareSelf is like Compare, for a starting member that only needs to know whether its own keys are
+// right. It returns as soon as a majority has the same keys. A member that lags, or has no quorum, is
+// compared at the revision that it has reached.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
@@ -101,9 +101,9 @@ type hashAnswer struct {
 	err error
 }
 
-// compareAt has the members hash their keys up to rev, all at once. It returns when enough of them,
-// this one included, have this member's checksum or another compaction, or when all have answered.
-// The others may take twice as long as this member, and the time of a request more.
+// compareAt asks all members at once to hash their keys up to rev. It returns when all have answered, or
+// when enough of them, including this one, have the same checksum or another compacted revision. The others
+// may take twice as long as this member, plus the request time.
 func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -119,7 +119,7 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, en
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // After a start the connection may be there by then.
+				<-hashing.Done() // After a start, this gives the connection time to come up.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
@@ -158,7 +158,7 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, en
 	return c, again, ctx.Err()
 }
 
-// outvoted returns whose hash is not that of more than half.
+// outvoted returns the members whose hash is not the majority's.
 func outvoted(hashes map[uint64]uint32) (ids []uint64) {
 	votes := map[uint32]int{}
 	for _, h := range hashes {
@@ -189,7 +189,7 @@ func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResul
 	return res, json.Unmarshal(reply, &res)
 }
 
-// serveHash answers hashOf and askLive; any member does.
+// serveHash answers hashOf and askLive.
 func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
 	var live liveQuestion
@@ -200,7 +200,7 @@ func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, erro
 	if rev <= 0 {
 		return nil, errors.New("member: bad revision to hash at")
 	}
-	// It may have been told of the revision before this member has heard of it.
+	// The caller may know the revision before this member does.
 	wait, cancel := cp.bounded(ctx)
 	err := cp.backend.line.WaitClosed(wait, rev)
 	cancel()

@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The checksums of members that are compacted at different revisions can't be compared. Usually that
-// passes in a moment, but members that began with different states stay so. They are compared by the keys
-// that are live at a revision, which no compaction up to there changes.
+// Checksums cannot be compared between members with different compacted revisions. Usually that lasts only
+// a moment, but it stays so if the members began with different states. Such members are compared by the
+// keys that are live at a revision, which no compaction up to that revision changes.
 
 // liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Older versions
 // answer it with an error. Part of the protocol between members.
@@ -22,15 +22,15 @@ type liveQuestion struct {
 	Revision int64 `json:"live_at"`
 }
 
-// recheck has the members that compareAt has missed because of their compaction.
+// recheck lists the members that compareAt could not compare because of their compacted revision.
 type recheck struct {
-	// unlike still have the compared revision; beyond have compacted it away.
+	// unlike can still read the compared revision; beyond have compacted it.
 	unlike, beyond []uint64
 	// limit is how long they may take for another checksum.
 	limit time.Duration
 }
 
-// note takes an answer that could not be compared.
+// note records an answer that could not be compared.
 func (r *recheck) note(a hashAnswer) {
 	switch {
 	case a.err == nil:
@@ -40,8 +40,8 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive adds missing members to a comparison that has found no difference. They may take
-// as long as limit.
+// compareLive adds the members ids to a comparison that has found no difference. It waits for them for at
+// most limit.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	if len(c.Different) > 0 || len(ids) == 0 {
 		return c, nil
@@ -62,7 +62,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			hashes[id] = ^own.Hash // It is compacted at a revision that the cluster has never had.
+			hashes[id] = ^own.Hash // Its compacted revision is one that the cluster has never reached.
 		}
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config of a Member. Fields have usable zero values unless said.
+// Config configures a Member. Zero values are usable unless noted.
 type Config struct {
 	// Dir is the data directory. Required.
 	Dir string
@@ -32,43 +32,41 @@ type Config struct {
 	ClientURLs     []string
 	InitialCluster string
 	ClusterToken   string
-	// PresumedCluster says that nobody has named the members, and InitialCluster is this one
-	// alone.
+	// PresumedCluster means that InitialCluster is the default, which names only this member.
 	PresumedCluster bool
-	// InitialName is what InitialCluster calls this member; "" is Name.
+	// InitialName is this member's name in InitialCluster. It defaults to Name.
 	InitialName string
-	// Join says that the member joins a cluster that is there.
+	// Join makes a new member join an existing cluster.
 	Join bool
-	// ForceNewCluster makes the member of a data directory that has one the only member of
-	// its cluster, which has lost its quorum for good. What only the others have is lost.
+	// ForceNewCluster makes an existing member the only one of a cluster that has lost its quorum for good.
+	// Writes that only the other members have are lost.
 	ForceNewCluster bool
-	// Routes are the cluster's, nil for core alone. All members must have the
-	// same.
+	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core has all keys.
 	Routes *route.Table
-	// PeerListeners are where other members come in; a member without serves none.
-	// PeerTLS makes the configuration of a connection to them.
+	// PeerListeners accept the connections of other members. Without them the member runs alone. PeerTLS
+	// returns the configuration for a connection to another member.
 	PeerListeners []net.Listener
 	PeerTLS       func() *tls.Config
 	// PeerTLSOnly reports whether all PeerListeners use TLS.
 	PeerTLSOnly bool
-	// PeerLocalAddr is the source address of connections to them; if it is zero, the system chooses one.
+	// PeerLocalAddr is the source address of such connections. If it is zero, the system chooses one.
 	PeerLocalAddr netip.Addr
-	// SpreadLeaders gives each group's lead another home.
+	// SpreadLeaders spreads the groups' leads over the members.
 	SpreadLeaders bool
-	// LaxReconfig leaves out the checks that a change of the members would not
-	// lose the quorum; MaxLearners bounds the learners.
+	// LaxReconfig skips the checks that a membership change keeps the quorum. MaxLearners bounds the
+	// learners.
 	LaxReconfig bool
 	MaxLearners int
-	// SnapshotCount is how many entries of a group are applied before its log is truncated,
-	// at the latest: etcd's --snapshot-count, 10000 if it is 0.
+	// SnapshotCount is etcd's --snapshot-count: a group's log is truncated after at most this many applied
+	// entries. It defaults to 10,000.
 	SnapshotCount uint64
-	// CatchUpEntries are kept in each log for members that are behind, so that
-	// these need no snapshot: etcd's --snapshot-catchup-entries, 5000 if it is 0.
+	// CatchUpEntries is etcd's --snapshot-catchup-entries: each log keeps this many entries, so that slow
+	// members need no snapshot. It defaults to 5,000.
 	CatchUpEntries uint64
-	// HeldLogBytes bounds what a group's log is kept for replicas that are sent a snapshot;
-	// 1 GiB if it is 0.
+	// HeldLogBytes bounds the log that a group keeps for replicas that receive a snapshot. It defaults to 1
+	// GiB.
 	HeldLogBytes int64
-	// Version is this program's, noted in a data directory that it makes.
+	// Version is the program's version. A new data directory records it.
 	Version string
 	// TickInterval is raft's tick, etcd's heartbeat interval; ElectionTicks is
 	// the election timeout in ticks.
@@ -77,47 +75,43 @@ type Config struct {
 	Clock         clock.Clock
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer
-	// History says which versions are kept when a compaction frees them; nil keeps none, and
-	// removes those that there are.
+	// History says which versions are kept when a compaction frees them. If it is nil, an existing history
+	// is deleted.
 	History *HistoryConfig
-	// Traced says that the contexts of requests may have a tracing.Request.
+	// Traced means that the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// MaxMessageBytes is how long a raft message may be that is sent with others,
-	// peer.MaxPayloadBytes if it is 0.
+	// MaxMessageBytes bounds the raft messages that share a connection with others. It defaults to
+	// peer.MaxPayloadBytes.
 	MaxMessageBytes int
-	// MaxAnswerBytes is how long the answer to a request may be that another member has passed on,
-	// peer.MaxPayloadBytes if it is 0.
+	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is how many keys a request may delete that the log names one by one; as
-	// group.Limits has it if it is 0.
+	// MaxListed is the most deleted keys that a log entry lists one by one. It defaults to the value of
+	// group.Limits.
 	MaxListed int
-	// Formats is the newest level of formats that this member reads, group.NewestFormats
-	// if it is 0: tests run members of several versions.
+	// Formats is the newest level of formats that this member reads. It defaults to group.NewestFormats.
+	// Tests set it to run members of several versions.
 	Formats group.Formats
-	// Events is told of changes. May be nil.
+	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through returns what clients' reads go through before they come to the state;
-	// it must give the same answers. May be nil.
+	// Through wraps the reader of clients' reads, and must not change its answers. May be nil.
 	Through func(evaluate.Reader) evaluate.Reader
-	// RecordsChanged is told of every table of records that was changed, after the
-	// change is applied; it may not wait for the member. May be nil.
+	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
+	// member. May be nil.
 	RecordsChanged func(table string)
 	// ProgressWanted receives the arguments of other members' WantProgress. It must not block or keep
 	// the key. May be nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns the answer to another member's AskReport. May be nil.
 	Report func(context.Context) []byte
-	// Fatal is told, once, of a failure after which the member can't go on; nil
-	// is to log it. The member answers every request with group.ErrStopped
-	// from then on, and should be closed.
+	// Fatal is called once, after a failure that stops the member. From then on every request fails with
+	// group.ErrStopped, and the member should be closed. May be nil.
 	Fatal func(error)
-	// CacheBytes bounds the block cache, MemTableBytes the memtable, of the
-	// state's database.
+	// CacheBytes bounds the state's block cache, and MemTableBytes its memtable.
 	CacheBytes    int64
 	MemTableBytes uint64
 }
 
-// The defaults of Config's bounds of memory.
+// Defaults of the memory bounds in Config.
 const (
 	DefaultCacheBytes    = 256 << 20
 	DefaultMemTableBytes = 8 << 20
@@ -128,11 +122,10 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes is small: a log is read only at start and by lagging peers.
+	// logCacheBytes is small, because a log is only read at the start and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is how many of the state's memtables one of the log is as large as:
-	// the state is flushed, and the log truncated, before the log is flushed, which
-	// then has little to write.
+	// logMemTables is the size of the log's memtable, in memtables of the state. So the state is flushed
+	// and the log truncated before the log is flushed, which then has little to write.
 	logMemTables = 2
 )
 

@@ -23,22 +23,20 @@ import (
 
 // The layout of a data directory:
 //
-//	<dir>/VERSION    whose data this is, and in which format (JSON)
-//	<dir>/LOCK       locked while a process has the directory open; empty
-//	<dir>/LOCK.pid   who that is; only for the error that others get
-//	<dir>/PEERS      where the members of the cluster were that this one has joined (peersfile.go)
-//	<dir>/ORIGIN     the state that the cluster began with (origin.go)
-//	<dir>/raft/      the raft logs (storage/raftlog); raft.tmp/ is not whole yet
-//	<dir>/log/       the Pebble of the raft logs, in formats before group.LogFileFormats
-//	<dir>/state/     the Pebble of the state
-//	<dir>/history/   the Pebble of versions that compactions have freed, if they are kept;
-//	                 history.damaged/ is one that could not be read
-//	<dir>/checkpoints/  hard links to what backups are being taken of, if any
-//	<dir>/fixtures/  certificates of --auto-tls and --peer-auto-tls, if any
+//	<dir>/VERSION       the member's identity and the format of its data (versionfile.go)
+//	<dir>/LOCK          empty; locked while a process has the directory open
+//	<dir>/LOCK.pid      the process that has the lock, for error messages
+//	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
+//	<dir>/ORIGIN        the state that the cluster began with (origin.go)
+//	<dir>/raft/         the raft logs (storage/raftlog); raft.tmp/ is an incomplete copy
+//	<dir>/log/          the raft logs in Pebble, in formats before group.LogFileFormats
+//	<dir>/state/        the state, in Pebble
+//	<dir>/history/      the history, in Pebble, if it is kept; history.damaged/ is an unreadable one
+//	<dir>/checkpoints/  hard links for backups in progress
+//	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
 //
-// VERSION is made last: where it is, state/ and the logs are; and until it is there
-// nothing is written to them. So a directory without it holds no data of ours,
-// and can be made again by whoever comes next.
+// VERSION is created last. If it exists, so do state/ and the logs, and nothing is written to them before.
+// So a directory without VERSION has no data, and the next start can initialize it again.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -58,41 +56,41 @@ const (
 	// lostAndFound is in the root of a file system.
 	lostAndFound = "lost+found"
 
-	// FixturesName is the folder of certificates that a member has made for itself,
-	// as in etcd's data directories. It may be there before the member.
+	// FixturesName is the directory of self-signed certificates, as in etcd. It may exist before the member
+	// does.
 	FixturesName = "fixtures"
 )
 
-// maxOthers is how many files of others a new data directory may have. Operators keep a
-// few there; a directory with more, such as /etc or a home directory, was given by mistake.
+// maxOthers bounds the foreign files in a new data directory. Operators keep a few there. A directory with
+// more, such as /etc or a home directory, was given by mistake.
 const maxOthers = 10
 
-// dirMode is etcd's: keys and values are nobody else's business.
+// dirMode is etcd's. Other users must not read keys and values.
 const dirMode = 0o700
 
-// diskWriteCategory is what Pebble's file system counts these writes under.
+// diskWriteCategory is the category under which Pebble's file system counts these writes.
 const diskWriteCategory = "pebbledash-datadir"
 
 // ErrLocked means that another process has the data directory open.
 var ErrLocked = errors.New("data directory is in use")
 
-// Identity is what a data directory belongs to, and all that was decided when it
-// was made. What a group's log begins with is made from this and not from flags,
-// so that a crash before that changes nothing.
+// Identity names the member that owns a data directory, with all that was decided when the directory was
+// created. The groups' logs are bootstrapped from it and not from flags, so a crash before that changes
+// nothing.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64
 	// Routes is the text of the cluster's route.Table.
 	Routes string
-	// Voters are the members that the cluster began with, sorted by name, this one
-	// among them. Joined says that this member joined a cluster that was there.
+	// Voters are the cluster's initial members, including this one, sorted by name. Joined means that this
+	// member has joined an existing cluster.
 	//
-	// Invariant: there are voters, or else it joined.
+	// Invariant: Voters is empty if and only if Joined is set.
 	Voters []InitialMember
 	Joined bool
 }
 
-// check returns an error if no member can be like that.
+// check returns an error if the identity is incomplete or inconsistent.
 func (id Identity) check() error {
 	if id.Name == "" || id.ClusterID == 0 || id.MemberID == 0 {
 		return errors.New("there is no name, cluster ID or member ID")
@@ -131,31 +129,30 @@ func (id Identity) check() error {
 // DataDirConfig says which data directory to open.
 type DataDirConfig struct {
 	Dir string
-	// FS is nil for the operating system's.
+	// FS defaults to the operating system's.
 	FS engine.FS
-	// Logger gets warnings; nil is nobody.
+	// Logger receives warnings. May be nil.
 	Logger *slog.Logger
-	// Formats is the newest level that is read; 0 is for group.NewestFormats.
+	// Formats is the newest readable level of formats. It defaults to group.NewestFormats.
 	Formats group.Formats
 }
 
-// DataDir is a data directory that this process has locked. It is not for
-// concurrent use.
+// DataDir is a data directory that this process has locked. It is not safe for concurrent use.
 type DataDir struct {
 	fs   engine.FS
 	dir  string
 	lock io.Closer
-	// newest is the newest level of formats that is read.
+	// newest is the newest readable level of formats.
 	newest group.Formats
-	// version is what VERSION says; nil until there is one.
+	// version is the content of VERSION, nil in a new directory.
 	version *versionFile
-	// others are the names of what is in a new directory and not ours.
+	// others lists the foreign files in a new directory.
 	others []string
 }
 
-// HoldsMember says whether there is a member's data in a directory, by whether there
-// is a VERSION. The directory may be missing. If there is no member, and none may be
-// made there, HoldsMember returns the error that OpenDataDir would return.
+// HoldsMember reports whether a directory has a VERSION, and so a member's data. The directory may be
+// missing. If it has no member and none may be created there, HoldsMember returns the error that
+// OpenDataDir would return.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -165,9 +162,8 @@ func HoldsMember(dir string) (bool, error) {
 	return false, err
 }
 
-// OpenDataDir locks a data directory. It makes the directory if it is not
-// there, and repairs what a crash has left of an earlier making; anything else
-// that is not in order is refused, and not touched.
+// OpenDataDir locks a data directory. It creates a missing directory, and cleans up after a crash during an
+// earlier creation. It refuses a directory with any other defect, and leaves it untouched.
 func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	d := &DataDir{fs: cfg.FS, dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
 	if d.fs == nil {
@@ -179,7 +175,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	if d.dir == "" {
 		return nil, errors.New("no data directory is given")
 	}
-	// A look before anything is written, so that nothing of others is touched.
+	// Inspect before writing anything, so that a foreign directory stays untouched.
 	version, err := d.inspect()
 	if err != nil {
 		return nil, err
@@ -203,7 +199,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	return d, nil
 }
 
-// settle is the second look, under the lock.
+// settle inspects the directory again, under the lock.
 func (d *DataDir) settle() error {
 	if err := d.writeHolder(); err != nil {
 		return fmt.Errorf("can't write to data directory %s: %w", d.dir, err)
@@ -226,8 +222,8 @@ func (d *DataDir) settle() error {
 	return nil
 }
 
-// Identity returns whose directory this is; false if it is new. What it points to
-// must not be changed.
+// Identity returns the directory's owner, or false if the directory is new. The caller must not modify the
+// result's slices.
 func (d *DataDir) Identity() (Identity, bool) {
 	if d.version == nil {
 		return Identity{}, false
@@ -235,8 +231,7 @@ func (d *DataDir) Identity() (Identity, bool) {
 	return d.version.identity, true
 }
 
-// CreatedBy returns the version of Pebbledash that made the directory; "" if it
-// is new.
+// CreatedBy returns the version of Pebbledash that created the directory, or "" if it is new.
 func (d *DataDir) CreatedBy() string {
 	if d.version == nil {
 		return ""
@@ -244,10 +239,9 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind makes the directory want's if it is new, durably, and says that it did.
-// want must then be whole. If the directory is not new, what is set in want must
-// agree with what it says, but for Voters and Joined: as in etcd, who was there at
-// the start is asked only once.
+// Bind durably assigns a new directory to want, which must be complete, and reports that as created. For an
+// existing directory it checks the fields that are set in want. It ignores Voters and Joined then: as in
+// etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -259,10 +253,11 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return Identity{}, false, fmt.Errorf("data directory %s is new, and can't be made: %w", d.dir, err)
 	}
 	if want.Joined {
-		want.Voters = nil // none, however it is written
+		want.Voters = nil // An empty slice would be read back as nil.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// Who joins learns what the others read (bindDir), and may go back to their version.
+	// A joining member takes the cluster's level (bindDir), so that it can be downgraded to the others'
+	// version.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -273,12 +268,11 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// LogDir returns the directory of the database that the raft logs are in if LogFiles says that
-// they are not in files.
+// LogDir returns the directory of the database that has the raft logs unless they are in LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory of the raft logs' files, and whether the logs are there. An empty directory may be a
-// mount point, while the logs are in a database.
+// LogFiles returns the directory of the raft log files, and reports whether the logs are there. An empty
+// directory may be a mount point while the logs are still in a database.
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
@@ -295,22 +289,22 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 // StateDir returns the directory of the state. It exists once Bind has returned.
 func (d *DataDir) StateDir() string { return d.path(stateName) }
 
-// HistoryDir returns the directory of the history, which need not be there.
+// HistoryDir returns the directory of the history, which may not exist.
 func (d *DataDir) HistoryDir() string { return d.path(historyName) }
 
-// checkpointsDir returns the directory of checkpoints, which need not be there.
+// checkpointsDir returns the directory of checkpoints, which may not exist.
 func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 
-// Close gives the directory back. Both Pebbles must be closed.
+// Close unlocks the directory. The databases in it must be closed.
 func (d *DataDir) Close() error {
-	// Without it the next one still knows all it needs.
+	// A leftover file does no harm.
 	_ = d.fs.Remove(d.path(holderName))
 	return d.lock.Close()
 }
 
 func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
 
-// check compares what is set in want with what the directory says.
+// check compares the fields that are set in want with the directory's identity.
 func (d *DataDir) check(want Identity) error {
 	have := d.version.identity
 	mismatch := func(what, have, want string) error {
@@ -330,8 +324,8 @@ func (d *DataDir) check(want Identity) error {
 	return nil
 }
 
-// inspect returns what VERSION says, nil if there is none and the directory is
-// new, and an error if the directory is none that may be written to.
+// inspect returns the content of VERSION, or nil if the directory is new. It returns an error if the
+// directory must not be written to.
 func (d *DataDir) inspect() (*versionFile, error) {
 	names, err := d.list("")
 	if err != nil {
@@ -347,7 +341,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("can't read data directory %s: %w", d.dir, err)
 		}
-		// A member that joins has an empty log/ until its first start. Later that is a mount point.
+		// A joining member has an empty log/ until its first start. After that, an empty log/ is a mount
+		// point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -365,9 +360,9 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// inspectNew returns an error if a directory without VERSION holds the data of an etcd,
-// something that has the name of ours, or too much of others. Operators may keep a few
-// files there, as RKE2, OpenShift and Bitnami's images do; these are only noted.
+// inspectNew returns an error if a directory without VERSION holds etcd's data, data under one of our
+// names, or too many foreign files. A few are allowed, because RKE2, OpenShift and Bitnami's images keep
+// some there.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		data, err := d.list(d.fs.PathJoin("member", sub))
@@ -408,7 +403,7 @@ func enumerate(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// list returns the names in a subdirectory; none if it is not there.
+// list returns the names in a subdirectory, or none if it does not exist.
 func (d *DataDir) list(sub string) ([]string, error) {
 	names, err := d.fs.List(d.path(sub))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -417,7 +412,7 @@ func (d *DataDir) list(sub string) ([]string, error) {
 	return names, err
 }
 
-// holds returns the names in a subdirectory, without lost+found: a mount point has it.
+// holds is like list, but omits lost+found, which a mount point has.
 func (d *DataDir) holds(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
@@ -447,11 +442,11 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 	}
 }
 
-// makeDir makes the directory and its parents, durably. It also syncs the names of those that exist: the start that
-// made them may have been killed before it did.
+// makeDir durably creates the directory and its parents. It also syncs existing ones, because the process
+// that created them may have been killed before it did.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	missing := 0 // how many of the parents get a new name
+	missing := 0 // the number of parents that get a new entry
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
@@ -471,17 +466,17 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether a directory can't be synced because of its mode or its file system. Such a directory
-// belongs to others, and no start has made a name in it.
+// cantSync reports whether err means that a directory's mode or file system forbids a sync. No start of
+// ours can have created an entry in such a directory.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
 }
 
-// create writes everything that makes the directory one of ours, VERSION last.
+// create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// JSON has no place for what is not UTF-8, and a name may be too long.
+	// JSON cannot hold invalid UTF-8, and a name may be too long.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("%s with name %q could not be read again", versionName, v.identity.Name)
 	}
@@ -489,7 +484,7 @@ func (d *DataDir) create(v *versionFile) error {
 	if v.format >= group.LogFileFormats {
 		logs, others = others, logs
 	}
-	// An earlier start may have left the other one, which has nothing in it.
+	// An earlier start may have left the other directory, which is empty.
 	if err := d.removed(others, d.fs.Remove(d.path(others))); err != nil {
 		return err
 	}
@@ -498,14 +493,14 @@ func (d *DataDir) create(v *versionFile) error {
 			return err
 		}
 	}
-	// Before VERSION can be there on disk, the directories have to be.
+	// The directories must be durable before VERSION is.
 	if err := engine.SyncDir(d.fs, d.dir); err != nil {
 		return err
 	}
 	return d.replaceFile(versionName, content)
 }
 
-// replaceFile writes a file, durably and at once.
+// replaceFile writes a file atomically and durably.
 func (d *DataDir) replaceFile(name string, content []byte) error {
 	if err := d.writeFile(tempName, content, true); err != nil {
 		return err
@@ -516,7 +511,7 @@ func (d *DataDir) replaceFile(name string, content []byte) error {
 	return engine.SyncDir(d.fs, d.dir)
 }
 
-// Formats returns the level of formats that may be in the directory; 0 if it is new.
+// Formats returns the level of formats that the directory may contain, or 0 if it is new.
 func (d *DataDir) Formats() group.Formats {
 	if d.version == nil {
 		return 0
@@ -524,8 +519,8 @@ func (d *DataDir) Formats() group.Formats {
 	return d.version.format
 }
 
-// Raise lets formats up to a level be in the directory. When it returns without an error,
-// no binary that does not read them will open the directory, also after a crash.
+// Raise allows formats up to level in the directory. After it has succeeded, binaries that cannot read them
+// refuse the directory, even after a crash.
 // REQUIRES: the directory is not new.
 func (d *DataDir) Raise(level group.Formats) error {
 	if level > d.newest {
@@ -548,7 +543,7 @@ func (d *DataDir) writeFile(name string, content []byte, sync bool) error {
 	if err != nil {
 		return err
 	}
-	// The file system may change what it is given.
+	// The file system may modify the buffer.
 	_, err = f.Write(bytes.Clone(content))
 	if err == nil && sync {
 		err = f.Sync()
@@ -565,17 +560,16 @@ func (d *DataDir) readFile(name string) ([]byte, error) {
 	return content, errors.Join(err, f.Close())
 }
 
-// takeLock locks the directory. NB: a lock of this kind belongs to the process,
-// and goes as soon as the process closes any other handle of the file; nobody
-// may open LOCK for anything else.
+// takeLock locks the directory. NB: the lock belongs to the process, which loses it by closing any handle
+// of the file. So nothing else may open LOCK.
 func (d *DataDir) takeLock() error {
 	lock, err := d.fs.Lock(d.path(lockName))
 	if err == nil {
 		d.lock = lock
 		return nil
 	}
-	// Without a lock there is a bare error number, or, if it is this process that
-	// has it, Pebble's own error; a *PathError says that LOCK can't be made.
+	// A held lock gives a bare errno, or Pebble's own error if this process holds it. A *PathError means
+	// that LOCK cannot be created.
 	var pathErr *fs.PathError
 	var errno syscall.Errno
 	held := !errors.As(err, &pathErr)
@@ -588,7 +582,7 @@ func (d *DataDir) takeLock() error {
 	return fmt.Errorf("%w: %s is locked by %s (%w)", ErrLocked, d.dir, d.holder(), err)
 }
 
-// writeHolder notes who has the lock. It need not be durable.
+// writeHolder records which process has the lock. The file need not be durable.
 func (d *DataDir) writeHolder() error {
 	host, err := os.Hostname()
 	if err != nil {
@@ -597,8 +591,8 @@ func (d *DataDir) writeHolder() error {
 	return d.writeFile(holderName, fmt.Appendf(nil, "%d %s\n", os.Getpid(), host), false)
 }
 
-// holder describes who has the lock. In a container or on a network file system
-// the number alone would say little.
+// holder describes the process that has the lock. It names the host, because a process ID says little in a
+// container or on a network file system.
 func (d *DataDir) holder() string {
 	content, err := d.readFile(holderName)
 	if err != nil {
@@ -611,7 +605,6 @@ func (d *DataDir) holder() string {
 	return fmt.Sprintf("process %s on host %q", pid, host)
 }
 
-// readVersion reads VERSION.
 func (d *DataDir) readVersion() (*versionFile, error) {
 	content, err := d.readFile(versionName)
 	if err != nil {

@@ -47,7 +47,7 @@ func (e *env) run(work func(context.Context)) {
 	}()
 }
 
-// fail stops the member's work after a failure that it can't go on from.
+// fail stops the member after an unrecoverable failure.
 func (e *env) fail(err error) {
 	if !e.failure.CompareAndSwap(nil, &err) {
 		return
@@ -64,7 +64,7 @@ func (e *env) fail(err error) {
 	}
 }
 
-// Err returns what the member has failed of, nil if it has not.
+// Err returns the failure that has stopped the member, or nil.
 func (m *Member) Err() error { return m.err() }
 
 func (e *env) err() error {
@@ -74,9 +74,8 @@ func (e *env) err() error {
 	return nil
 }
 
-// hold keeps the databases from being closed until workers is told; false is that they
-// are already. Pebble panics when a closed database is asked, so whoever reads and is not
-// waited for in another way must hold them.
+// hold keeps the databases open until release is called. It returns false if the member has stopped. Pebble
+// panics if a closed database is used, so every reader that is not a worker must hold them.
 func (e *env) hold() bool {
 	e.starting.RLock()
 	defer e.starting.RUnlock()
@@ -90,7 +89,7 @@ func (e *env) hold() bool {
 // release ends a hold.
 func (e *env) release() { e.workers.Done() }
 
-// reading calls fn, which reads the databases.
+// reading calls fn while it holds the databases. fn's context ends when the member stops.
 func (e *env) reading(ctx context.Context, fn func(context.Context) error) error {
 	if !e.hold() {
 		return group.ErrStopped
@@ -99,8 +98,7 @@ func (e *env) reading(ctx context.Context, fn func(context.Context) error) error
 	return fn(e.untilStop(ctx))
 }
 
-// untilStop is a context for long reads of the databases: who looks at its Err now and
-// then ends with the member, and not only with the request.
+// untilStop is a context for long reads, which poll Err. Err also reports that the member has stopped.
 type untilStop struct {
 	context.Context //nolint:containedctx // It is one.
 	stop            context.Context
@@ -116,8 +114,7 @@ func (c untilStop) Err() error {
 
 func (e *env) untilStop(ctx context.Context) context.Context { return untilStop{ctx, e.stopCtx} }
 
-// bounded gives ctx the time that a request may take: etcd's, five seconds, and
-// twice the election timeout so that it survives a change of the leader.
+// bounded limits ctx to the request time, unless the request is patient (patience.go).
 func (e *env) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	if isPatient(ctx) {
 		return context.WithCancel(ctx)
@@ -125,10 +122,11 @@ func (e *env) bounded(ctx context.Context) (context.Context, context.CancelFunc)
 	return context.WithTimeoutCause(ctx, e.requestTime(), group.ErrTimeout)
 }
 
-// requestTime is how long a request may take.
+// requestTime is etcd's bound of a request: five seconds, plus two election timeouts to survive a change of
+// the leader.
 func (e *env) requestTime() time.Duration { return 5*time.Second + 2*e.cfg.electionTimeout() }
 
-// cause is what has ended a context of bounded.
+// cause returns group.ErrStopped if the member has stopped, and otherwise the reason why ctx has ended.
 func (e *env) cause(ctx context.Context) error {
 	if e.stopCtx.Err() != nil {
 		return group.ErrStopped
@@ -136,7 +134,7 @@ func (e *env) cause(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// await waits for news, but no longer than limit. It returns an error if ctx ends first.
+// await waits until news is closed, for at most limit. It returns an error if ctx ends first.
 func (e *env) await(ctx context.Context, news <-chan struct{}, limit time.Duration) error {
 	timer := e.cfg.Clock.NewTimer(limit)
 	defer timer.Stop()
@@ -159,10 +157,10 @@ func (e *env) sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// now returns this member's time.
+// now returns this member's time, which does not jump when the wall clock is set.
 func (e *env) now() time.Time { return e.began.Add(e.cfg.Clock.Since(e.began)) }
 
-// trace returns what to mark the steps of a request on, nil if it is not traced.
+// trace returns the request's trace, or nil if it is not traced.
 func (e *env) trace(ctx context.Context) *tracing.Request {
 	if !e.cfg.Traced {
 		return nil

@@ -7,11 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// forceNewCluster makes this member the only one, if that is asked for: in every group, as
-// of the last entry that its log has, committed or not. The others are removed as if they
-// had been asked to go. A sequencer begins then as after any failure, so that what a
-// decision across groups has left half done is completed. Core is the last: until then no
-// quorum can be reached without the others.
+// forceNewCluster implements --force-new-cluster. It removes the other members from every group, after the
+// last entry of the group's log, committed or not. A sequencer then begins as after any failure, and
+// completes unfinished multi-group changes. Core is changed last: until then no quorum is possible without
+// the others.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -35,7 +34,7 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	// A group that has completed what core's log does not have yet has come from another member
+	// A group that has completed a decision beyond core's log was restored from a snapshot that is newer
 	// than core.
 	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {

@@ -14,21 +14,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The level of formats that may be written (group.Formats) is a record of core. The
-// sequencer raises it in three steps, none of which a member of an older version survives
-// in ignorance:
+// The level of formats that may be written (group.Formats) is a record of core. The sequencer raises it in
+// three steps, so that no older binary can meet a newer format:
 //
-//  1. Every member, learners too, answers which level it reads. One that is away, or does
-//     not know the question, keeps the level where it is.
-//  2. Every member binds its data directory to the new level: a binary that does not read
-//     that refuses the directory from then on. Until here any member may go back to the
-//     version that it had.
-//  3. The record is written. Whoever has applied it writes the new formats.
+//  1. Every member, including learners, reports the level that it reads. A member that is away, or does not
+//     know the method, keeps the level where it is.
+//  2. Every member binds its data directory to the new level. From then on older binaries refuse the
+//     directory. Until this step any member can be downgraded.
+//  3. The record is written. A member that has applied it writes the new formats.
 //
-// No member comes between 2 and 3, because changes of the members wait. Who comes later
-// says what it reads before it is told whose cluster it joins, and is refused if that is
-// not enough (serveJoin). A backup does not have the record: the cluster that is made of it
-// begins anew.
+// No member joins between 2 and 3, because membership changes wait. A member that joins later reports its
+// level first, and is refused if that is too old (serveJoin). Backups do not have the record, so a restored
+// cluster starts again at the first level.
 
 // formatsTable has one row, formatsLevel, with the level in decimal. Without it the level
 // is group.FirstFormats. Part of the file format, and should not be changed.
@@ -54,20 +51,20 @@ type formats struct {
 	binding sync.Mutex
 }
 
-// Formats returns the level of formats that every member reads, as far as is known here:
-// it may be a newer one already, and is never an older one.
+// Formats returns the level of formats that every member reads, as this member has applied it. The
+// cluster's level may already be newer, and is never older.
 func (m *Member) Formats() group.Formats { return m.formats.level() }
 
 func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }
 
-// load follows formatsTable as core has it applied here.
+// load reads formatsTable as core has applied it here.
 func (fm *formats) load() error {
 	level, err := fm.stored()
 	if err != nil {
 		return err
 	}
-	// All members were bound before the record was written. One that has joined by the word
-	// of a member that lagged may not be.
+	// All members were bound before the record was written, except one that joined through a lagging
+	// member.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -91,7 +88,7 @@ func (fm *formats) stored() (group.Formats, error) {
 	return group.Formats(level), nil
 }
 
-// bind has the data directory refuse every binary that does not read a level.
+// bind makes binaries that cannot read level refuse the data directory.
 func (fm *formats) bind(level group.Formats) error {
 	fm.binding.Lock()
 	defer fm.binding.Unlock()
@@ -101,8 +98,8 @@ func (fm *formats) bind(level group.Formats) error {
 	return nil
 }
 
-// raise raises the level while this member is the sequencer, as soon as all members read a
-// newer one, until it is the newest that this member reads.
+// raise calls maybeRaise while this member is the sequencer, until the level is the newest that this member
+// reads.
 func (fm *formats) raise(ctx context.Context) {
 	for fm.level() < fm.cfg.Formats {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
@@ -159,7 +156,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	return err
 }
 
-// ask asks a member which level it reads, and to bind itself to one if that is not 0.
+// ask returns the level that a member reads. If bind is not 0, the member also binds its directory to it.
 func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
 	payload := binary.AppendUvarint(nil, uint64(bind))
 	if id == fm.id.MemberID {
@@ -182,7 +179,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (grou
 	return group.Formats(theirs), nil
 }
 
-// serve answers ask; any member does.
+// serve answers ask.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	bind, n := binary.Uvarint(payload)
 	if n <= 0 {
@@ -194,7 +191,7 @@ func (fm *formats) serve(payload []byte) ([]byte, error) {
 	return binary.AppendUvarint(nil, uint64(fm.cfg.Formats)), nil
 }
 
-// checkJoiner refuses a member that is about to join and reads too little.
+// checkJoiner refuses a joining member that cannot read the cluster's formats.
 func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error {
 	level := fm.level()
 	if _, _, err := fm.records.getLatest(ctx, formatsTable); err == nil {
@@ -206,7 +203,7 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 	return nil
 }
 
-// limits is evaluate.Config's Limits.
+// limits implements evaluate.Config.Limits.
 func (fm *formats) limits() evaluate.Limits {
 	l := group.Limits(fm.level())
 	if l.Listed > 0 && fm.cfg.MaxListed > 0 {

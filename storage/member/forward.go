@@ -120,14 +120,14 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 	if len(done) > 0 {
 		wp.backend.line.Saw(newest)
 		wp.pending.add(done)
-		wp.releaseAnswers() // The closed revision may have come before.
+		wp.releaseAnswers() // The closed revision may have arrived before the answer.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // So may the end.
+			wp.failAnswers() // The member may also have stopped before.
 		}
 	}
 }
 
-// releaseAnswers tells those whose changes this member shows by now.
+// releaseAnswers delivers the answers whose revisions are closed here.
 func (wp *writePath) releaseAnswers() {
 	shown := wp.pending.upTo(wp.backend.line.Closed())
 	for _, p := range shown {
@@ -136,7 +136,7 @@ func (wp *writePath) releaseAnswers() {
 	group.Finish(shown...)
 }
 
-// failAnswers tells those whose changes this member will not show any more.
+// failAnswers fails the pending answers of a member that stops.
 func (wp *writePath) failAnswers() {
 	rest := wp.pending.upTo(math.MaxInt64)
 	for _, p := range rest {
@@ -145,18 +145,18 @@ func (wp *writePath) failAnswers() {
 	group.Finish(rest...)
 }
 
-// pendingAnswers are requests that the sequencer has answered, and whose changes this member does not show
-// yet, which may take as long as its disk stands still. Those who give up meanwhile are forgotten.
+// pendingAnswers has the writes that the sequencer has answered, and this member has not applied yet. That
+// lasts as long as its disk stalls, so writes whose callers give up are dropped.
 type pendingAnswers struct {
-	mu   sync.Mutex   // guards the fields below; nothing is taken after it
-	list []*forwarded // by revision
-	// abandoned is how many have given up since they were last taken out of list, or more.
+	mu   sync.Mutex   // guards the fields below; no lock is taken after it
+	list []*forwarded // sorted by revision
+	// abandoned is an upper bound of the abandoned writes in list.
 	abandoned int
 }
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon forgets a request, at the latest when half of those that are kept have been given up.
+// abandon marks a write as abandoned. Such writes are dropped once they may be half of the list.
 func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -181,7 +181,7 @@ func (u *pendingAnswers) add(fs []*forwarded) {
 	}
 }
 
-// upTo takes out those up to a revision.
+// upTo removes and returns the writes up to a revision.
 func (u *pendingAnswers) upTo(revision int64) []*group.Proposal {
 	u.mu.Lock()
 	defer u.mu.Unlock()

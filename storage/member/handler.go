@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// handler is the member as the other members see it.
+// handler passes the messages and calls of other members to the parts of this one.
 type handler struct{ m *Member }
 
 // Raft implements peer.Handler.
@@ -41,7 +41,7 @@ func (h handler) Notice(_ uint64, payload []byte) {
 	}
 	h.m.promises.newest.Store(&p)
 	h.m.backend.line.Promised(p)
-	// The first one says how far this member has to get before it can serve.
+	// The first promise is the revision that this member must reach before it serves.
 	h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	h.m.readiness.update()
 }
@@ -85,7 +85,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	return reply, nil
 }
 
-// serveAsSequencer answers what another member, or this one, asks of the sequencer.
+// serveAsSequencer answers a call to the sequencer, from this member or another.
 func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	switch method {
 	case methodDo, methodDoChecked:

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit is how long a member that stops tries to hand the lead over. Requests wait meanwhile.
-// It is what a busy machine needs: who is idle takes the lead at once.
+// handOverLimit bounds the handover of a stopping member. Requests wait meanwhile. Only a busy machine
+// needs so long: an idle member takes the lead at once.
 const handOverLimit = 5 * time.Second
 
 // handover chooses a successor for this member's leads, and transfers them.
@@ -42,27 +42,27 @@ func (ho *handover) beforeStop() {
 	}
 }
 
-// giveCoreForGood brings the sequencer to rest for good, and gives core's lead to a successor.
+// giveCoreForGood pauses the sequencer for good, and gives core's lead to a successor.
 func (ho *handover) giveCoreForGood(ctx context.Context) {
 	to := ho.successor(ctx)
-	// NB: it is not resumed. What began now would be cut off.
+	// NB: the sequencer is not resumed, because a write that began now would be cut off.
 	_, _ = ho.seq.local.Rest(ctx)
 	for to != 0 {
 		err := ho.giveLead(ctx, to)
 		switch {
 		case errors.Is(err, ErrUnhealthy):
-			to = ho.successor(ctx) // that one has ended, too
+			to = ho.successor(ctx) // That member has stopped, too.
 			continue
-		case err != nil && !errors.Is(err, group.ErrTimeout): // Whoever leads will do.
+		case err != nil && !errors.Is(err, group.ErrTimeout): // Any other leader will do.
 			ho.cfg.Logger.Warn("could not hand the lead over before stopping", "to", FormatID(to), "error", err)
 		}
 		return
 	}
 }
 
-// MoveLeader hands the lead of core, and with it the sequencer, to another voter. The error
-// is ErrUnhealthy if that is not connected, stops or lags, for everybody would wait for it, and
-// group.ErrTimeout if it does not take the lead.
+// MoveLeader hands core's lead, and with it the sequencer, to another voter. It returns ErrUnhealthy if
+// that member is disconnected, stopping or lagging, because all requests would wait for it. It returns
+// group.ErrTimeout if the member does not take the lead.
 // REQUIRES: this member leads core.
 func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
 	return m.handover.moveLeader(ctx, to)
@@ -78,22 +78,21 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 	return ho.moveLead(ctx, to)
 }
 
-// moveLead brings the sequencer to rest, and gives core's lead to another voter. If that fails, the
-// sequencer resumes.
+// moveLead pauses the sequencer, and gives core's lead to another voter. If that fails, the sequencer
+// resumes.
 func (ho *handover) moveLead(ctx context.Context, to uint64) error {
-	// Raft gives a transfer up after an election timeout.
+	// Raft abandons a transfer after an election timeout.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*ho.cfg.electionTimeout(), group.ErrTimeout)
 	defer cancel()
-	// What is in flight when an epoch ends may or may not come to be, and whoever has
-	// sent it is told so. So nothing shall be.
+	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
 	if resume, err := ho.seq.local.Rest(ctx); err == nil {
-		defer resume() // if it is not over
+		defer resume() // It does nothing if the epoch has ended.
 	}
 	return ho.giveLead(ctx, to)
 }
 
-// giveLead gives core's lead to another voter, and returns nil when that has it. The error is
-// ErrUnhealthy if that is gone, or too many are to elect it, and group.ErrTimeout if another has it.
+// giveLead gives core's lead to another voter, and waits until that has it. It returns ErrUnhealthy if the
+// voter or the quorum is gone, and group.ErrTimeout if a third member gets the lead.
 func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	for {
 		news := ho.seq.changed.wait()
@@ -150,7 +149,7 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving answers announceStop, once no request waits for the leaving member and no more go to it.
+// serveLeaving answers announceStop, once the stopping member no longer leads and no call waits for it.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -164,8 +163,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor returns the voter that should lead after this one: of those that can be the sequencer
-// soon the one that has most of core's log; 0 if there is none, or nobody could elect it.
+// successor returns the voter with most of core's log among those that can be the sequencer soon. It
+// returns 0 if there is none, or no quorum to elect it.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
@@ -178,19 +177,19 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	return 0
 }
 
-// successorNow is successor for those who must not wait for long.
+// successorNow is successor, bounded by half an election timeout.
 func (ho *handover) successorNow() uint64 {
 	ctx, cancel := context.WithTimeout(ho.stopCtx, ho.cfg.electionTimeout()/2)
 	defer cancel()
 	return ho.successor(ctx)
 }
 
-// candidates returns the other voters that live, who has most of core's log first.
+// candidates returns the other live voters, sorted by how much of core's log they have, the most first.
 // REQUIRES: this member leads core.
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
 	if len(ids) == 0 {
-		return nil // and core's loop may wait for the disk
+		return nil // Do not ask core's loop, which may be waiting for the disk.
 	}
 	all, err := ho.backend.core.progress(ctx)
 	if err != nil {

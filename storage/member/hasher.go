@@ -23,13 +23,13 @@ type hasher struct {
 // HashResult is a checksum of the store; see mvcc.Store.HashKV.
 type HashResult struct {
 	Hash uint32
-	// Revision is the store's, HashRevision the one that was hashed up to.
+	// Revision is the store's revision, and HashRevision the last one that the hash covers.
 	Revision, HashRevision, CompactRevision int64
 }
 
-// HashKV returns a checksum of the history up to rev, 0 for the head. It is of
-// what this member has, as in etcd. At the revision of the last compaction it is what it was
-// before that, with the compacted revision from before, unless the member has started since.
+// HashKV returns a checksum of this member's history up to rev, or up to the newest revision if rev is 0.
+// At the revision of the last compaction it returns the checksum and the compacted revision from before
+// that compaction, unless the member has restarted since.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -37,28 +37,28 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is HashKV of what is kept now, also where that of before a compaction is known: so
-// that members can be compared of which one has just started.
+// hashNow is like HashKV, but never uses the checksum from before a compaction. So its result is comparable
+// with that of a member that has just started.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
 
-// hashCopy is Space.HashKV, and leaves the block cache to others.
+// hashCopy is Space.HashKV on a copy of the state, which spares the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// Nothing above it can be missing in stores, which are older.
+		// The copy is older than this compacted revision, so it lacks nothing above it.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.compactedFor())
 		return err
 	})
 	return hash, compacted, err
 }
 
-// rememberedHash is hashCopy, but for the last compaction.
+// rememberedHash is like hashCopy, but at the last compaction it returns the checksum from before it.
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// By then it is remembered, or can't be.
+			// The scrubber has then saved the tail, or has failed to.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -74,7 +74,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev has come in between.
+		// A compaction at rev has become effective meanwhile.
 	}
 }
 
@@ -91,7 +91,7 @@ func (hs *hasher) hashAt(
 	case rev <= 0:
 		rev = present
 	}
-	// The wait is bounded; reading all keys takes as long as it takes.
+	// Only the wait is bounded. Reading all keys may take any time.
 	wait, cancel := hs.bounded(ctx)
 	defer cancel()
 	if err := hs.backend.line.WaitClosed(wait, rev); err != nil {
@@ -106,12 +106,12 @@ func (hs *hasher) hashAt(
 		return HashResult{}, err
 	}
 	if compacted == 0 {
-		compacted = -1 // as etcd shows it before the first compaction
+		compacted = -1 // as etcd reports it before the first compaction
 	}
 	return HashResult{Hash: hash, Revision: hs.backend.line.Present(), HashRevision: rev, CompactRevision: compacted}, nil
 }
 
-// Hash returns a checksum of all that is kept, and the store's revision.
+// Hash returns a checksum of all kept versions, and the store's revision.
 func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashNow(ctx, 0)
@@ -186,7 +186,7 @@ func (s *sharedHashes) do(ctx context.Context, span hashSpan, hash func(context.
 	}
 }
 
-// hashShared is hashNow for comparisons of members.
+// hashShared is hashNow, shared between concurrent comparisons.
 func (hs *hasher) hashShared(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.shared.do(ctx, hashSpan{hs.backend.space.Compacted(), rev}, func(ctx context.Context) (HashResult, error) {
 		return hs.hashNow(ctx, rev)

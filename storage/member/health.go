@@ -12,14 +12,13 @@ import (
 )
 
 const (
-	// maxLag is how many committed entries a group may have that are not applied
-	// here; etcd's bound, past which it refuses requests.
+	// maxLag bounds a healthy group's committed entries that are not applied here. Past the same bound etcd
+	// refuses requests.
 	maxLag = 5000
-	// minFreeBytes is what the file system of the data must have left: the log and
-	// a flush of the state need some of it to go on.
+	// minFreeBytes is the free disk space that the log and a flush of the state need.
 	minFreeBytes = 64 << 20
-	// stallTimeouts is for how many election timeouts something may stand still that
-	// has somewhere to go.
+	// stallTimeouts is the number of election timeouts after which pending work without progress is
+	// unhealthy.
 	stallTimeouts = 3
 )
 
@@ -33,10 +32,10 @@ type health struct {
 	closing              stallCounter
 }
 
-// Check is one thing that must be so for the member to do its work.
+// Check is one health check of the member.
 type Check struct {
 	Name string
-	// Run returns what is wrong. It may be called concurrently.
+	// Run returns an error if the check fails. It may be called concurrently.
 	Run func(context.Context) error
 }
 
@@ -50,8 +49,7 @@ func (m *Member) Alive(key []byte) error {
 	return err
 }
 
-// Checks returns a check for each group, for the closed revision, and for the disk.
-// They are always the same ones.
+// Checks returns a check for each group, for the closed revision, and for the disk. The set never changes.
 func (m *Member) Checks() []Check { return m.health.checks() }
 
 func (hl *health) checks() []Check {
@@ -86,8 +84,8 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	return nil
 }
 
-// proposalProblem finds that entries are proposed and none is committed, although there is
-// a leader: the others do not get them, or do not take them.
+// proposalProblem reports that a group has a leader and commits none of its proposals. The other members
+// then do not receive or accept them.
 func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	if inFlight > 0 && stalled >= hl.stallTimeout() {
 		return fmt.Errorf("nothing was committed for %v, and %d entries are proposed", stalled, inFlight)
@@ -118,11 +116,10 @@ func (hl *health) diskProblem() error {
 
 func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
 
-// stallCounter notices that something stands still.
+// stallCounter counts the ticks for which a position has not advanced towards its goal.
 type stallCounter struct {
-	// at is where it was at the last look. It belongs to who looks.
-	at uint64
-	// ticks counts the looks for which it has been there, and had somewhere to go.
+	// at is the position at the last tick. Only the caller of look uses it.
+	at    uint64
 	ticks atomic.Int64
 }
 
@@ -139,7 +136,7 @@ func (hl *health) stalledFor(s *stallCounter) time.Duration {
 	return time.Duration(s.ticks.Load()) * hl.cfg.TickInterval
 }
 
-// tick is called at each tick.
+// tick updates the stall counters.
 func (hl *health) tick() {
 	for i, r := range hl.backend.replicas {
 		applied := r.AppliedIndex()

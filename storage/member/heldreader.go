@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// heldReader is the state as clients read it, who may do so at any time: reads hold the
-// databases, and end when the member stops.
+// heldReader reads the state for clients, which may come at any time. Its reads hold the databases, and end
+// when the member stops.
 type heldReader struct {
 	evaluate.Reader
 	env *env

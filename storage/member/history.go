@@ -13,8 +13,8 @@ import (
 
 // HistoryConfig says which versions are kept when a compaction frees them.
 type HistoryConfig struct {
-	// Limits are for all resources, Resources for those that have others, by their paths
-	// below Prefix (route.PathOf).
+	// Limits apply to all resources except those in Resources, which is keyed by the path below Prefix
+	// (route.PathOf).
 	history.Limits
 	Resources map[string]history.Limits
 	// Prefix is kube-apiserver's --etcd-prefix.
@@ -31,8 +31,8 @@ type keyHistory struct {
 	store *history.Store
 }
 
-// open opens the archive of versions, or removes it if there is to be none. That it
-// can't be opened keeps nobody from starting.
+// open opens the history, or deletes it if none is configured. The member starts even if the history cannot
+// be opened.
 func (kh *keyHistory) open() error {
 	dir := kh.backend.dir.HistoryDir()
 	if kh.cfg.History == nil {
@@ -57,7 +57,7 @@ func (kh *keyHistory) open() error {
 	return nil
 }
 
-// longestRetention is for how long times of revisions are of use.
+// longestRetention returns how long the times of revisions are needed.
 func (kh *keyHistory) longestRetention() time.Duration {
 	longest := 24 * time.Hour
 	if c := kh.cfg.History; c != nil {
@@ -76,7 +76,7 @@ func (kh *keyHistory) makeRoom(ctx context.Context) {
 	}
 }
 
-// usable returns the archive, nil if there is none, or none that can be read.
+// usable returns the history store, or nil if there is none or it has failed.
 func (kh *keyHistory) usable() *history.Store {
 	if kh.store == nil || kh.store.Err() != nil {
 		return nil
@@ -84,7 +84,7 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// revisionAt returns the revision of a moment; unset is that of the zero one.
+// revisionAt returns the revision of a moment, or unset for the zero Moment.
 func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:
@@ -96,7 +96,7 @@ func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	}
 	rev, known := head, false
 	for _, r := range kh.backend.replicas {
-		// There is one line: what is older than a change of any group is older than at.
+		// All groups share one revision line, so the first later change in any group bounds the revision.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -118,7 +118,7 @@ func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	return rev, nil
 }
 
-// MadeAt returns about when a revision was made, the zero time if nobody knows.
+// MadeAt returns the approximate time of a revision, or the zero time if it is unknown.
 func (m *Member) MadeAt(ctx context.Context, rev int64) (t time.Time, err error) {
 	err = m.reading(ctx, func(context.Context) (err error) {
 		t, err = m.history.timeOf(rev)
@@ -127,7 +127,8 @@ func (m *Member) MadeAt(ctx context.Context, rev int64) (t time.Time, err error)
 	return t, err
 }
 
-// timeOf returns about when a revision was made, the zero time if nobody knows.
+// timeOf implements MadeAt.
+// REQUIRES: the member is held.
 func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	for _, r := range kh.backend.replicas {
 		at, ok, err := r.store.MomentOf(rev)
@@ -141,13 +142,13 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// extent says what there is of the history. Another one may lack what there was.
+// extent describes how much history there is. If the extent has changed, versions may have been dropped.
 type extent struct {
-	// unbroken is the revision from which on the member has, or had, all changes in one piece, and
-	// since about when it was made, the zero time if that is not noted.
+	// unbroken is the revision since which the member has seen all changes without a gap. since is its
+	// approximate time, or zero if that is unknown.
 	unbroken int64
 	since    time.Time
-	// forgotten counts the slots that are.
+	// forgotten counts the slots that were dropped.
 	forgotten int64
 }
 
@@ -170,8 +171,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if not all is there any more of a history from a moment on, which was
-// whole when have was its extent.
+// checkNotForgotten returns ErrForgotten if versions that h has promised were dropped since the extent was
+// have.
 func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == have {
 		return nil
@@ -186,7 +187,7 @@ func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *Versions
 	return nil
 }
 
-// since says from when on the history of span is whole.
+// since fills in the revision and the time since which the history of span is complete.
 func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	a, e := kh.usable(), kh.extent()
 	h.Since, h.SinceTime = e.unbroken, e.since
@@ -215,9 +216,9 @@ func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	return err
 }
 
-// Replaced calls fn with the bytes of keys and values that were replaced or deleted of each resource, by when: from
-// begin on for history.Step. Resources have their paths below --etcd-prefix. It knows what the history
-// has, and returns false if there is none.
+// Replaced calls fn with the bytes of keys and values that were replaced or deleted, for each resource and
+// each interval of history.Step. A resource is named by its path below --etcd-prefix. Replaced covers only
+// the versions in the history, and returns false if there is none.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.reading(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

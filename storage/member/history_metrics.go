@@ -2,7 +2,7 @@ package member
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// historyMetrics collects what is said of the archive.
+// historyMetrics collects the metrics of the history store.
 type historyMetrics struct {
 	versions, bytes, lost, slots, disk, limit *prometheus.Desc
 }

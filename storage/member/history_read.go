@@ -15,72 +15,70 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a place in the history: a revision, or what was the newest at a time. The zero
-// Moment is the beginning, or the end.
+// Moment is a point in the history: a revision, or the newest revision at a time. The zero Moment is the
+// beginning as From, and the end as To.
 type Moment struct {
 	Revision int64
 	Time     time.Time
 }
 
-// VersionsRequest asks for versions of keys: those that were current at From, and all that
-// were made behind it up to To.
+// VersionsRequest asks for the versions of keys that were current at From, and all later ones up to To.
 type VersionsRequest struct {
 	// Key and End are as in a Range.
 	Key, End []byte
-	// Namespace has only the objects of one of Kubernetes' namespaces, and itself; Key is
-	// then kube-apiserver's --etcd-prefix with a slash.
+	// Namespace selects a Kubernetes namespace and its objects. Key is then kube-apiserver's --etcd-prefix
+	// with a trailing slash.
 	Namespace string
-	// Start leaves out keys below it.
+	// Start omits the keys below it.
 	Start    []byte
 	From, To Moment
-	// Serializable has what this member knows, whoever else is there.
+	// Serializable reads what this member has, without asking another.
 	Serializable bool
-	// Changed leaves out keys that have no version behind From. Their values are not read.
+	// Changed omits the keys that have no version after From. Their values are not read.
 	Changed bool
-	// Few says that the first few versions are enough: no more than these are read at once.
+	// Few makes the reads small, for a caller that needs only the first versions.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all. No version of another key is
 	// kept or emitted. It may be called for a key several times, and must not keep it.
 	Visible func(key []byte) (bool, error)
 }
 
-// VersionsHead is what is said before the versions.
+// VersionsHead describes the versions that follow it.
 type VersionsHead struct {
-	// Revision is the newest; From and To are the moments that were asked for.
+	// Revision is the newest revision. From and To are the revisions of the requested moments.
 	Revision, From, To int64
-	// Since is the revision from which on nothing is missing here, and SinceTime about when it
-	// was made, the zero time if nobody knows. 0 is the beginning.
+	// Since is the revision since which this member's history is complete, or 0 for the beginning.
+	// SinceTime is its approximate time, or zero if that is unknown.
 	Since     int64
 	SinceTime time.Time
-	// Partly says that of some of the keys only what no compaction has freed is kept.
+	// Partly means that some of the keys have no history beyond the last compaction.
 	Partly bool
 }
 
-// PastVersion is a version of a key, and about when it was made, the zero time if nobody
-// knows.
+// PastVersion is a version of a key with its approximate time, which is zero if it is unknown.
 type PastVersion struct {
 	mvcc.Version
 	Time time.Time
 }
 
 var (
-	// ErrNoTimes means that a time can't be found in the history.
+	// ErrNoTimes means that the history has no times to find a revision by.
 	ErrNoTimes = errors.New("pebbledash: it is not known here when changes were made; ask by a revision. Times are noted once all members are of this version")
-	// ErrMoments means that a history is to end before it begins.
+	// ErrMoments means that From is after To.
 	ErrMoments = errors.New("pebbledash: the first moment is after the second")
-	// ErrForgotten means that a history is not whole any more from when on it was said to be.
+	// ErrForgotten means that requested versions were dropped while they were being read.
 	ErrForgotten = errors.New("pebbledash: the oldest history was forgotten while it was read; ask again")
 )
 
 const (
-	// versionsBytes is about how much a Versions has in memory, fewBytes if few are wanted.
+	// versionsBytes is roughly the memory that a call of Versions uses, and fewBytes that with Few.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
 
-// Versions calls begin, and then emit for the versions, by key, and of a key from the oldest
-// to the newest: a deletion too, unless it is what was current at From. What compactions
-// have freed is among them as far as it is kept here. What emit is given belongs to it.
+// Versions calls begin, and then emit for each version, in key order and the oldest of a key first. It
+// includes deletions after From, and compacted versions as far as the history has them. emit may keep its
+// argument.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
 	return m.history.versions(ctx, r, begin, emit)
 }
@@ -92,7 +90,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// Of a single key the first versions are read before it is said from when on nothing is missing.
+	// For a single key, read the first versions before computing Since, so that it holds for them.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var have extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
@@ -136,7 +134,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		for more := true; more; {
 			err := kh.reading(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
-					// The values lie among those of other keys, which would fill the cache.
+					// The blocks also hold other keys' values, which would fill the cache.
 					defer kh.backend.cache.Hold()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {
@@ -168,9 +166,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	return nil
 }
 
-// EachVersion calls fn for every version of every key that is there, those too that a compaction has
-// freed, as long as their rows are: all of a key together, from the newest to the oldest. What fn is
-// given is valid only within it.
+// EachVersion calls fn for every version in the state, including compacted ones that are not deleted yet.
+// The versions of a key come together, the newest first. fn must not keep its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.reading(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
@@ -186,7 +183,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// A group may have been given the rows of another replica, which has fewer tombstones.
+			// Retry if a group has received a snapshot that lacks tombstones.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -194,7 +191,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 	})
 }
 
-// namespace returns the parts of registry that hold a namespace and its objects.
+// namespace returns the spans within registry that hold a namespace and its objects.
 func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name string) ([]mvcc.Span, error) {
 	prefix := route.Prefix(strings.TrimSuffix(string(registry.Key), "/"))
 	if prefix == "" {
@@ -240,20 +237,20 @@ func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name st
 	return spans, nil
 }
 
-// behind returns the first key behind all that begin with a path, which ends with a slash.
+// behind returns the first key after all that begin with path, which ends with a slash.
 func behind(path []byte) []byte {
 	end := bytes.Clone(path)
 	end[len(end)-1]++
 	return end
 }
 
-// fill looks for the versions of a window.
+// fill reads the versions of a window.
 func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error {
 	span.Key = w.lo.key
 	if span.Empty() {
 		return nil
 	}
-	// What is not in the state any more was in the archive before: so the archive comes second.
+	// A version is copied to the history before it leaves the state. So read the state first.
 	for _, r := range kh.backend.replicas {
 		if err := kh.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err
@@ -282,13 +279,13 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// versionsOf adds to a window what a group's store has.
+// versionsOf adds the versions in a group's state to a window.
 func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span, w *window) error {
 	for {
 		err := r.store.Versions(ctx, span, w.wanted.To, w.wants, w.add)
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		_ = kh.backend.logMismatch(r, err) // and nothing came
+		_ = kh.backend.logMismatch(r, err) // No version was added, so try again.
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// place is one in the order of keys, and of a key's revisions.
+// place is a position in the order of keys and, within a key, of revisions.
 type place struct {
 	key []byte
 	rev mvcc.Revision
@@ -21,33 +21,32 @@ func (p place) compare(key []byte, rev mvcc.Revision) int {
 	return p.rev.Compare(rev)
 }
 
-// window has the versions that are wanted between two places, no more than fit into memory.
-// They come in any order, and some come twice; when all have come, the window is whole, and
-// the next begins where it ends.
+// window collects the requested versions between two places, as many as fit into its limit. They arrive in
+// any order, and some twice. The next window begins where this one ends.
 type window struct {
 	wanted VersionsHead
 	// changed and visible are VersionsRequest's.
 	changed bool
 	visible func(key []byte) (bool, error)
-	// limit is about how many bytes fit.
+	// limit is the approximate capacity in bytes.
 	limit int
 	lo    place
-	// hi is where the window ends, if it has an end: what is behind did not fit.
+	// hi is the end of the window, if ended is set. The versions from there on did not fit.
 	hi    place
 	ended bool
 	all   []PastVersion
 	bytes int
 
-	// last is the key that wants was asked about last. isNewer says that it has a version that is
-	// wanted behind the first moment, isOlder that it had one before.
+	// last is the key of the last call of wants. isNewer reports whether it has a requested version after
+	// From, and isOlder whether it has one up to From.
 	last             []byte
 	isNewer, isOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has says whether a version is in the window. It returns history.ErrNextSlot if those that follow
-// are not, either.
+// has reports whether a version is in the window. It returns history.ErrNextSlot if all later keys are
+// outside, too.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.ended && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -59,7 +58,8 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants says whether add needs a version of the state. Of a key the newest is asked about first.
+// wants reports whether add needs a version from the state. It must be called with the newest version of a
+// key first.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.last) {
 		w.last, w.isNewer, w.isOlder = append(w.last[:0], key...), false, false
@@ -76,7 +76,7 @@ func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.has(key, rev)
 }
 
-// shows says whether who asks is shown the version in place i.
+// shows reports whether version i is passed to the caller.
 func (w *window) shows(i int) bool {
 	v := &w.all[i]
 	switch {
@@ -87,11 +87,10 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.ended && bytes.Equal(w.hi.key, v.Key) // The next window has what replaced it.
+	return w.ended && bytes.Equal(w.hi.key, v.Key) // The next window has its successor.
 }
 
-// add takes a version. It returns history.ErrNextSlot if those that follow are not in the
-// window.
+// add adds a version. It returns history.ErrNextSlot if all later keys are outside the window.
 func (w *window) add(v *mvcc.Version) error {
 	if ok, err := w.has(v.Key, v.Rev); err != nil || !ok {
 		return err
@@ -105,8 +104,8 @@ func (w *window) add(v *mvcc.Version) error {
 	return nil
 }
 
-// shrink drops what has come twice, and what was replaced before the first moment, sorts the
-// rest, and has the window end where no more fits.
+// shrink sorts the versions, drops duplicates and those replaced before From, and ends the window at its
+// limit.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return place{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -122,7 +121,7 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.ended = place{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.wanted.From {
-				// A later one may come that was current at the first moment.
+				// The version that was current at From may still arrive.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break
@@ -134,7 +133,7 @@ func (w *window) shrink() {
 	w.all = kept
 }
 
-// next begins the next window. It returns false if there is none.
+// next moves on to the next window. It returns false if there is none.
 func (w *window) next() bool {
 	more := w.ended
 	*w = window{wanted: w.wanted, changed: w.changed, visible: w.visible, limit: w.limit, lo: w.hi}

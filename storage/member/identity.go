@@ -15,18 +15,16 @@ import (
 	"time"
 )
 
-// A cluster that is made from flags gets its identifiers from them, the same as
-// etcd's, so that every member finds them for itself, and tools that know them
-// from etcd see no change:
+// A cluster that is bootstrapped from flags derives its IDs from them as etcd does. So every member can
+// compute them, and tools see the same IDs as with etcd:
 //
 //	member  = sha1(peer URLs, sorted, joined without a separator
 //	               + cluster token)[:8]
-//	cluster = sha1(member identifiers, sorted, 8 bytes each)[:8]
+//	cluster = sha1(member IDs, sorted, 8 bytes each)[:8]
 //
-// all big-endian. A member that is added later has the time of its adding, in
-// decimal seconds, in place of the token. Once made they are only read: from the
-// data directory and from core's state. They are part of the file format, and
-// should not be changed.
+// All numbers are big-endian. A member that is added later uses the time of its addition, in decimal
+// seconds, in place of the token. IDs are computed once, and then read from the data directory and from
+// core's state. They are part of the file format, and should not be changed.
 
 // InitialMember is one member of an InitialCluster.
 type InitialMember struct {
@@ -35,15 +33,14 @@ type InitialMember struct {
 	PeerURLs []string // normalized and sorted
 }
 
-// InitialCluster is what --initial-cluster and --initial-cluster-token say.
+// InitialCluster is the cluster that --initial-cluster and --initial-cluster-token describe.
 type InitialCluster struct {
 	ID      uint64
 	Members []InitialMember // sorted by name
 }
 
-// ParseInitialCluster reads the value of --initial-cluster, pairs of
-// name=peerURL with commas between. A name may come more than once, each time
-// with another URL. All that etcd would refuse is refused.
+// ParseInitialCluster parses the value of --initial-cluster: comma-separated pairs of name=peerURL. A name
+// may be repeated with another URL. It refuses all that etcd refuses.
 func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	byName := map[string][]string{}
 	for pair := range strings.SplitSeq(value, ",") {
@@ -79,7 +76,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
-		// Different URLs may be the same when joined. 0 is raft's word for nobody.
+		// Different URLs may be equal when joined. Raft uses the ID 0 for no member.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q can't be used; change its peer URLs", FormatID(m.ID), m.Name)
 		}
@@ -123,9 +120,8 @@ func ResolveTCP(ctx context.Context, hostPort string) (string, error) {
 	return net.JoinHostPort(best.Unmap().String(), port), nil
 }
 
-// CheckAdvertised checks that the cluster has a member of that name with just
-// these --initial-advertise-peer-urls. Host names are resolved only if the URLs
-// differ as they are written.
+// CheckAdvertised checks that the cluster has a member of that name with exactly these
+// --initial-advertise-peer-urls. It resolves host names only if the URLs differ as text.
 func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advertised []string, resolve Resolver) error {
 	m, err := c.Member(name)
 	if err != nil {
@@ -162,8 +158,7 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 		strings.Join(missing(m.PeerURLs, advertised), ","), named(m.PeerURLs), cause)
 }
 
-// sameEndpoints returns an error that says how two lists of URLs differ, and
-// nil if they don't.
+// sameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
 func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	if len(a) != len(b) {
 		return fmt.Errorf("%d URLs against %d", len(a), len(b))
@@ -184,7 +179,7 @@ func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	})
 }
 
-// differ compares lists of URLs whose hosts are written as host says.
+// differ compares two lists of URLs after mapping their hosts with host.
 func differ(a, b []string, host func(*url.URL) (string, error)) error {
 	var lists [2][]string
 	for i, urls := range [][]string{a, b} {
@@ -260,8 +255,8 @@ func ParseURLs(given []string) ([]string, error) {
 	return urls, nil
 }
 
-// addedMemberID returns the identifier of a member that is added, at now, to a
-// cluster that is there. peerURLs must be as ParseURLs returns them.
+// addedMemberID returns the ID of a member that is added to an existing cluster at now. peerURLs must come
+// from ParseURLs.
 func addedMemberID(peerURLs []string, now time.Time) uint64 {
 	return memberID(peerURLs, strconv.FormatInt(now.Unix(), 10))
 }
@@ -272,7 +267,7 @@ func memberID(peerURLs []string, suffix string) uint64 {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + suffix))
 }
 
-// ClusterID returns the identifier of a cluster that is being made of members.
+// ClusterID returns the ID of a new cluster with these members.
 func ClusterID(members []uint64) uint64 {
 	var b []byte
 	for _, id := range slices.Sorted(slices.Values(members)) {
@@ -286,5 +281,5 @@ func hashID(b []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:8])
 }
 
-// FormatID returns an identifier as etcd writes it.
+// FormatID formats an ID as etcd does.
 func FormatID(id uint64) string { return strconv.FormatUint(id, 16) }

@@ -14,26 +14,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// joinAnswer tells a member that joins who the cluster is.
+// joinAnswer describes the cluster to a joining member.
 type joinAnswer struct {
 	ClusterID uint64 `json:"cluster_id"`
 	Routes    string `json:"routes"`
 	Members   []Info `json:"members"`
-	// Formats is the level that is written in the cluster; 0 is for the first.
+	// Formats is the level that the cluster writes. 0 means the first.
 	Formats group.Formats `json:"formats,omitempty"`
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinQuestion says which members a joinAnswer is to have. The level of formats that the
-// one who asks reads stands behind it, as a uvarint; if it does not, that is the first. Part of
-// the protocol between members.
+// joinQuestion selects the members in a joinAnswer. It is followed by the level of formats that the caller
+// reads, as a uvarint, which defaults to the first. It is part of the protocol between members.
 type joinQuestion byte
 
 const (
-	// knownMembers are those that the asked member knows of.
+	// knownMembers asks for the members that the callee knows.
 	knownMembers joinQuestion = iota
-	// currentMembers are those that the sequencer knows of: a member that lags may not have
-	// heard of the one that asks.
+	// currentMembers asks for the members that the sequencer knows. A lagging callee may not know the
+	// caller yet.
 	currentMembers
 )
 
@@ -45,8 +44,7 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinQuestion(payload[0]) == currentMembers {
-		// Without a quorum there is no sequencer, and the one that asks may be what the
-		// quorum waits for, as the second member does.
+		// There may be no sequencer until the caller has joined, as with a cluster's second member.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.MembersNow(ctx); err == nil {
@@ -63,8 +61,7 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 // joinTimeout bounds one round of questions to the members of a cluster.
 const joinTimeout = 5 * time.Second
 
-// join asks the members of a cluster who this member, which they must have added,
-// is in it.
+// join asks a cluster for this member's identity. The cluster must have added the member.
 func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinAnswer, error) {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -74,7 +71,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if err != nil {
 		return Identity{}, joinAnswer{}, fmt.Errorf("could not ask the cluster that is to be joined: %w", err)
 	}
-	// As etcd: every member of the cluster must be named, and nobody else.
+	// As in etcd, the flag must name exactly the cluster's members.
 	named := map[string]string{}
 	for _, m := range initial.Members {
 		for _, u := range m.PeerURLs {
@@ -110,7 +107,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	}, answer, nil
 }
 
-// has says whether a member has one of these peer URLs.
+// has reports whether a member has one of these peer URLs.
 func (a joinAnswer) has(urls []string) bool {
 	return slices.ContainsFunc(a.Members, func(m Info) bool {
 		return slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
@@ -136,8 +133,7 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// meet connects a member that has joined to the others for as long as it has
-// nothing of core's state, and so does not know who they are.
+// meet connects a joined member to the others, until it has core's state and so knows them.
 func (ms *membership) meet(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return
@@ -185,9 +181,9 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks the members at all the URLs at once, for one that is silent must not
-// hide what another knows, and returns the first answer; or the first that has a member with
-// one of the peer URLs wanted, if any has: who has just started may not have heard of it.
+// askFirst asks all URLs at once, so that a silent member delays nothing, and returns the first answer. It
+// prefers an answer that lists one of the wanted peer URLs, because a member that has just started may not
+// know the caller yet.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinQuestion, wanted []string) (joinAnswer, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()

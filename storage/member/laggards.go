@@ -11,18 +11,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A replica that lags behind the log of its group is sent a snapshot. It needs the entries
-// behind that, too: if they were truncated while the snapshot was on its way, the replica
-// would need another one, and never get there. So who leads a group keeps the log from
-// where a snapshot was asked for, until the replica has fetched what it lacks.
+// A replica that is behind its group's log receives a snapshot, and then needs the entries after it. If
+// these were truncated during the transfer, it would need another snapshot, and never catch up. So the
+// leader keeps the log from the snapshot's index until the replica has fetched the rest.
 
 const (
-	// defaultHeldLogBytes are what a busy cluster writes in ten minutes.
+	// defaultHeldLogBytes is what a busy cluster writes in ten minutes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardPatience is for how many election timeouts a replica may be silent.
+	// laggardPatience is the number of election timeouts for which a laggard may be silent.
 	laggardPatience = 10
-	// minPause and maxPause bound the time between two snapshots to a replica that did not
-	// take the first. It is as long as the attempt has taken, at least, up to maxCostlyPause.
+	// minPause and maxPause bound the backoff after a failed snapshot. The pause also lasts as long as the
+	// attempt did, up to maxCostlyPause.
 	minPause       = 500 * time.Millisecond
 	maxPause       = 5 * time.Second
 	maxCostlyPause = time.Minute
@@ -34,10 +33,10 @@ var (
 	errNoRoom       = errors.New("member: there is no room for a snapshot")
 )
 
-// laggards are the replicas of a group that this member, which leads it, restores.
+// laggards are the replicas to which this member, as the group's leader, sends snapshots.
 type laggards struct {
-	mu sync.Mutex // guards the fields below, and those of a laggard; nothing is taken after it
-	// all are by member.
+	mu sync.Mutex // guards all, and the fields of each laggard; no lock is taken after it
+	// all is keyed by member ID.
 	all map[uint64]*laggard
 }
 
@@ -45,9 +44,9 @@ type laggards struct {
 type laggard struct {
 	to, term uint64
 	state    laggardState
-	// behind is the entry behind which the log is kept, unless state is laggardFailed.
+	// behind is the index after which the log is kept, unless state is laggardFailed.
 	behind uint64
-	// failures counts the snapshots in a row that it did not take, reason says why the last.
+	// failures counts consecutive failed snapshots, and reason is the last error.
 	failures int
 	reason   string
 }
@@ -55,15 +54,15 @@ type laggard struct {
 type laggardState int
 
 const (
-	// laggardSent: a snapshot is on its way.
+	// laggardSent means that a snapshot is being sent.
 	laggardSent laggardState = iota
-	// laggardRestored: it has arrived, and the replica fetches what is behind it.
+	// laggardRestored means that it has arrived, and the replica fetches the later entries.
 	laggardRestored
-	// laggardFailed: it has not arrived, and another will be sent.
+	// laggardFailed means that it has not arrived, and another will be sent.
 	laggardFailed
 )
 
-// begin has the log kept for a snapshot that raft asks for.
+// begin starts to keep the log for a snapshot that raft has requested.
 func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -71,7 +70,7 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	if before := ls.all[l.to]; before != nil {
 		l.failures, l.reason = before.failures, before.reason
 		if before.state == laggardRestored && before.term == l.term {
-			l.behind = min(l.behind, before.behind) // the one that has arrived may still be of use
+			l.behind = min(l.behind, before.behind) // The previous snapshot may still be used.
 		}
 	}
 	if ls.all == nil {
@@ -81,8 +80,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end takes in what has become of a snapshot. It returns how many have failed in a row, and
-// whether that is news.
+// end records the outcome of a snapshot. It returns the number of consecutive failures, and whether the
+// outcome differs from the previous one.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -98,7 +97,7 @@ func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	return l.failures, news
 }
 
-// isKept says whether the log is kept for a snapshot that is on its way.
+// isKept reports whether the log is still kept for a snapshot that is being sent.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -119,8 +118,7 @@ func (ls *laggards) isEmpty() bool {
 	return len(ls.all) == 0
 }
 
-// keptBehind returns the entry behind which the log is kept; the greatest number if it is
-// kept for nobody.
+// keptBehind returns the index after which the log is kept, or math.MaxUint64 if no replica needs it.
 func (ls *laggards) keptBehind() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -133,8 +131,8 @@ func (ls *laggards) keptBehind() uint64 {
 	return behind
 }
 
-// lacks says whether a replica waits for its next snapshot, as is known in a term. Whether
-// one is coming it knows best itself.
+// lacks reports whether a replica's snapshot has failed in term, so that it waits for the next. The replica
+// itself reports a transfer in progress (serveReach).
 func (ls *laggards) lacks(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -142,10 +140,9 @@ func (ls *laggards) lacks(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow takes in how far the replicas have come, as who leads the group knows, and forgets
-// those that need nothing any more, or are gone. Who is being sent a snapshot is not gone
-// while its connection stands, though nothing else may come through beside it. enough is the
-// last entry that a replica must have to find what it lacks in a log that is kept for nobody.
+// follow takes the leader's progress of all replicas, and forgets the laggards that have caught up or are
+// gone. A replica that is receiving a snapshot is never gone: the transfer may delay all its other
+// messages. A replica has caught up at index enough, from where the log is kept anyway.
 func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -163,8 +160,7 @@ func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone 
 	}
 }
 
-// giveUp has the log not kept any more for the replicas that need most of it, and returns
-// them.
+// giveUp stops keeping the log for the replicas that need most of it, and returns them.
 func (ls *laggards) giveUp() (ids []uint64) {
 	behind := ls.keptBehind()
 	ls.mu.Lock()

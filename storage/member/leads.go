@@ -8,8 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leadKeeper keeps the groups' leads where they belong. Only the goroutine of loop uses the fields below its
-// dependencies.
+// leadKeeper keeps the groups' leads where they belong. Its state belongs to the goroutine of loop.
 type leadKeeper struct {
 	*env
 	backend  *backend
@@ -34,9 +33,8 @@ type leadKeeper struct {
 	isSlow bool
 }
 
-// loop keeps the groups' leads where they belong: with core's leader or,
-// if they are spread, at their homes. It also repeats promises that may have been
-// lost, and gives leads away when the disk has stalled.
+// loop keeps the groups' leads with core's leader or, with SpreadLeaders, at their homes. At each tick it
+// also repeats the promise, which may have been lost, and checks for pauses and stalls.
 func (g *leadKeeper) loop(ctx context.Context) {
 	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
 	defer ticker.Stop()
@@ -66,7 +64,7 @@ func (g *leadKeeper) loop(ctx context.Context) {
 func (g *leadKeeper) look() {
 	leads := g.backend.core.Status().Leader == g.id.MemberID
 	if leads && !g.ledCore {
-		// A new leader of core does not wait for anything.
+		// A new leader of core acts at once.
 		for i := range g.since {
 			g.since[i] = g.cfg.ElectionTicks
 		}
@@ -78,7 +76,7 @@ func (g *leadKeeper) look() {
 	g.abandonDeposed()
 }
 
-// lookAt does what is to be done about one group's lead.
+// lookAt moves one group's lead if that is due.
 func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	s := r.Status()
 	isLost := func(id uint64) bool { return g.network.isAway(id) || !r.Replicas().Has(id) }
@@ -86,7 +84,7 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	if !leaderless {
 		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// A transfer that this leader was asked for will not come.
+		// A transfer that was requested from this leader will not happen.
 		g.leader[i], g.since[i] = 0, g.cfg.ElectionTicks
 	}
 	if g.since[i] < g.cfg.ElectionTicks/2 {
@@ -100,8 +98,8 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// If this member's log is behind it can't win, and the others need time for an
-		// election of their own: up to twice the ticks.
+		// This member cannot win if its log is behind. Then the others need up to two election timeouts to
+		// elect one of them.
 		g.since[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.TakeLead(true)
@@ -122,10 +120,10 @@ func (g *leadKeeper) home(r *replica) uint64 {
 	return voters[(core+int(r.id-mvcc.CoreGroup))%len(voters)]
 }
 
-// slowWrite is how long a write to the log may take before it is reported.
+// slowWrite is the duration from which a log write is logged as slow.
 const slowWrite = 5 * time.Second
 
-// reportSlow reports a write to the log that takes long, once, while it does. A database reports its own.
+// reportSlow logs a slow write to the log files once, while it is in progress. Pebble reports its own.
 func (g *leadKeeper) reportSlow(took time.Duration) {
 	_, isFiles := g.backend.logs.(logFiles)
 	if slow := isFiles && took >= slowWrite; slow != g.isSlow {
@@ -137,9 +135,8 @@ func (g *leadKeeper) reportSlow(took time.Duration) {
 	}
 }
 
-// checkDisk gives all leads away when the log has not been written for an
-// election timeout: raft's ticks do not wait for the disk, so that nobody else
-// would notice.
+// checkDisk gives all leads away if a log write has taken an election timeout. The other members would not
+// notice, because raft's heartbeats do not wait for the disk.
 func (g *leadKeeper) checkDisk() {
 	stalled := g.backend.writer.Stalled()
 	g.reportSlow(stalled)
@@ -156,10 +153,8 @@ func (g *leadKeeper) checkDisk() {
 	}
 }
 
-// checkSequencer gives core's lead away if this member leads it and can't begin to
-// be the sequencer, or can't do so in all groups: it lags far behind in another one, has no
-// replica of it yet, or none any more, because the sequencer before was about to
-// remove this member.
+// checkSequencer gives core's lead away if this member has it, and cannot be the sequencer of all groups.
+// It may lag far behind in a group, or lack a replica because it was just being added or removed.
 func (g *leadKeeper) checkSequencer() {
 	if g.backend.core.Status().Leader != g.id.MemberID || g.seq.isLocal.Load() && g.backend.hasAllReplicas() {
 		g.waiting = 0
@@ -175,8 +170,8 @@ func (g *leadKeeper) checkSequencer() {
 	}
 }
 
-// lost is told that another member's process is gone. If it led, the others need
-// not wait out the election timeout: they stand for core one after another.
+// lost is called when another member's process is gone. If that led core, the others campaign one after
+// another, without waiting for the election timeout.
 func (g *leadKeeper) lost(id uint64) {
 	led := g.backend.core.Status().Leader == id
 	for _, rep := range g.backend.replicas {
@@ -195,11 +190,9 @@ func (g *leadKeeper) lost(id uint64) {
 	g.run(func(ctx context.Context) { g.campaign(ctx, id, rank) })
 }
 
-// campaign has this member stand for core, in the place of a member that is gone,
-// until somebody leads it.
+// campaign runs for core's lead in place of a member that is gone, until core has a leader.
 func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
-	// The others need a moment to find out for themselves; and who comes later in
-	// the row gives those before it time to win.
+	// The others need a moment to notice the loss. Each member also gives those of lower rank time to win.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	for range g.cfg.ElectionTicks / 2 {
@@ -218,10 +211,10 @@ func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
 	}
 }
 
-// abandonDeposed ends the calls that wait for a silent former sequencer, once core has another
-// leader. Questions are then asked again, and writes that were sent fail. A former sequencer that was
-// heard until the election answers by itself, and knows which writes had no effect. Its later silence
-// means nothing, because followers send each other no raft messages.
+// abandonDeposed ends the calls that wait for a silent former sequencer, once core has another leader.
+// Repeatable calls then go to the new one, and writes that were sent fail. A former sequencer that was
+// heard until the election answers by itself, and knows which writes had no effect. Its later silence means
+// nothing, because followers send each other no raft messages.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {

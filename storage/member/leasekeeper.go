@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// expiryBatch bounds the revocations that are proposed together, and expiryKeys about
-	// how many keys they delete: others have their turn between two batches. kube-apiserver
-	// attaches up to 1,000 events to a lease.
+	// expiryBatch bounds the revocations that are proposed together, and expiryKeys roughly the keys that
+	// they delete. Other requests run between two batches. kube-apiserver attaches up to 1,000 events to a
+	// lease.
 	expiryBatch = 512
 	expiryKeys  = 1000
 	// checkpointBatch bounds the leases of one checkpoint.
@@ -34,14 +34,13 @@ type leaseKeeper struct {
 // LeaseInfo describes a lease.
 type LeaseInfo struct {
 	ID int64
-	// GrantedTTL is what it was granted with, TTL what remains, in seconds.
+	// GrantedTTL is the full time to live, and TTL the remaining one, in seconds.
 	GrantedTTL, TTL int64
-	// Keys are those attached to it, in order, if they were asked for.
+	// Keys are the attached keys, sorted, if they were requested.
 	Keys [][]byte
 }
 
-// LeaseRenew gives a lease its full time to live again and returns it, in
-// seconds, or lease.ErrNotFound.
+// LeaseRenew resets a lease's time to live, and returns it in seconds. It may return lease.ErrNotFound.
 func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
 	reply, err := m.seq.ask(ctx, methodRenew, binary.AppendVarint(nil, id))
 	if err != nil {
@@ -79,7 +78,8 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	return binary.AppendVarint(nil, ttl), nil
 }
 
-// asSequencer makes an error of leases that of who is the sequencer no more, so that the next one is asked.
+// asSequencer turns lease.ErrNotPrimary into group.ErrNotSequencer, so that the caller asks the next
+// sequencer.
 func asSequencer(err error) error {
 	if errors.Is(err, lease.ErrNotPrimary) {
 		return group.ErrNotSequencer
@@ -109,7 +109,7 @@ func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (Leas
 	return info, err
 }
 
-// serveTimeToLive is LeaseTimeToLive at the sequencer, but for the keys.
+// serveTimeToLive is LeaseTimeToLive at the sequencer, without the keys.
 func (lk *leaseKeeper) serveTimeToLive(ctx context.Context, payload []byte) ([]byte, error) {
 	id, n := binary.Varint(payload)
 	if n <= 0 {
@@ -148,8 +148,7 @@ func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	return m.leases.Leases(), nil
 }
 
-// expire revokes leases that have expired and keeps the checkpoints of
-// long ones.
+// expire revokes expired leases, and writes checkpoints of long ones.
 func (lk *leaseKeeper) expire(ctx context.Context) {
 	for lk.leases.Wait(ctx) == nil {
 		lk.revokeExpired(ctx)
@@ -169,14 +168,13 @@ func (lk *leaseKeeper) expire(ctx context.Context) {
 // expired returns the leases that are to be revoked next, the oldest first.
 func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	return revocationBatch(lk.leases.Expired, func(id int64) int {
-		// What can't be read here, or comes meanwhile, the revocation finds.
+		// This is an estimate. The revocation itself finds all keys.
 		attached, _ := lk.backend.space.AttachedKeys(ctx, id, expiryKeys)
 		return len(attached)
 	})
 }
 
-// revocationBatch returns the leases that are revoked together: those that expired returns next, until
-// they are many, or have many keys.
+// revocationBatch takes leases from expired until it has expiryBatch of them, or expiryKeys keys.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)
@@ -189,8 +187,7 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 	return ids
 }
 
-// revokeExpired proposes the revocations together, so that they share an entry;
-// each has a revision of its own.
+// revokeExpired proposes the revocations together, so that they share an entry. Each gets its own revision.
 func (lk *leaseKeeper) revokeExpired(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, id := range lk.expired(ctx) {

@@ -21,7 +21,7 @@ type leases struct {
 	joined map[int64][]mvcc.GroupID
 }
 
-// load reads everything anew from core's state.
+// load reloads all leases from core's state.
 func (l *leases) load(core *mvcc.Store) error {
 	there := map[int64]bool{}
 	err := core.Leases(func(id, ttl, remaining int64) {
@@ -46,7 +46,7 @@ func (l *leases) load(core *mvcc.Store) error {
 	return nil
 }
 
-// applied takes in what core has applied.
+// applied records the lease changes that core has applied.
 func (l *leases) applied(changes []mvcc.LeaseChange) {
 	for _, c := range changes {
 		switch c.Kind {
@@ -79,7 +79,7 @@ func (l *leases) note(c mvcc.LeaseChange) {
 // Joined implements evaluate.Leases.
 func (l *leases) Joined(id int64, g mvcc.GroupID) bool { return slices.Contains(l.Groups(id), g) }
 
-// Groups implements evaluate.Leases. What it returns must not be changed.
+// Groups implements evaluate.Leases. The caller must not modify the result.
 func (l *leases) Groups(id int64) []mvcc.GroupID {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

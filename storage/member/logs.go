@@ -13,37 +13,37 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// logStore is where the raft logs are.
+// logStore stores the raft logs.
 type logStore interface {
 	group.Logs
 	Metrics() *engine.Metrics
 	Close() error
 }
 
-// logFiles are those of package raftlog.
+// logFiles stores the logs in the files of package raftlog.
 type logFiles struct{ *raftlog.Files }
 
-// Metrics says of the files what a database would say of its write-ahead log.
+// Metrics reports the files as a database reports its write-ahead log.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
 	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
 	return m
 }
 
-// logRows are the rows of a database.
+// logRows stores the logs as rows of a database.
 type logRows struct {
 	group.RowLogs
 	*engine.DB
 }
 
-// Why the logs have to stay in a database.
+// Reasons why the logs stay in a database.
 var (
 	errNoRoomForFiles = errors.New("there is too little room for a copy of them")
 	errMountPoint     = errors.New("the directory of the files can't be replaced")
 )
 
-// openLogs opens the logs. Those in a database go on there until no older binary may open the
-// directory any more, and are brought to files at the next start that finds room for a copy.
+// openLogs opens the logs. Logs in a database stay there as long as an older binary may open the directory.
+// After that, the next start that has room for a copy moves them to files.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -63,7 +63,7 @@ func (be *backend) openLogs() (logStore, error) {
 			return nil, fmt.Errorf("member: bring the logs to files: %w", err)
 		}
 	}
-	// What a move has left is not needed.
+	// Remove the database that a move has left.
 	if err := be.dir.removed(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
 		return nil, err
 	}
@@ -90,11 +90,11 @@ func (be *backend) openLogRows() (logRows, error) {
 	return logRows{group.NewRowLogs(db), db}, nil
 }
 
-// movedBytes is about how much of a log is moved at once.
+// movedBytes is roughly how much of a log is moved at once.
 const movedBytes = 4 << 20
 
-// moveLogs copies the logs to files, which have their name only when they are whole. What there is of
-// them after a failure it removes: the next start may need the room.
+// moveLogs copies the logs to files, and renames these when they are complete. After a failure it removes
+// them, because the next start may need the room.
 func (be *backend) moveLogs(from group.Logs) error {
 	began := be.cfg.Clock.Now()
 	temp := be.dir.path(tempLogFilesName)
@@ -105,7 +105,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 		return fmt.Errorf("%w: %w", errMountPoint, err)
 	}
 	moved := false
-	defer func() { // also if a failed write ends this goroutine
+	defer func() { // It also runs if a failed write ends this goroutine.
 		if !moved {
 			_ = be.cfg.FS.RemoveAll(temp)
 		}
@@ -123,7 +123,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// No log has begun. Without a file the next start would go by the database, which may be half removed then.
+		// No log has begun. Without a file the next start would open the database, which may be half
+		// removed by then.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

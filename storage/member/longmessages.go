@@ -15,21 +15,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A raft message may be longer than what members send each other at once: the first version
-// has logged entries of any length, and a replica that lacks one has to get it. Such a message has a
-// connection of its own, as a snapshot has, so that nothing waits behind it. Members of the
-// first version do not take it.
+// A raft message may exceed the transport's limit, because the first release logged entries of any length.
+// Such a message gets its own connection, like a snapshot, so that it delays no other. Members of the first
+// release do not accept it.
 
-// maxLongMessage bounds such a message: protobuf has no longer ones.
+// maxLongMessage is protobuf's limit.
 const maxLongMessage = math.MaxInt32
 
-// longMessages are those that are on their way.
+// longMessages tracks the long messages that are being sent.
 type longMessages struct {
-	mu sync.Mutex // guards the field below; nothing is taken after it
+	mu sync.Mutex // guards to; no lock is taken after it
 	to map[longMessage]bool
 }
 
-// longMessage is one to a replica. Raft sends it again until it is answered.
+// longMessage identifies a long message by its receiver. Raft repeats it until it is answered.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64
@@ -54,8 +53,7 @@ func (l *longMessages) end(m longMessage) {
 	delete(l.to, m)
 }
 
-// sendLong sends a message, of which payload is the encoding, unless the one before is still on
-// its way.
+// sendLong sends msg, which is encoded in payload, unless the previous one is still being sent.
 func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
 	this := longMessage{g, msg.GetTo()}
 	if !rt.longMessages.begin(this) {
@@ -84,7 +82,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 	})
 }
 
-// receiveLong takes a message for the group at a place.
+// receiveLong receives a long message for the replica at index place.
 func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) error {
 	var payload []byte
 	for {

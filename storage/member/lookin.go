@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// LookIn opens the data directory of a member that does not run, to be read: nothing
-// in it is changed, and while it is open no member can be started in it. It returns
-// ErrLocked if one runs.
+// LookIn opens the data directory of a stopped member read-only. No member can start in it while it is
+// open. It returns ErrLocked if the member is running.
 func LookIn(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
@@ -26,7 +25,7 @@ func LookIn(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
-	// As OpenDataDir: once before LOCK is touched, and once under the lock.
+	// As in OpenDataDir, inspect once before LOCK is touched, and once under the lock.
 	if err := d.look(); err != nil {
 		return nil, err
 	}
@@ -51,8 +50,7 @@ func (d *DataDir) look() error {
 	return err
 }
 
-// StoredMembers returns the members as core's state has them, and the ids of those
-// that were removed.
+// StoredMembers returns the members in core's state, and the IDs of removed ones.
 func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err error) {
 	var bad error
 	err = core.Members(func(id uint64, row []byte) {

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// Info describes a member of the cluster. Its JSON is what core keeps of it, part
-// of the file format, and should not be changed.
+// Info describes a member of the cluster. Core stores its JSON, which is part of the file format, and
+// should not be changed.
 type Info struct {
 	ID         uint64   `json:"id"`
 	Name       string   `json:"name"`
@@ -21,7 +21,7 @@ type Info struct {
 func (i Info) row() []byte {
 	b, err := json.Marshal(i)
 	if err != nil {
-		panic(err) // strings and a number
+		panic(err) // Strings and numbers always encode.
 	}
 	return b
 }
@@ -44,8 +44,8 @@ type membership struct {
 	removed, refused map[uint64]bool
 }
 
-// Members returns the cluster's members, as far as this one knows. A change of the
-// members is none of the revision line: no read of that says whether one is here.
+// Members returns the cluster's members as this one has applied them. Membership changes have no revision,
+// so a linearizable read does not make the result current. See MembersNow.
 func (m *Member) Members() []Info { return m.membership.list() }
 
 func (ms *membership) list() []Info {
@@ -105,7 +105,7 @@ func voters(members []Info) []Info {
 	return slices.DeleteFunc(slices.Clone(members), func(i Info) bool { return i.IsLearner })
 }
 
-// started counts the members that have told their client URLs.
+// started counts the members that have published their client URLs.
 func started(members []Info) int {
 	n := 0
 	for _, i := range members {

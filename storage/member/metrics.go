@@ -16,9 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// metrics are the member's, under etcd's names where etcd has them, so that
-// etcd's alert rules and dashboards work. What etcd says of its one log is here
-// the sum over the groups, unless it is about who leads: that is core's.
+// metrics are the member's metrics. They have etcd's names where etcd has them, so that its alert rules and
+// dashboards work. A metric of etcd's log is the sum over the groups. A metric of leadership is core's.
 type metrics struct {
 	fsync, commit         prometheus.Histogram
 	hash, hashRev         prometheus.Histogram
@@ -28,16 +27,16 @@ type metrics struct {
 	slowApplies           atomic.Int64
 	ranges, txns, reading atomic.Int64
 	slowReads, badReads   atomic.Int64
-	// compacted is when the last scrub has ended, in seconds since 1970.
+	// compacted is the Unix time at which the last scrub ended.
 	compacted atomic.Int64
 
 	logStalls, stateStalls engine.Stalls
 }
 
-// The buckets are etcd's: from one to 8192 milliseconds.
+// diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics makes and registers those that others observe. reg may be nil.
+// newMetrics makes and registers the metrics that other code updates. reg may be nil.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -81,8 +80,7 @@ func (m *metrics) Observe(seconds float64) {
 	}
 }
 
-// promotion counts a learner's promotion. The reasons are few: those that the
-// caller is told.
+// promotion counts an attempt to promote a learner. The label is one of a fixed set of errors.
 func (m *metrics) promotion(err error) {
 	if err == nil {
 		m.promoted.Inc()
@@ -101,7 +99,7 @@ func (m *metrics) promotion(err error) {
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		// It was done, or the client has gone.
+		// The read has succeeded, or the client has gone.
 	case errors.Is(err, group.ErrTimeout):
 		m.slowReads.Add(1)
 	default:
@@ -109,7 +107,7 @@ func (m *metrics) confirmation(err error) {
 	}
 }
 
-// answered counts the ranges and transactions that a request was.
+// answered counts the ranges and transactions in a successful request.
 func (m *metrics) answered(op evaluate.Op, res *evaluate.Result) {
 	switch op := op.(type) {
 	case *evaluate.Range:
@@ -120,12 +118,12 @@ func (m *metrics) answered(op evaluate.Op, res *evaluate.Result) {
 			m.ranges.Add(ranges)
 		}
 		if ranges+writes > 1 {
-			m.txns.Add(1) // etcd calls no transaction what is one operation
+			m.txns.Add(1) // etcd does not count a single operation as a transaction.
 		}
 	}
 }
 
-// countTxn counts what a transaction has done; each condition is a range.
+// countTxn counts the operations that a transaction has run. Each comparison counts as a range.
 func countTxn(t *evaluate.Txn, res *evaluate.Result) (ranges, writes int64) {
 	ranges = int64(len(t.Compare))
 	branch := t.Failure
@@ -232,7 +230,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
 }
 
-// sum returns a function that adds something up over all groups.
+// sum returns a function that adds value up over all replicas.
 func (be *backend) sum(value func(*replica) int64) func() float64 {
 	return func() float64 {
 		var n int64
@@ -243,7 +241,7 @@ func (be *backend) sum(value func(*replica) int64) func() float64 {
 	}
 }
 
-// dbCollector collects what Pebble says of the two databases, asking each once.
+// dbCollector collects the metrics of the databases, and asks each only once.
 type dbCollector struct {
 	m                     *Member
 	engine                *engine.Collector
@@ -291,7 +289,7 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	m := d.m
 	if !m.hold() {
-		return // there is nothing to ask any more
+		return // The databases are closed.
 	}
 	defer m.release()
 	state, logs := m.backend.state.Metrics(), m.backend.logs.Metrics()

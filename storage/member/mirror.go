@@ -1,16 +1,15 @@
 package member
 
-// MirrorTable are the records that say which cluster this one mirrors. While there is
-// the row MirrorOn, evaluation takes nothing but evaluate.Mirror, and no lease runs out.
+// MirrorTable is the table of records that names the cluster that this one mirrors. While it has the row
+// MirrorOn, evaluation accepts only evaluate.Mirror, and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"
 )
 
-// lookAtMirror follows MirrorTable as core has it applied here. Entries are applied in
-// the order of the log and evaluated behind it, so the sequencer evaluates nothing of
-// before once whoever has written the row is answered: but for what was in flight
-// then, behind which a Mirror waits.
+// lookAtMirror reads MirrorTable as core has applied it here. It runs before the writer of the row is
+// answered, so the sequencer evaluates every later request with the new value. A Mirror waits for the
+// requests that were already in flight.
 func (m *Member) lookAtMirror() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -18,7 +17,7 @@ func (m *Member) lookAtMirror() error {
 	}
 	_, on := rows[MirrorOn]
 	m.mirroring.Store(on)
-	// Who has taken the place of the source keeps nobody to renewals that went there.
+	// Clients have renewed their leases at the source, so the leases get extra time when mirroring ends.
 	m.leases.Pause(on, m.cfg.electionTimeout())
 	return nil
 }

@@ -35,8 +35,8 @@ func (nw *network) serve(ctx context.Context) {
 	}
 }
 
-// callMember asks another member.
-// REQUIRES: m.peers.
+// callMember calls a method on another member.
+// REQUIRES: peers is not nil.
 func (nw *network) callMember(ctx context.Context, id uint64, method byte, payload []byte) ([]byte, error) {
 	reply, err := nw.peers.Call(ctx, id, method, payload)
 	if err != nil && (ctx.Err() != nil || nw.stopCtx.Err() != nil) {
@@ -48,7 +48,7 @@ func (nw *network) callMember(ctx context.Context, id uint64, method byte, paylo
 	return reply, nil
 }
 
-// untilAnswered asks a member that has connected something, until it answers or is gone.
+// untilAnswered repeats ask until it succeeds or the member disconnects.
 func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
 	for nw.isConnected(id) && ask(ctx, id) != nil {
 		timer := nw.cfg.Clock.NewTimer(nw.cfg.electionTimeout())
@@ -78,7 +78,7 @@ func (nw *network) noteLost(id uint64) {
 	delete(nw.since, id)
 }
 
-// IsConnected says whether this member is connected to another.
+// IsConnected reports whether this member is connected to another.
 func (m *Member) IsConnected(id uint64) bool { return m.network.isConnected(id) }
 
 func (nw *network) isConnected(id uint64) bool {
@@ -88,14 +88,14 @@ func (nw *network) isConnected(id uint64) bool {
 	return ok || id == nw.id.MemberID
 }
 
-// isAway reports whether a member has ended or is silent.
+// isAway reports whether a member is disconnected or silent.
 func (nw *network) isAway(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
 
-// heardFrom notes that a member has sent something.
+// heardFrom records that a raft message of a member has arrived.
 func (nw *network) heardFrom(id uint64) { nw.heard.Store(id, nw.ticks.Load()) }
 
-// isSilent says that a member has sent nothing for about an election timeout: it
-// is cut off, or stands still, though its connection does not say so yet.
+// isSilent reports whether a member has sent nothing for about an election timeout. It is then cut off or
+// paused, though its connection may still be open.
 func (nw *network) isSilent(id uint64) bool {
 	return nw.silentTicks(id) > max(nw.cfg.ElectionTicks-2, 0)
 }
@@ -109,19 +109,19 @@ func (nw *network) silentTicks(id uint64) int {
 	return int(nw.ticks.Load() - at.(uint64))
 }
 
-// isGone says whether a member has been silent for so long that no log is kept for it.
+// isGone reports whether a member has been silent for so long that no log is kept for it.
 func (nw *network) isGone(id uint64) bool {
 	at, ok := nw.heard.Load(id)
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardPatience*nw.cfg.ElectionTicks)
 }
 
-// isLeaving reports whether a member has said that it stops.
+// isLeaving reports whether a member has announced its stop.
 func (nw *network) isLeaving(id uint64) bool {
 	_, ok := nw.leaving.Load(id)
 	return ok
 }
 
-// connectedSince returns when a member was connected to, the zero time if it is not.
+// connectedSince returns the time at which a member has connected, or zero if it is not connected.
 func (nw *network) connectedSince(id uint64) time.Time {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
@@ -137,8 +137,7 @@ func (nw *network) connectedMembers() (ids []uint64) {
 	return ids
 }
 
-// countHealthy returns how many of the members are this one or have been connected
-// for so long.
+// countHealthy counts this member, and the others that are not silent and have been connected for atLeast.
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()
@@ -153,7 +152,7 @@ func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	return n
 }
 
-// canElect says whether enough voters are connected to elect a leader.
+// canElect reports whether enough voters are connected to elect a leader.
 func (nw *network) canElect() bool {
 	n, all := 0, nw.backend.core.Replicas().Voters
 	for _, id := range all {

@@ -2,13 +2,13 @@ package member
 
 import "sync"
 
-// notifier is told of by closing a channel.
+// A notifier wakes all its waiters by closing a channel. The zero value is ready to use.
 type notifier struct {
-	mu sync.Mutex // guards the field below; nothing is taken after it
+	mu sync.Mutex // guards ch; no lock is taken after it
 	ch chan struct{}
 }
 
-// wait returns what is closed by the next tell.
+// wait returns a channel that the next notify closes.
 func (n *notifier) wait() <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -2,7 +2,7 @@ package member
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// observer is the member as its group at a place sees it.
+// observer passes the events of the replica at index place to the parts of the member.
 type observer struct {
 	m     *Member
 	place int
@@ -36,7 +36,7 @@ func (o observer) Restoring(floor int64) {
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
 	o.m.cfg.Logger.Info("took a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
-	// The rows may have what was deleted here before.
+	// The snapshot may have versions that were already deleted here.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
 	if !o.isCore() {
@@ -77,10 +77,10 @@ func (o observer) Configured() {
 	o.m.membership.changed.notify()
 }
 
-// begun is told that this member is the sequencer.
+// begun is called when this member has become the sequencer.
 func (m *Member) begun(uint64) {
 	m.seq.isLocal.Store(true)
-	// A lease must not run out for the time in which nobody could renew it.
+	// A lease must not expire because of the time in which it could not be renewed.
 	extend := m.cfg.electionTimeout()
 	if r := m.backend.core.Replicas(); len(r.Voters) == 1 {
 		extend = 0
@@ -91,7 +91,7 @@ func (m *Member) begun(uint64) {
 	m.seq.changed.notify()
 }
 
-// ended is told that this member is not the sequencer any more.
+// ended is called when this member is no longer the sequencer.
 func (m *Member) ended() {
 	m.seq.isLocal.Store(false)
 	m.leases.Demote()

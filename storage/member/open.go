@@ -15,9 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// Open opens the member's data, or makes it, and starts its groups. It serves
-// from when Ready is closed. A member that joins asks the others first, and a long log
-// takes time to read; ctx ends that.
+// Open opens or creates the member's data, and starts its groups. The member serves once Ready is closed.
+// Joining a cluster or reading a long log takes time; ctx cancels that.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.renew(m.now())
@@ -46,7 +45,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.backend.openDatabases(); err != nil {
 		return err
 	}
-	// Snapshots that were under way when the member stopped come anew.
+	// Snapshots that were interrupted by the last stop are sent again.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
@@ -87,7 +86,7 @@ func (m *Member) open(ctx context.Context) error {
 	return nil
 }
 
-// openReplicas opens every group's state and log, and makes them if they are new.
+// openReplicas opens every group's state and log, and bootstraps new ones.
 func (m *Member) openReplicas() error {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	voters, rows, err := m.backend.founders()
@@ -133,7 +132,7 @@ func (m *Member) openReplicas() error {
 	return nil
 }
 
-// openLine makes the line and the sequencer over the groups' states.
+// openLine creates the revision line and the sequencer.
 func (m *Member) openLine() error {
 	line := revline.Config{
 		Sink:     m.cfg.Events,
@@ -162,7 +161,7 @@ func (m *Member) openLine() error {
 	return nil
 }
 
-// evaluation is what evaluation needs to know of the member, in whichever group.
+// evaluation returns the configuration of evaluation that all groups share.
 func (m *Member) evaluation() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: m.minTTL(), Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
@@ -204,15 +203,15 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// The groups run, so they must be stopped, also if the member has failed meanwhile:
-	// not by run.
+	// The groups are running, and must be stopped even if the member has already failed. run would skip
+	// that.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()
 		for _, r := range m.backend.replicas {
 			r.Stop()
 		}
-		m.seq.local.End() // one that has begun meanwhile
+		m.seq.local.End() // An epoch may have begun meanwhile.
 		m.writes.failAnswers()
 	})
 	if m.network.peers != nil {
@@ -236,14 +235,14 @@ func (m *Member) startWorkers() {
 	m.run(m.tokenKeys.loop)
 }
 
-// advanced is told that the closed revision has grown.
+// advanced is called when the closed revision has grown.
 func (m *Member) advanced() {
 	m.compactions.advance()
 	m.readiness.update()
 	m.writes.releaseAnswers()
 }
 
-// forgot is told that events came faster than the groups have closed them.
+// forgot is called when the revision line has dropped events that waited for a slow group.
 func (m *Member) forgot() {
 	if skipped, ok := m.forgotten.Allow(m.cfg.Clock.Now()); ok {
 		m.cfg.Logger.Warn("too many events wait for a group that is behind: watches will read them from the store",
@@ -258,8 +257,7 @@ func (m *Member) panicked(op evaluate.Op, cause any, stack []byte) {
 		"request", fmt.Sprintf("%T", op), "cause", cause, "stack", string(stack))
 }
 
-// openPeers makes the transport to the other members. A member without
-// listeners, as in tests of one, has none.
+// openPeers creates the transport to the other members, unless the member has no peer listeners.
 func (m *Member) openPeers() error {
 	if len(m.cfg.PeerListeners) == 0 {
 		return nil

@@ -10,17 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Raft assumes that the first members of a cluster begin with the same state, and never looks at it.
-// So each member keeps a description of that state in ORIGIN, sends it when it connects, and refuses
-// members that have another one. A member that joins takes the cluster's.
+// Raft assumes that the initial members of a cluster begin with the same state, and never checks it. So
+// each member keeps a description of that state in ORIGIN, sends it when it connects, and refuses members
+// that have another one. A member that joins takes the cluster's.
 //
-// It is not in VERSION, where older versions refuse unknown fields, and not in the cluster's ID, which
-// is the one that etcd and older versions compute. Name and JSON are part of the file format and of the
-// protocol between members, and should not be changed.
+// The origin is not in VERSION, where older versions refuse unknown fields, and not in the cluster's ID,
+// which must be the one that etcd and older versions compute. The file's name and JSON are part of the file
+// format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// origin describes the state that a cluster began with. The zero value is unknown, and agrees with
-// every origin: the member has first run under an older version.
+// origin describes the state that a cluster began with. A member that first ran under an older version has
+// the zero value, which agrees with every origin.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -28,7 +28,7 @@ type origin struct {
 	Source string `json:"source,omitempty"`
 }
 
-// emptyOrigin is that of a cluster that was not restored.
+// emptyOrigin returns the origin of a cluster that was not restored.
 func emptyOrigin() origin {
 	return origin{Revision: mvcc.FirstRevision, Source: "an empty data directory"}
 }
@@ -44,7 +44,7 @@ func (o origin) String() string {
 func (o origin) encode() []byte {
 	b, err := json.Marshal(o)
 	if err != nil {
-		panic(err) // numbers and a string
+		panic(err) // Strings and numbers always encode.
 	}
 	return b
 }

@@ -10,16 +10,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Who asks for something large waits for it as long as the sequencer gets on with what is large.
-// A fixed time would tell them that it has failed, while it goes on and happens after all.
+// A request that deletes many keys is patient: it waits as long as the sequencer makes progress on large
+// requests. A fixed timeout would report a failure for a request that then succeeds.
 
 type patienceKey struct{}
 
-// isPatient says whether something else than a fixed time bounds a request.
+// isPatient reports whether progress bounds a request, and not a fixed time.
 func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != nil }
 
-// patiently runs fn, which may delete many keys, with a context that ends after the time that a
-// request may take, and later if the sequencer makes progress.
+// patiently runs fn with a context that lasts for the request time, and longer while the sequencer makes
+// progress.
 func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) error) error {
 	patient, cancel := context.WithCancelCause(context.WithValue(ctx, patienceKey{}, true))
 	defer cancel(nil)
@@ -36,8 +36,8 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	return err
 }
 
-// waitForIdle returns when worked returns the same as the last time, or fails, or ctx ends. It is
-// asked after first, and then after every step.
+// waitForIdle calls worked after first, and then after every step. It returns when the result has not
+// changed, worked fails, or ctx ends.
 func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration, worked func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(first)
 	defer timer.Stop()
@@ -56,7 +56,7 @@ func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration
 	}
 }
 
-// worked is a number that grows while this member works on large requests.
+// worked returns a counter that grows while this member works on large requests.
 func (be *backend) worked() (n int64) {
 	for _, r := range be.replicas {
 		n += r.store.Worked() + r.Worked()
@@ -64,7 +64,7 @@ func (be *backend) worked() (n int64) {
 	return n
 }
 
-// askWorked returns worked of the sequencer.
+// askWorked returns the sequencer's value of worked.
 func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
 		return wp.backend.worked(), nil

@@ -16,7 +16,7 @@ type pauses struct {
 	ticked, doubtUntil atomic.Int64
 }
 
-// tick is called at each tick.
+// tick records a tick, and notices if it is late.
 func (p *pauses) tick() {
 	now := p.cfg.Clock.Since(p.began)
 	if p.isTickOverdue(now) {
@@ -31,8 +31,8 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 }
 
 // mayBeDeposed reports whether this member is the sequencer, and has just been paused for so long that
-// there may be another. The writes that came during the pause would all fail if it evaluated them, so
-// it confirms its epoch first. Safety does not depend on this.
+// there may be another. Writes that arrived during the pause would all fail if it evaluated them, so it
+// confirms its epoch first. Safety does not depend on this.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.Sole() {
 		return false

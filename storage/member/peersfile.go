@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// A member that joins a cluster learns from core's state who the others are. Until it has that it
-// goes by the flags, which need not be there when it starts again, and by PEERS: the peer URLs of
-// the others when it joined, a line each. That is part of the file format, and should not be changed.
+// A joining member learns the other members from core's state. Until it has that, it uses the flags, which
+// may be missing after a restart, and PEERS. That file has the others' peer URLs at the time of joining,
+// one on each line. It is part of the file format, and should not be changed.
 const peersName = "PEERS"
 
 // rememberPeers writes PEERS. It is durable once the directory is bound.
@@ -17,7 +17,7 @@ func (d *DataDir) rememberPeers(urls []string) error {
 	return d.writeFile(peersName, []byte(strings.Join(urls, "\n")+"\n"), true)
 }
 
-// peers returns what rememberPeers was given; none if it never was.
+// peers returns the URLs in PEERS, or none if the file does not exist.
 func (d *DataDir) peers() ([]string, error) {
 	content, err := d.readFile(peersName)
 	if errors.Is(err, fs.ErrNotExist) {

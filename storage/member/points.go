@@ -11,10 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// pointQueue asks the sequencer where to read: those who come while a question is
-// under way share the next.
+// pointQueue has the reads that wait for a read point from the sequencer. Reads that arrive during a call
+// share the next one.
 type pointQueue struct {
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below; no lock is taken after it
 	waiting []*pointWait
 	asking  bool
 }
@@ -29,7 +29,7 @@ type pointAnswer struct {
 	err   error
 }
 
-// point returns where a linearizable read of the groups has to read.
+// point returns the read point for a linearizable read of the groups.
 func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	if rp.seq.isLocal.Load() {
 		return rp.seq.localPoint(ctx, groups)
@@ -54,7 +54,7 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 	}
 }
 
-// askPoints asks until nobody waits.
+// askPoints calls the sequencer until no read waits.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {
@@ -77,8 +77,8 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// remotePoint asks the sequencer. The question is the set of groups, with core at bit 0; part of
-// the protocol between members.
+// remotePoint asks the sequencer for a read point. The payload is the set of groups, with core at bit 0. It
+// is part of the protocol between members.
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)))
 	if err != nil {
@@ -125,10 +125,10 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 	return reply, nil
 }
 
-// localPoint is point at the sequencer.
+// localPoint confirms this member's epoch, and returns a read point.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	// As of now, as the revision is: both are at least what was acknowledged.
+	// Like the point's revision, this is at least what was acknowledged before the call.
 	compacted := sl.backend.space.Compacted()
 	sl.local.ReadPoint(groups, func(p revline.Point, err error) {
 		p.Compacted = compacted

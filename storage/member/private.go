@@ -40,5 +40,5 @@ func MakePrivate(dir string) error {
 	return first
 }
 
-// OthersMode are the permissions that no file of a member has.
+// OthersMode has the permission bits that no file of a member may have.
 const OthersMode = 0o077

@@ -7,7 +7,7 @@ const (
 	// number, so older members ignore them. The payload is the revision as a uvarint, and then the key.
 	// Both are part of the protocol between members.
 	progressGroup = 0
-	// maxProgressKey bounds the key. Those of Kubernetes' resources have at most some 320 bytes.
+	// maxProgressKey bounds the key. The key of a Kubernetes resource has at most about 320 bytes.
 	maxProgressKey = 1024
 )
 

@@ -18,7 +18,7 @@ type promises struct {
 	newest atomic.Pointer[revline.Promise]
 }
 
-// send tells the other members what is closed.
+// send sends the current promise to the other members.
 func (ps *promises) send() {
 	r := ps.backend.core.Replicas()
 	if ps.network.peers == nil || r.Alone() {
@@ -38,7 +38,7 @@ func (ps *promises) send() {
 	}
 }
 
-// isBehind says whether this member could not be the sequencer soon, as far as it knows.
+// isBehind reports whether this member is known to lag too far to be the sequencer soon.
 func (ps *promises) isBehind() bool {
 	for i := range ps.backend.replicas {
 		if ps.lagsIn(i) {
@@ -48,8 +48,7 @@ func (ps *promises) isBehind() bool {
 	return ps.backend.isRestoring()
 }
 
-// lagsIn says whether this member lacks much of what the sequencer has had applied in the
-// group at a place.
+// lagsIn reports whether replica i is far behind the index in the newest promise.
 func (ps *promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.backend.replicas[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]

@@ -10,39 +10,39 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// What members ask of each other; part of the protocol between them.
+// The methods that members call on each other. The numbers are part of the protocol between members.
 const (
 	methodDo byte = iota + 1
 	methodPoint
 	methodRenew
 	methodTimeToLive
 	methodMembers
-	// methodJoin is asked of any member, by one that does not know the cluster.
+	// methodJoin goes to any member. The caller does not know the cluster yet.
 	methodJoin
 	methodRecords
 	methodMembersNow
-	// methodHash is asked of any member.
+	// methodHash goes to any member.
 	methodHash
 	// methodDoChecked is methodDo with a TableVersion before the request.
 	methodDoChecked
-	// methodCaughtUp is asked of who leads a group.
+	// methodCaughtUp goes to a group's leader.
 	methodCaughtUp
-	// methodFormats is asked of any member.
+	// methodFormats goes to any member.
 	methodFormats
-	// methodTime is asked of any member.
+	// methodTime goes to any member.
 	methodTime
-	// methodReach is asked of any member.
+	// methodReach goes to any member.
 	methodReach
-	// methodTokenKeys is asked of any member.
+	// methodTokenKeys goes to any member.
 	methodTokenKeys
 	methodWorked
-	// methodLeaving is asked of any member, by one that stops.
+	// methodLeaving goes to any member. The caller is stopping.
 	methodLeaving
-	// methodReport is asked of any member.
+	// methodReport goes to any member.
 	methodReport
 )
 
-// isForSequencer reports whether only the sequencer answers a method: serve has these.
+// isForSequencer reports whether only the sequencer answers a method. It must agree with serveAsSequencer.
 func isForSequencer(method byte) bool {
 	switch method {
 	case methodDo, methodDoChecked, methodWorked, methodPoint, methodRenew, methodTimeToLive,
@@ -52,8 +52,8 @@ func isForSequencer(method byte) bool {
 	return false
 }
 
-// The errors that the sequencer answers with, by code; part of the protocol
-// between members. Code 0 is an error that is only text.
+// remoteErrors has the errors that members send each other, by code. The codes are part of the protocol
+// between members. Code 0 is an error that has only a text.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,
 	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, 8: group.ErrTooLargeYet,
@@ -67,7 +67,7 @@ var remoteErrors = map[byte]error{
 	48: ErrRemoved,
 }
 
-// toRemote makes an error one that another member understands.
+// toRemote encodes an error for another member.
 func toRemote(err error) error {
 	for code, e := range remoteErrors {
 		if errors.Is(err, e) {
@@ -77,20 +77,20 @@ func toRemote(err error) error {
 	return &peer.RemoteError{Message: err.Error()}
 }
 
-// fromRemote is what a call of another member has failed of.
+// fromRemote translates the error of a call to another member.
 func fromRemote(err error) error {
 	var remote *peer.RemoteError
 	switch {
 	case errors.As(err, &remote):
 		switch e := remoteErrors[remote.Code]; {
 		case errors.Is(e, group.ErrStopped):
-			return group.ErrLeaderChanged // This member goes on, and the other one's lead ends.
+			return group.ErrLeaderChanged // The other member has stopped, not this one.
 		case e != nil:
-			return asSequencer(e) // as older members do not say it of a lease's time
+			return asSequencer(e) // Older members do not translate lease.ErrNotPrimary.
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):
-		return group.ErrNotSequencer // nothing was done: somebody else may
+		return group.ErrNotSequencer // The call had no effect, and may be repeated.
 	case errors.Is(err, peer.ErrUnknown):
 		return group.ErrLeaderChanged
 	}

@@ -15,17 +15,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// snapshotChunk is about how many bytes of rows are sent at once.
+// snapshotChunk is the approximate size of a snapshot's chunks.
 const snapshotChunk = 512 << 10
 
-// SendSnapshot implements group.Transport. Raft asks for the next one when it is told that
-// this one has failed.
+// SendSnapshot implements group.Transport. Raft requests another snapshot when it learns that this one has
+// failed.
 func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 	if rt.network.peers == nil {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // here, for the log may be truncated at any time
+	l := r.laggards.begin(msg) // At once, because the log may be truncated at any time.
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)
@@ -45,15 +45,14 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Raft takes the outcome for that of the last snapshot that it has asked for. In another term it
-		// knows nothing of this one.
+		// Raft applies the outcome to its latest request, and in another term it knows nothing of this one.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
 	})
 }
 
-// streamSnapshot sends the rows of p as they are now.
+// streamSnapshot sends the current rows of r.
 func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *raftpb.Message, l *laggard) error {
 	export, err := r.store.Export(snapshotChunk)
 	if err != nil {
@@ -65,7 +64,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 		return err
 	}
 	applied := export.Applied()
-	// What is sent may be newer than what raft has asked for.
+	// The snapshot may be newer than the one that raft has requested.
 	msg.Snapshot = &raftpb.Snapshot{Data: r.roomFor(), Metadata: &raftpb.SnapshotMetadata{
 		ConfState: conf, Index: &applied.Index, Term: &applied.Term,
 	}}
@@ -74,7 +73,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 		return err
 	}
 	header := append(binary.BigEndian.AppendUint16(nil, uint16(r.id)), payload...)
-	if l.failures == 0 { // written before l was shared
+	if l.failures == 0 { // It was set before l was shared.
 		rt.cfg.Logger.Info("sending a snapshot", "group", r.name, "to", FormatID(msg.GetTo()), "index", applied.Index)
 	}
 	return rt.network.peers.SendSnapshot(ctx, msg.GetTo(), header, func() ([]byte, error) {
@@ -85,7 +84,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 	})
 }
 
-// pauseAfter returns how long to wait after so many failures in a row.
+// pauseAfter returns the backoff after a number of consecutive failures.
 func pauseAfter(failures int) time.Duration {
 	pause := minPause
 	for ; failures > 1 && pause < maxPause; failures-- {
@@ -94,8 +93,8 @@ func pauseAfter(failures int) time.Duration {
 	return min(pause, maxPause)
 }
 
-// holdBack waits before a replica is sent the next snapshot, unless its member is connected
-// anew: what was wrong may have been mended.
+// holdBack waits for d before the next snapshot to a replica. It returns early if the member reconnects,
+// because the fault may have been fixed.
 func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d time.Duration) {
 	before := rt.network.connectedSince(l.to)
 	timer := rt.cfg.Clock.NewTimer(d)
@@ -115,7 +114,7 @@ func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d
 	}
 }
 
-// checkStillUseful returns an error if a snapshot that is on its way leads nowhere any more.
+// checkStillUseful returns an error if the replica could no longer catch up from the snapshot being sent.
 func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	switch {
 	case r.Status().Term != l.term:
@@ -126,18 +125,17 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	return nil
 }
 
-// roomFor returns what a snapshot's message says of the room that it takes, in its data, of
-// which raft makes no use. It is less than what will be needed, rather than more.
+// roomFor encodes a low estimate of a snapshot's size. It is sent in the snapshot's data, which raft
+// ignores.
 func (r *replica) roomFor() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
-		return nil // and the other side sees how far it gets
+		return nil // The receiver then skips the check.
 	}
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
 
-// checkRoom refuses a snapshot that surely does not fit, so that it is not sent in vain again
-// and again.
+// checkRoom refuses a snapshot that cannot fit on the disk, so that it is not transferred in vain.
 func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 	size := s.GetData()
 	s.Data = nil
@@ -186,8 +184,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the rows of a snapshot are not those that its message names")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// The answer has the leader go on behind the snapshot. If raft here did not know of it by
-	// then it would refuse what comes, and be sent another.
+	// After the answer the leader sends the entries that follow the snapshot. Wait until raft here has the
+	// snapshot, or it would reject them and be sent another.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()
@@ -195,14 +193,13 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	return nil
 }
 
-// receivedRows are a group's rows that have come from another member, in files beside
-// the state.
+// receivedRows are the rows of a received snapshot, in files beside the state.
 type receivedRows struct {
 	*mvcc.Ingest
 	store *mvcc.Store
 }
 
-// receiveRows takes what another member sends of a group.
+// receiveRows receives the rows of a snapshot.
 func (rt *raftTransport) receiveRows(r *replica, next func() ([]byte, error)) (receivedRows, error) {
 	in, err := mvcc.NewIngest(rt.backend.state, rt.cfg.FS, rt.backend.dir.StateDir(), r.id)
 	if err != nil {

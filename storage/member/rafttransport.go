@@ -35,18 +35,18 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 	}
 }
 
-// canWait says whether a message may wait a little for others that go to the same member.
+// canWait reports whether a message may be delayed a little, to be batched with others to the same member.
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // The others may not wait.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		return len(msg.GetContext()) == 0 // One that confirms an epoch is waited for.
+		return len(msg.GetContext()) == 0 // Reads wait for a heartbeat that confirms an epoch.
 	case raftpb.MsgApp:
-		// It says what is committed. From the sequencer soon follows what the next entry or promise
-		// says, without which nothing more could be shown. From others it is what the sequencer
-		// waits for to answer requests.
+		// An empty append only carries the commit index. The sequencer soon follows it with an entry or a
+		// promise, which the receiver needs anyway to advance. From another leader, the sequencer waits for
+		// it to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// The answer to such a message says nothing new.
+		// The response to an empty append repeats the last index.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

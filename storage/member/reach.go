@@ -9,12 +9,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Who leads core is to be the sequencer, and can't before it has applied its fences in every group
-// (docs/protocol.md, 3). One that lags in any of them, or is being restored, would have
-// everybody wait for it. So it is given no lead, and leaves elections to others for a while.
+// Core's leader becomes the sequencer only after it has applied its fence in every group (docs/protocol.md,
+// 3). If it lagged in a group, or was receiving a snapshot, all requests would wait for it. So such a
+// member is given no lead, and leaves elections to the others for a while.
 
-// serveReach says how far this member is: the index of each group that it has applied, in the
-// order of their ids; nothing if it can't be the sequencer. Part of the protocol between members.
+// serveReach returns the applied index of each group, in the order of their IDs, or nothing if this member
+// cannot be the sequencer. The encoding is part of the protocol between members.
 func (ho *handover) serveReach() []byte {
 	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
 		return nil
@@ -26,8 +26,8 @@ func (ho *handover) serveReach() []byte {
 	return out
 }
 
-// canBeSequencer says whether another member could be the sequencer soon: it has nearly everything that this
-// one has, and is not stopping.
+// canBeSequencer reports whether another member could be the sequencer soon: it has applied nearly
+// everything that this one has, and is not stopping.
 func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	if ho.network.isLeaving(id) {
 		return false
@@ -37,12 +37,12 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 			return false
 		}
 	}
-	// One that is slow to answer, behind a busy link perhaps, would be slow to be the sequencer.
+	// A member that answers slowly, perhaps over a busy link, would be a slow sequencer.
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodReach, nil)
 	if err != nil {
-		// One that answers and knows no such question is of an older version.
+		// An older version answers that it does not know the method.
 		var remote *peer.RemoteError
 		return errors.As(err, &remote)
 	}

@@ -28,18 +28,16 @@ type readPath struct {
 	points pointQueue
 }
 
-// Read answers an *evaluate.Range, or an *evaluate.Txn that can change nothing,
-// from one revision. Unless serializable is set, that revision holds everything
-// that was acknowledged before the call.
+// Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
+// set, that revision includes every write acknowledged before the call.
 //
-// If the request was checked against a table of records, it fails with
-// evaluate.ErrRecordsChanged when a newer version is here before the answer is; a
-// linearizable one also when a change was acknowledged anywhere before the call, unless
-// the table was never changed as far as the request was checked.
+// If the request was checked against a table of records, it fails with evaluate.ErrRecordsChanged if this
+// member applies a newer version before the read ends. A linearizable read also fails if any member
+// acknowledged a change before the call, unless the checked version is 0.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
-		groups = groups.With(mvcc.CoreGroup) // which has the records
+		groups = groups.With(mvcc.CoreGroup) // Core has the records.
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
@@ -53,10 +51,9 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 	return res, err
 }
 
-// atHead calls read with the revision to read at. A compaction may overtake a read
-// after the choice of the revision: what was there at it may be gone, and a
-// transaction may have taken its branch before the compaction that refuses what is in
-// the branch. Then it begins again, at a newer revision.
+// atHead calls read with the revision to read at. It retries at a newer revision if a compaction has
+// overtaken the read. The compaction may have deleted versions that the read needs, or a transaction may
+// have chosen its branch before the compaction and failed in the branch after it.
 func (rp *readPath) atHead(
 	ctx context.Context, groups mvcc.GroupSet, serializable bool, read func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
@@ -90,16 +87,16 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 	panic("member: Read of a request that is no read")
 }
 
-// RangeStream is Read of a range for who takes its keys one by one, in ascending order; an error of w
-// ends it. The Result has Revision, More and Count and no KVs. That the request was checked against a
-// table of records counts until w.Begin is called; without that, until the end.
+// RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. An error
+// of w ends it. The Result has Revision, More and Count, and no KVs. The table version is checked just
+// before w.Begin is called, or at the end if that is nil.
 func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
 	groups := m.leases.groupsOf(r)
 	if checked.Version > 0 && !serializable {
-		groups = groups.With(mvcc.CoreGroup) // which has the records
+		groups = groups.With(mvcc.CoreGroup) // Core has the records.
 	}
 	walk, begun := *w, false
 	if w.Begin != nil {
@@ -121,10 +118,9 @@ func (m *Member) RangeStream(
 	return res, err
 }
 
-// revision returns the revision that a read of the groups is served
-// at, once everything up to it is here.
+// revision returns the revision for a read of the groups, once they have applied everything up to it.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
-	// The sequencer's own reads, where nobody could have ended its epoch.
+	// The sequencer needs no confirmation for a serializable read, or if it is the only voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.Sole()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil
@@ -136,8 +132,8 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 	return rp.confirmed(ctx, groups)
 }
 
-// confirmed returns a revision that holds everything that was acknowledged
-// before the call, once it is here in the groups.
+// confirmed returns a revision that includes every write acknowledged before the call, once the groups have
+// applied it here.
 func (rp *readPath) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	ctx, cancel := rp.bounded(ctx)
 	defer cancel()
@@ -151,7 +147,7 @@ func (rp *readPath) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64,
 		rp.backend.line.Saw(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // which has decided the compaction
+			groups = groups.With(mvcc.CoreGroup) // Core decides compactions.
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {
@@ -165,15 +161,15 @@ func (rp *readPath) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64,
 	return p.Revision, err
 }
 
-// ReadIndex returns when everything that was acknowledged before the call is
-// applied here, and the revision of the state then.
+// ReadIndex waits until every write acknowledged before the call is applied here, and returns a revision
+// that includes them.
 func (m *Member) ReadIndex(ctx context.Context) (int64, error) { return m.reads.readIndex(ctx) }
 
 func (rp *readPath) readIndex(ctx context.Context) (int64, error) {
 	return rp.revision(ctx, rp.backend.groups, false)
 }
 
-// Revision returns the greatest revision that may be shown.
+// Revision returns the greatest revision that clients may see.
 func (m *Member) Revision() int64 { return m.backend.line.Present() }
 
 // Closed returns the greatest revision up to which everything is applied here.
@@ -182,10 +178,9 @@ func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 // Compacted returns the compacted revision, 0 if there never was a compaction.
 func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 
-// Changes calls fn for every change of a key of the span (key, end) with a main
-// revision from from to to, both included, in revision order and without
-// PrevKv. It returns mvcc.ErrCompacted, before the first call, if from is below
-// the compacted revision, and what fn returned if that ended it.
+// Changes calls fn for every change in the span (key, end) with a main revision in [from, to], in revision
+// order and without PrevKv. It stops at the first error of fn. If from is below the compacted revision, it
+// returns mvcc.ErrCompacted before any call.
 // REQUIRES: to is closed.
 func (m *Member) Changes(
 	ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error,
@@ -197,8 +192,8 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt fixes a view of the changes of a main revision, which is closed, or returns
-// mvcc.ErrCompacted. each is like Changes, and may be called once; done gives the view back.
+// ChangesAt opens a view of the changes of a closed main revision, or returns mvcc.ErrCompacted. each is
+// like Changes, and may be called once. done releases the view.
 func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.Event) error) error, done func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped
@@ -217,8 +212,8 @@ func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.E
 	}, nil
 }
 
-// Previous returns key as it was just before main revision rev, nil if it was
-// not there, or mvcc.ErrCompacted.
+// Previous returns key as it was just before main revision rev, or nil if it did not exist. It may return
+// mvcc.ErrCompacted.
 func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return heldReader{m.backend.space, m.env}.Get(key, rev-1)
 }

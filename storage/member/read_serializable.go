@@ -8,11 +8,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// errStuck means that a revision which this member has shown will not be complete here soon.
+// errStuck means that this member will not soon have all changes up to a revision that it has shown.
 var errStuck = errors.New("member: the closed revision does not advance")
 
-// serializableRevision returns the revision of a serializable read of the groups, for which no other member is
-// asked.
+// serializableRevision returns the revision for a serializable read of the groups. It asks no other member.
 func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	if rp.seq.isLocal.Load() {
 		wait, cancel := rp.bounded(ctx)
@@ -26,21 +25,21 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A member that was the sequencer until now has applied everything that it has answered.
+	// A former sequencer has applied every write that it has answered.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasOwn(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// The revision goes back. The keys of one group do not.
+		// The revision in the header goes back, but the keys of a single group do not.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision once it has reached every revision that the member has
-// shown. It waits for that for an election timeout at most, and not at all while the member is stuck.
+// closedRevision returns the closed revision once it has reached every revision that the member has shown.
+// It waits for at most an election timeout, and not at all while the member is stuck.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -53,7 +52,7 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Below the compacted revision nothing can be read: wait as long as it takes.
+	// Nothing can be read below the compacted revision, so this wait has no bound.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
@@ -73,8 +72,8 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether the closed revision stands still below the present one, and waiting is of no
-// use: the member reaches no quorum, or no sequencer has advanced the revision for an election timeout.
+// isStuck reports whether the closed revision is stalled below the present one, and waiting will not help:
+// the member reaches no quorum, or no sequencer has advanced the revision for an election timeout.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {

@@ -23,12 +23,12 @@ type readiness struct {
 	closeReady              sync.Once
 }
 
-// Ready is closed when the member has first known of a sequencer that serves, and
-// the cluster knows its name and client URLs.
+// Ready returns a channel that is closed when the member has first caught up with a sequencer, and the
+// cluster knows its name and client URLs.
 func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 
-// update says that the member can serve, once it has been the sequencer, or has what was
-// closed when it first heard of the sequencer, and the cluster knows where it is.
+// update closes ready once the member is published, and either has been the sequencer or has reached the
+// first promise.
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || first > 0 && rd.backend.line.Closed() >= first
@@ -37,7 +37,7 @@ func (rd *readiness) update() {
 	}
 }
 
-// wait waits until the member knows what is closed.
+// wait blocks until the member is ready.
 func (rd *readiness) wait(ctx context.Context) error {
 	select {
 	case <-rd.ready:
@@ -54,14 +54,13 @@ func (rd *readiness) wait(ctx context.Context) error {
 	}
 }
 
-// publish tells the cluster this member's name and client URLs, as soon as
-// there is a sequencer. Before that is done, the member is not ready: who lists the
-// members of a cluster that has started finds where they are.
+// publish records this member's name and client URLs in the cluster, as soon as there is a sequencer. The
+// member is not ready before that, so the member list of a started cluster has all URLs.
 func (m *Member) publish(ctx context.Context) {
 	defer func() {
 		m.reconfig.waitInSync(ctx)
-		// Where nobody else is asked, who comes when this member is ready finds everything
-		// in use that it knows.
+		// A single member raises the level before it is ready, so that its first clients can use all
+		// features.
 		if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 			if err := m.formats.maybeRaise(ctx); err != nil {
 				m.cfg.Logger.Debug("the level of formats stays", "formats", m.Formats(), "error", err)

@@ -13,27 +13,26 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Errors of changes of the members, which are etcd's.
+// Errors of membership changes. They correspond to etcd's.
 var (
-	// ErrRemoved ends a member that was removed from its cluster.
+	// ErrRemoved stops a member that was removed from its cluster.
 	ErrRemoved = errors.New("member: this member was removed from the cluster")
-	// ErrMemberNotFound says that there is no such member.
+	// ErrMemberNotFound means that no member has the ID.
 	ErrMemberNotFound = errors.New("member: no such member")
-	// ErrMemberExists says that a member was there, or is, with the id.
+	// ErrMemberExists means that a current or former member has the ID.
 	ErrMemberExists = errors.New("member: the member is there already")
-	// ErrPeerURLExists says that another member has a peer URL.
+	// ErrPeerURLExists means that another member has one of the peer URLs.
 	ErrPeerURLExists = errors.New("member: a member has this peer URL already")
-	// ErrNotLearner says that a member to promote is none.
+	// ErrNotLearner means that the member to promote is not a learner.
 	ErrNotLearner = errors.New("member: only a learner can be promoted")
-	// ErrLearnerNotReady says that a learner lags too far behind to be promoted.
+	// ErrLearnerNotReady means that a learner lags too far behind to be promoted.
 	ErrLearnerNotReady = errors.New("member: the learner is not in sync with the leader yet")
-	// ErrTooManyLearners says that there are as many as there may be.
+	// ErrTooManyLearners means that the cluster has Config.MaxLearners learners.
 	ErrTooManyLearners = errors.New("member: too many learners")
-	// ErrNotEnoughStarted says that a change would lose the quorum, because too few
-	// members have been started.
+	// ErrNotEnoughStarted means that a change would lose the quorum, because too few members have started.
 	ErrNotEnoughStarted = errors.New("member: not enough started members")
-	// ErrUnhealthy says that a change might lose the quorum, because too few members
-	// have been connected for long enough.
+	// ErrUnhealthy means that a change might lose the quorum, because too few members have been connected
+	// for long enough.
 	ErrUnhealthy = errors.New("member: unhealthy cluster")
 )
 
@@ -50,21 +49,21 @@ type reconfig struct {
 	changing chan struct{}
 }
 
-// memberChange is one change of the members.
+// memberChange is one membership change. Its JSON is part of the protocol between members.
 type memberChange struct {
 	Kind group.ConfChange `json:"kind"`
 	Info Info             `json:"info"`
-	// Promote says that AddVoter is for a learner; Publish that UpdateMember is
-	// about the name and the client URLs.
+	// Promote means that AddVoter promotes a learner. Publish means that UpdateMember sets the name and the
+	// client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
-	// Again says that nobody knows what came of an attempt before: what it may have
-	// made is no reason to refuse.
+	// Again means that an earlier attempt had an unknown outcome. A change that is already made then counts
+	// as a success.
 	Again bool `json:"again,omitempty"`
 }
 
-// MemberAdd adds a member with these peer URLs, which must be as ParseURLs
-// returns them, and returns it with all members.
+// MemberAdd adds a member with these peer URLs, which must come from ParseURLs. It returns the new member
+// and all members.
 func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool) (Info, []Info, error) {
 	kind := group.AddVoter
 	if learner {
@@ -73,8 +72,8 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// A member with these URLs was added in the same second, by somebody's clock, and
-		// removed. Its id never comes back.
+		// A member with these URLs was added in the same second, by some member's clock, and then removed.
+		// IDs are never reused.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -88,7 +87,7 @@ func (m *Member) MemberRemove(ctx context.Context, id uint64) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.RemoveReplica, Info: Info{ID: id}})
 }
 
-// MemberUpdate gives a member other peer URLs.
+// MemberUpdate sets a member's peer URLs.
 func (m *Member) MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.UpdateMember, Info: Info{ID: id, PeerURLs: peerURLs}})
 }
@@ -98,9 +97,8 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.AddVoter, Info: Info{ID: id}, Promote: true})
 }
 
-// request has the sequencer make a change, and returns the members after
-// it. A change of the members often takes the sequencer's lead, or the connection
-// to it, away: it is asked for again, of the sequencer then.
+// request asks the sequencer for a change, and returns the members after it. A change often costs the
+// sequencer its lead or its connection. It is then repeated at the next sequencer.
 func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, error) {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
@@ -116,8 +114,7 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isMade(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// The others talk with this one no more, which may not even have come to its
-			// removal.
+			// The others no longer talk to this member, which may not even have applied its removal.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
@@ -129,8 +126,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	return decodeMembers(reply)
 }
 
-// serveMembersNow is MembersNow at the sequencer. Who confirms that it is the sequencer has
-// applied what was acknowledged.
+// serveMembersNow is MembersNow at the sequencer. Once it has confirmed its epoch, it has applied every
+// acknowledged change.
 func (rc *reconfig) serveMembersNow(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -138,7 +135,7 @@ func (rc *reconfig) serveMembersNow(ctx context.Context) ([]byte, error) {
 	return rc.membership.encode()
 }
 
-// begin waits until no other change of the members is under way, or ctx ends.
+// begin waits until no other membership change is in progress, or ctx ends.
 func (rc *reconfig) begin(ctx context.Context) error {
 	select {
 	case rc.changing <- struct{}{}:
@@ -150,7 +147,7 @@ func (rc *reconfig) begin(ctx context.Context) error {
 
 func (rc *reconfig) end() { <-rc.changing }
 
-// serveChange is request at the sequencer.
+// serveChange answers request at the sequencer.
 func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, error) {
 	var change memberChange
 	if err := json.Unmarshal(payload, &change); err != nil {
@@ -181,14 +178,14 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// noteChange returns once an entry is committed in each group behind the change. The members that have
-// such an entry know after a crash that the change is committed. So any majority of the new members
-// can elect a leader, however soon after the answer all were killed. A cluster of two needs no such entry: a
-// majority is both of them.
+// noteChange waits until each group has committed an entry after the change. A member that has such an
+// entry knows after a crash that the change is committed. So any majority of the new members can elect a
+// leader, even if all are killed right after the answer. A cluster of two needs no such entry, because its
+// majority is both members.
 //
-// As in etcd, a change that loses the quorum, because the new member was never started, is answered all the
-// same. That has to be at once: without a quorum this member soon stops leading. A quorum that is lost
-// meanwhile is not waited for longer than an election timeout.
+// As in etcd, a change is answered even if it loses the quorum because the new member has not started. That
+// must happen at once, because without a quorum this member soon stops leading. If the quorum is lost
+// during the wait, noteChange gives up after an election timeout.
 func (rc *reconfig) noteChange(ctx context.Context) error {
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
@@ -215,8 +212,7 @@ func (rc *reconfig) noteChange(ctx context.Context) error {
 	return err
 }
 
-// isMade says whether core has a change, except another row of a member, which may
-// be written again.
+// isMade reports whether core has applied a change. It is always false for an update, which is idempotent.
 func (rc *reconfig) isMade(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
@@ -231,33 +227,32 @@ func (rc *reconfig) isMade(change memberChange) bool {
 	}
 }
 
-// makeChange makes a change in core, and in every group what must come before.
+// makeChange makes a change in core, after the steps that the other groups must take first.
 func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.checkChange(ctx, &change); err != nil {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// Who removes stays: it has applied the removal in every group before the
-		// member that goes stops, which may have been needed to commit it. Of two
-		// members the other might never learn that it was.
+		// The sequencer must not remove itself. A removed member may be needed to commit its removal, so
+		// the remover has to apply that in every group before the member stops. Otherwise the survivor of
+		// two members might never learn of the commit.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.giveGroups(ctx)
 			}
-			return group.ErrNotSequencer // The caller asks again, whichever member leads now.
+			return group.ErrNotSequencer // The caller retries at the new leader.
 		}
 		if len(rc.handover.candidates(ctx)) > 0 {
-			return ErrUnhealthy // those that stay lag: they could not go on without it
+			return ErrUnhealthy // The remaining members lag, and could not continue alone.
 		}
 	}
-	// Without a quorum the change would stay in the log, and take effect when the quorum is back,
-	// long after its caller was told of a timeout.
+	// Without a quorum the change would stay in the log, and take effect when the quorum is back, long
+	// after its caller got a timeout.
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return cmp.Or(rc.cause(ctx), err)
 	}
-	// What a change before has left is finished first. Who comes does so in core
-	// first, and who goes leaves core last: so core's members are there to reach
-	// the quorum of every other group (docs/protocol.md, 8).
+	// Finish an interrupted change first. A new member enters core first, and a removed one leaves core
+	// last. So core always knows the members that the other groups need for a quorum (docs/protocol.md, 8).
 	if err := rc.followInAll(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
@@ -292,8 +287,7 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	})
 }
 
-// followInAll brings the replicas of every other group to those of to, one step
-// at a time.
+// followInAll changes the replicas of all groups except core to the set to, one step at a time.
 func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
@@ -311,8 +305,8 @@ func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	return nil
 }
 
-// step returns the next step from one set of replicas to another. Who comes goes
-// before who leaves, so that the quorum is not made smaller on the way.
+// step returns the next step from one set of replicas to another. Additions come before removals, so that
+// the group does not shrink on the way.
 func step(from, to group.Replicas) (change group.ConfChange, id uint64, ok bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {
@@ -332,8 +326,8 @@ func step(from, to group.Replicas) (change group.ConfChange, id uint64, ok bool)
 	return 0, 0, false
 }
 
-// proposeUntil proposes, again and again, until done says that it has come about. Raft
-// takes a change when the one before is applied, and drops it otherwise.
+// proposeUntil repeats propose until done returns true. Raft drops a configuration change if the previous
+// one is not applied yet.
 func (rc *reconfig) proposeUntil(ctx context.Context, done func() bool, propose func()) error {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
@@ -346,7 +340,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, done func() bool, propose 
 			return group.ErrLeaderChanged
 		}
 		if ctx.Err() != nil {
-			return rc.cause(ctx) // The caller may have been told that it has failed.
+			return rc.cause(ctx) // Do not propose after the caller may have seen a failure.
 		}
 		propose()
 		if err := rc.await(ctx, changed, rc.cfg.TickInterval); err != nil {
@@ -355,8 +349,8 @@ func (rc *reconfig) proposeUntil(ctx context.Context, done func() bool, propose 
 	}
 }
 
-// followCore brings the groups' replicas to core's wherever they differ: a
-// change that a crash has left half made.
+// followCore completes changes that a crash has interrupted: it makes each group's replicas equal to
+// core's.
 func (rc *reconfig) followCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
@@ -366,7 +360,7 @@ func (rc *reconfig) followCore(ctx context.Context) {
 			}
 			rc.end()
 		}
-		// A change that is given up half made tells nobody.
+		// An abandoned change sends no notification, hence the timer.
 		timer := rc.cfg.Clock.NewTimer(rc.cfg.electionTimeout())
 		select {
 		case <-ctx.Done():

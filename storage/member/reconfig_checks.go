@@ -8,8 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// checkChange refuses what etcd refuses, and fills in what the change leaves as
-// it is.
+// checkChange refuses what etcd refuses, and fills in the fields that the change keeps.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
 	have, found := find(members, change.Info.ID)
@@ -49,8 +48,7 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 	return nil
 }
 
-// healthInterval is etcd's: how long a member must have been connected to count
-// as healthy.
+// healthInterval is how long a member must have been connected to count as healthy, as in etcd.
 const healthInterval = 5 * time.Second
 
 func (rc *reconfig) checkAdd(members []Info, learner bool) error {
@@ -62,15 +60,14 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	}
 	v := voters(members)
 	if !learner {
-		// As in etcd: a cluster of one whose second member never started must be
-		// able to get on.
+		// As in etcd, a cluster of one may always grow to two.
 		n, after := started(v), len(v)+1
 		if (n != 1 || after != 2) && n < after/2+1 {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd: who comes may never start, also if it is a learner. Nobody can help a
-	// member that is alone but another.
+	// As in etcd, assume that the new member never starts, even if it is a learner. A single member is
+	// exempt, or it could never grow.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}
@@ -80,7 +77,7 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 func (rc *reconfig) checkRemove(members []Info, gone Info) error {
 	v := voters(members)
 	if !gone.IsLearner && len(v) == 1 {
-		return ErrNotEnoughStarted // raft has no configuration without a voter
+		return ErrNotEnoughStarted // Raft needs at least one voter.
 	}
 	if gone.IsLearner || rc.cfg.LaxReconfig {
 		return nil
@@ -90,7 +87,7 @@ func (rc *reconfig) checkRemove(members []Info, gone Info) error {
 		return ErrNotEnoughStarted
 	}
 	if gone.ID != rc.id.MemberID && rc.network.isAway(gone.ID) {
-		return nil // it is no part of the quorum that there is
+		return nil // It is not part of the current quorum.
 	}
 	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
 		return ErrUnhealthy

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// caughtUp is how much of a log a learner must have to be promoted, of a hundred: as in
-// etcd. Of a short log, that is less than what may be on its way (underWay).
+// caughtUp is the percentage of the log that a learner needs to be promoted, as in etcd. In a short log it
+// may also lack underWay entries, which may just be in flight.
 const (
 	caughtUp = 90
 	underWay = 16
@@ -19,7 +19,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
 	err := rc.inSync(ctx, learner.ID)
-	// Who leads a group may just change.
+	// A group's leader may just be changing.
 	for errors.Is(err, group.ErrNoLeader) {
 		if err = rc.seq.awaitChange(ctx); err == nil {
 			err = rc.inSync(ctx, learner.ID)
@@ -35,8 +35,8 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	return nil
 }
 
-// inSync returns ErrLearnerNotReady unless a learner is in sync in every group, and
-// group.ErrNoLeader if nobody leads one who could know.
+// inSync returns ErrLearnerNotReady unless a learner is in sync in every group. It returns
+// group.ErrNoLeader if a group has no leader to ask.
 func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	for i := range rc.backend.replicas {
 		if err := rc.askCaughtUp(ctx, caughtUpQuestion{Place: i, Learner: learner}); err != nil {
@@ -46,8 +46,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync returns once this member could be promoted, if it is a learner: whoever has
-// added it does that when it says that it serves.
+// waitInSync waits until this member could be promoted, if it is a learner. Tools promote a learner as soon
+// as it is ready.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -57,14 +57,14 @@ func (rc *reconfig) waitInSync(ctx context.Context) {
 	}
 }
 
-// caughtUpQuestion asks who leads a group whether a learner is in sync there.
+// caughtUpQuestion asks a group's leader whether a learner is in sync there.
 type caughtUpQuestion struct {
-	// Part is the group's place in the order of their ids.
+	// Place is the group's index in the order of the groups' IDs.
 	Place   int    `json:"part"`
 	Learner uint64 `json:"learner"`
 }
 
-// askCaughtUp is inSync of one group. Only its leader knows.
+// askCaughtUp is inSync for one group. Only its leader knows the answer.
 func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	leader := rc.backend.replicas[q.Place].Status().Leader
 	if leader == rc.id.MemberID {
@@ -79,12 +79,12 @@ func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	}
 	_, err = rc.network.callMember(ctx, leader, methodCaughtUp, payload)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrLearnerNotReady) {
-		return group.ErrNoLeader // it is gone
+		return group.ErrNoLeader // The leader is gone.
 	}
 	return err
 }
 
-// serveCaughtUp answers a caughtUpQuestion, with nothing if the learner is in sync.
+// serveCaughtUp answers a caughtUpQuestion. It returns no error if the learner is in sync.
 func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, error) {
 	var q caughtUpQuestion
 	if err := json.Unmarshal(payload, &q); err != nil || q.Place < 0 || q.Place >= len(rc.backend.replicas) {
@@ -100,7 +100,7 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 		return err
 	}
 	if len(all) == 0 {
-		return group.ErrNoLeader // another leads by now
+		return group.ErrNoLeader // Another member leads by now.
 	}
 	pr, ok := all[q.Learner]
 	// NB: raft's Active is false for a moment after every election timeout.

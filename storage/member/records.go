@@ -40,7 +40,7 @@ func (rs *records) all() map[string]*table {
 	return nil
 }
 
-// applied forgets what was changed, all tables if it is nil, and returns them.
+// applied invalidates the given tables, or all if tables is nil, and returns their names.
 func (rs *records) applied(tables []string) []string {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -58,7 +58,7 @@ func (rs *records) applied(tables []string) []string {
 	return tables
 }
 
-// recordsChanged is told what core has applied.
+// recordsChanged is called with the tables that core has changed, or nil for all.
 func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.applied(tables)
 	if slices.Contains(tables, MirrorTable) {
@@ -78,13 +78,12 @@ func (m *Member) recordsChanged(tables []string) {
 			m.cfg.RecordsChanged(t)
 		}
 	}
-	// Last: who has waited for the change goes by what was told of it.
+	// Notify last, so that waiters see the effects of the callbacks above.
 	m.records.changed.notify()
 }
 
-// Records returns a table of the cluster's records and its version, the number of its
-// changes, as far as they are applied here. The rows must not be changed. An error
-// is one of the disk.
+// Records returns a table of the cluster's records as applied here, and its version, which counts its
+// changes. The caller must not modify the rows. It fails only if the disk does, or the member has stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.get(name)
 }
@@ -100,12 +99,13 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 	return rs.read(name)
 }
 
-// read is Records for who has the databases open, and has them read.
+// read loads a table from core's state into the cache.
+// REQUIRES: the member is held.
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// Core forgets a table after it has applied a change: what is read here is never
-	// kept for longer than that.
+	// Core invalidates a table after it has applied a change, under the same lock. So a stale read does not
+	// stay in the cache.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -120,7 +120,7 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 	return t.version, t.rows, nil
 }
 
-// RecordsNow is Records with everything that was acknowledged before the call.
+// RecordsNow is like Records, but includes every change acknowledged before the call.
 func (m *Member) RecordsNow(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.getLatest(ctx, name)
 }
@@ -140,7 +140,7 @@ func (rs *records) getLatest(ctx context.Context, name string) (version int64, r
 	return rs.get(name)
 }
 
-// serveVersion answers, at the sequencer, with a table's version.
+// serveVersion returns a table's version at the sequencer.
 func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, error) {
 	if _, err := rs.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -149,10 +149,9 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
-// WriteRecords changes a table whose version is still version, and returns the new one
-// when the change is applied here. evaluate.ErrRecordsChanged says that the version
-// is another, and nothing was changed; after an error that is not of package evaluate
-// the outcome is not known.
+// WriteRecords changes a table if it still has that version, and returns the new version once the change is
+// applied here. Otherwise it changes nothing, and returns evaluate.ErrRecordsChanged. After an error that
+// is not of package evaluate the outcome is unknown.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
@@ -165,11 +164,11 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// Records have no revision: that the sequencer's answer is here says nothing of them.
+	// Records have no revision, so do has not waited for them to be applied here.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 
-// wait waits until a table has at least a version here.
+// wait blocks until a table has reached a version here.
 func (rs *records) wait(ctx context.Context, name string, least int64) error {
 	ctx, cancel := rs.bounded(ctx)
 	defer cancel()

@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. A removed member is refused, and
-// so told, when no group here has it any more. It stops then, and nobody can ask it for a vote, or how
-// far a group's log is committed: that it was removed must not be forgotten here, in any group.
+// load reads the members from core's state, and connects to them. It refuses a removed member once no group
+// here has it as a replica. The refusal makes that member stop, after which no group can get its vote or
+// its commit index. So the removal must first be durable here, in every group.
 func (ms *membership) load() error {
 	ms.loading.Lock()
 	defer ms.loading.Unlock()
@@ -43,7 +43,8 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := len(refused) > len(ms.refused)
 	ms.mu.Unlock()
-	// Not before: at the next start a group that needs a member can reach it only if core still has its row.
+	// Flush only now: after a restart, a group that still needs a member can reach it only if core still
+	// has its row.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -72,8 +73,9 @@ func (ms *membership) load() error {
 	return nil
 }
 
-// needed returns the removed members of which a group still has a replica, as its state says here. If this
-// member does not vote, it returns all: a voter that has lost power may need them to learn of the removal.
+// needed returns the removed members that are still replicas of a group, according to the state here. If
+// this member is not a voter, it returns all: a voter that has lost power may need them to learn of the
+// removal.
 func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	all := map[uint64]bool{}
 	for _, r := range ms.backend.replicas {

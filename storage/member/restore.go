@@ -16,12 +16,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// RestoreConfig says what to restore, and to whom it shall belong.
+// RestoreConfig names a backup, and the member to restore it for.
 type RestoreConfig struct {
-	// File is a backup in etcd's format, Files one of a repository; one of them is set.
+	// File is a snapshot in etcd's format, and Files a backup in a repository. Exactly one must be set.
 	File  *snapshot.File
 	Files *BackupFiles
-	// Dir is the data directory to make: not there, or empty.
+	// Dir is the data directory to create. It must be missing or empty.
 	Dir string
 	// FS is the file system; nil is the operating system's.
 	FS engine.FS
@@ -30,42 +30,39 @@ type RestoreConfig struct {
 	PeerURLs       []string
 	InitialCluster string
 	ClusterToken   string
-	// Routes must be those of Files, if they are set.
+	// Routes must equal those of Files, if that is set.
 	Routes *route.Table
-	// BumpRevision is added to the revision of the backup, and what there is then is
-	// compacted: clients that have seen later revisions than those of the backup see
-	// that what they know is gone.
+	// BumpRevision is added to the backup's revision, and the result is compacted. So clients that have
+	// seen later revisions than the backup's notice that their data is stale.
 	BumpRevision int64
 	// Version is as in Config.
 	Version string
 	Logger  *slog.Logger
 }
 
-// Restored is what Restore has made.
+// Restored describes the result of Restore.
 type Restored struct {
 	ClusterID, MemberID uint64
-	// Revision and Compacted are those that the member begins with.
+	// Revision and Compacted are the member's initial revision and compacted revision.
 	Revision, Compacted int64
-	// Versions and Leases are how many there are, of File.
+	// Versions and Leases count what was restored from File.
 	Versions, Leases int64
 }
 
-// BackupFiles is a backup of a repository.
+// BackupFiles is a backup in a repository.
 type BackupFiles struct {
 	Repository *backup.Repository
 	Manifest   *backup.Manifest
-	// Progress is told how many bytes were written.
+	// Progress is called with numbers of bytes written.
 	Progress func(n int64)
 }
 
-// Restore makes a data directory of a backup: that of a member of a new cluster, of
-// which each member is to be restored from the same file (see origin). Of its keys everything comes
-// over, their revisions too; who was in the cluster does not. If it fails, it leaves
-// nothing behind.
+// Restore creates the data directory of a new cluster's member from a backup. All members must be restored
+// from the same backup (see origin). Keys and their revisions are restored, and the old membership is not.
+// If Restore fails, it leaves nothing behind.
 //
-// VERSION is made last, as for a new member. The logs have not begun then: the first
-// start begins them over the state that it finds, as it does over an empty one. When
-// the disk has failed, File is still being read, and must not be closed.
+// VERSION is created last, as for a new member. The first start then bootstraps the logs over the restored
+// state. After a failure of the disk File may still be read, and must not be closed.
 func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
@@ -101,7 +98,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger})
 	if errors.Is(err, ErrLocked) {
-		return Restored{}, err // somebody has come in between, whose it is
+		return Restored{}, err // Another process owns the directory by now.
 	}
 	if err != nil {
 		return Restored{}, errors.Join(err, remove())
@@ -139,8 +136,8 @@ func (cfg *RestoreConfig) source(ctx context.Context) (string, error) {
 	return fmt.Sprintf("snapshot %08x", sum), err
 }
 
-// leftovers refuses a directory that is not empty, and returns what removes all that
-// is made of it from now on.
+// leftovers refuses a directory that is not empty. It returns a function that removes all that is created
+// there from now on.
 func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
 	names, err := fsys.List(dir)
 	switch {
@@ -161,8 +158,8 @@ func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
 			return errors.Join(errs...)
 		}, nil
 	}
-	// Its parents, too, may not be there. By the end they may hold what is somebody
-	// else's: they go only if they are empty.
+	// The parents may be missing, too. They are removed only if they are empty, because others may have put
+	// files there by then.
 	var made []string
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
 		if _, err := fsys.Stat(parent); err == nil {
@@ -186,9 +183,8 @@ const (
 	restoreMemTableBytes = 32 << 20
 )
 
-// restoreState makes the state. Nobody comes back from a database that has failed, nor
-// from opening or closing it, and some failures of the disk make Pebble panic; hence
-// the goroutine.
+// restoreState builds the state. It uses a goroutine, because calls to a failed database may never return,
+// and some disk failures make Pebble panic.
 func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restored, error) {
 	if err := cfg.FS.MkdirAll(dir.StateDir(), dirMode); err != nil {
 		return Restored{}, err
@@ -206,7 +202,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 	fail := func(err error) {
 		select {
 		case failed <- err:
-		default: // the first says it
+		default: // The first failure is enough.
 		}
 	}
 	go func() {
@@ -236,7 +232,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 	}
 }
 
-// errUnwritable says that the state could not be written.
+// errUnwritable means that the state could not be written.
 var errUnwritable = errors.New("can't write to the data directory")
 
 func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Restored) error {
@@ -279,8 +275,7 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// adopt makes the state that was copied the new member's. What is kept of records is what
-// restoreRecords restores.
+// adopt turns the copied state into the new member's. It keeps the same records as restoreRecords.
 func adopt(ctx context.Context, cfg RestoreConfig, db *engine.DB, groups []mvcc.GroupID, res *Restored) error {
 	m := cfg.Files.Manifest
 	res.Revision, res.Compacted = m.Revision, m.Compacted
@@ -294,14 +289,14 @@ func adopt(ctx context.Context, cfg RestoreConfig, db *engine.DB, groups []mvcc.
 	return err
 }
 
-// isRestoring says whether a record of a backup is one of the new cluster. What tokens are
-// signed with is not: who has the backup could make some.
+// isRestored reports whether the new cluster gets a record of the backup. It does not get token keys, with
+// which the holder of the backup could forge tokens.
 func isRestored(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
 }
 
-// restoreRecords restores users and roles, and alarms, as etcd does: what was forbidden
-// stays so until it is disarmed, also if the member that raised it is not there any more.
+// restoreRecords restores users, roles and alarms, as etcd does. An alarm stays raised until it is
+// disarmed, even if the member that raised it is gone.
 func restoreRecords(file *snapshot.File, to *mvcc.Restore) error {
 	tables, err := file.Tables()
 	if err != nil {

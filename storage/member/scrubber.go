@@ -51,7 +51,7 @@ func (s *scrubber) loop(ctx context.Context) {
 	}
 }
 
-// scrub deletes all that there is to delete now.
+// scrub deletes everything that effective compactions have freed.
 func (s *scrubber) scrub(ctx context.Context) error {
 	if !s.pending() {
 		return nil
@@ -60,7 +60,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	defer s.backend.cache.Hold()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
-		// It goes by the tombstones.
+		// The scrub finds deleted keys by their tombstones.
 		if err := s.backend.finishDeletes(ctx, to); err != nil {
 			if ctx.Err() != nil {
 				return nil
@@ -69,7 +69,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		}
 		switch err := s.remember(ctx, to); {
 		case errors.Is(err, mvcc.ErrCompacted):
-			continue // the next compaction is effective: its hash it is
+			continue // A newer compaction is effective, so remember its hash instead.
 		case err != nil:
 			return err
 		}
@@ -84,8 +84,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// remember notes what the hash at a compaction needs of what is to be deleted for it. If it
-// can't be noted the hash is another one from now on; nothing else is.
+// remember saves what the hash at a compaction needs of the versions that the scrub deletes. Without it
+// only that hash would change.
 func (s *scrubber) remember(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
@@ -107,7 +107,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	defer s.cfg.Logger.Debug("deleted what compactions have freed", "up_to_revision", rev)
 	for _, r := range s.backend.replicas {
 		step := s.cfg.Clock.Now()
-		// Between steps everybody else goes first.
+		// Yield to other goroutines between the steps.
 		err := r.store.ScrubTo(rev, scrubRows, func() bool {
 			worked = true
 			s.metrics.pause.Observe(milliseconds(s.cfg.Clock.Since(step)))
@@ -127,7 +127,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	return s.forgetTimes()
 }
 
-// scrubbed says whether what a compaction at rev freed is deleted everywhere.
+// scrubbed reports whether all groups have deleted what a compaction at rev has freed.
 func (s *scrubber) scrubbed(rev int64) bool {
 	for _, r := range s.backend.replicas {
 		if !r.store.HasScrubbed(rev) {
@@ -137,7 +137,7 @@ func (s *scrubber) scrubbed(rev int64) bool {
 	return true
 }
 
-// CompactWait returns when what a compaction at rev freed is deleted here.
+// CompactWait waits until this member has deleted what a compaction at rev has freed.
 func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 	return m.scrubber.wait(ctx, rev)
 }
@@ -157,7 +157,7 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// forgetTimes deletes when revisions were made that nobody can ask about any more.
+// forgetTimes deletes the times of revisions that are older than any history.
 func (s *scrubber) forgetTimes() error {
 	for _, r := range s.backend.replicas {
 		if err := r.store.ForgetTimes(s.cfg.Clock.Now().Add(-s.history.longestRetention() - 2*time.Hour)); err != nil {

@@ -26,12 +26,11 @@ type sequencerLink struct {
 	serve func(ctx context.Context, method byte, payload []byte) ([]byte, error)
 }
 
-// retryInterval is how long to wait for news of a sequencer before it is looked
-// for again.
+// retryInterval is the longest wait between two attempts to reach a sequencer.
 const retryInterval = 20 * time.Millisecond
 
-// retry runs fn, again and again, until it fails with another error than
-// group.ErrNotSequencer: there is no sequencer, or another one than was thought.
+// retry repeats fn while it fails with group.ErrNotSequencer, which means that there is no sequencer or
+// that it has moved.
 func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) error) error {
 	err := fn(ctx)
 	if !errors.Is(err, group.ErrNotSequencer) {
@@ -62,8 +61,8 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs a method at the sequencer, wherever it is. If that is lost meanwhile, the outcome
-// is not known, and the error is group.ErrLeaderChanged. See ask.
+// call runs a method at the sequencer. If that is lost meanwhile, the outcome is unknown, and the error is
+// group.ErrLeaderChanged. See ask.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -72,7 +71,7 @@ func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) 
 	return reply, err
 }
 
-// callOnce is one try of call.
+// callOnce is one attempt of call.
 func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	if sl.isLocal.Load() {
 		return sl.serve(ctx, method, payload)
@@ -80,8 +79,7 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 	return sl.callRemote(ctx, method, payload)
 }
 
-// ask is call for a request that may be repeated: it has no effect, or the same one however often it
-// is sent. If the sequencer is lost, ask sends it to the next.
+// ask is like call, for an idempotent method. If the sequencer is lost, ask tries the next.
 func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	ctx, cancel := sl.bounded(ctx)
 	defer cancel()
@@ -95,8 +93,7 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asQuestion translates the error of a question. An unknown outcome does no harm there: the next sequencer
-// can answer.
+// asQuestion makes the error of an idempotent call retryable if its outcome is unknown.
 func asQuestion(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer
@@ -104,9 +101,9 @@ func asQuestion(err error) error {
 	return err
 }
 
-// remote returns the member to send requests to, or 0 if they should wait here. They also
-// wait while the leader's heartbeats are overdue: a write that was sent to a vanished leader fails,
-// but one that was kept goes to the next leader.
+// remote returns the member to send requests to, or 0 if they should wait here. They also wait while the
+// leader's heartbeats are overdue: a write that was sent to a vanished leader fails, but one that has
+// waited goes to the next leader.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
@@ -115,7 +112,7 @@ func (sl *sequencerLink) remote() uint64 {
 	return leader
 }
 
-// callRemote asks the sequencer, which is another member.
+// callRemote calls the sequencer on another member.
 func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	leader := sl.remote()
 	if leader == 0 || sl.network.peers == nil {
@@ -126,7 +123,7 @@ func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []
 	return sl.network.callMember(ctx, leader, method, payload)
 }
 
-// awaitChange waits until who leads may have changed, for a tick at most.
+// awaitChange waits until a leader may have changed, for at most a tick.
 func (sl *sequencerLink) awaitChange(ctx context.Context) error {
 	return sl.await(ctx, sl.changed.wait(), sl.cfg.TickInterval)
 }

@@ -20,10 +20,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Snapshot writes a backup of the store, in etcd's file format, to what begin returns,
-// which is told its length first. It is what all groups have at one revision, and has
-// everything that was acknowledged before the call; or, where nobody can confirm that,
-// everything that this member knows to be closed. The versions are noted in the file.
+// Snapshot writes the store in etcd's snapshot format. It calls begin with the length, and writes to the
+// result. The snapshot has all groups at one revision, which includes every write acknowledged before the
+// call or, without a quorum, every revision that is closed here. The file records the two versions.
 func (m *Member) Snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {
@@ -61,7 +60,7 @@ func (bk *backups) snapshot(
 	return b.Write(ctx, begin(b.Size()))
 }
 
-// newView fixes a view of all groups.
+// newView opens a view of all groups at one revision.
 func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 	stores := bk.backend.stores()
 	for {
@@ -72,7 +71,7 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 		if err := bk.backend.finishDeletes(ctx, rev); err != nil {
 			return nil, err
 		}
-		// A compaction may overtake it, as it may a read.
+		// Retry if a compaction has overtaken the revision.
 		view, err := mvcc.NewView(ctx, stores, rev, bk.backend.space.Compacted)
 		if !errors.Is(err, mvcc.ErrCompacted) {
 			return view, err
@@ -80,7 +79,7 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 	}
 }
 
-// describe says who is in the cluster, and who may do what.
+// describe adds the members, users and alarms to src.
 func (bk *backups) describe(src *snapshot.Source) error {
 	version, rows, err := src.View.Records(auth.Table)
 	if err != nil {

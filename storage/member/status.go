@@ -13,11 +13,10 @@ type Status struct {
 	// Leader is the member that leads the core group, 0 if none is known.
 	Leader uint64
 	Term   uint64
-	// Index is the last committed entry's, AppliedIndex the last applied's.
+	// Index is the last committed index, and AppliedIndex the last applied one.
 	Index, AppliedIndex uint64
-	// DBSize is what a quota counts, Bytes, and a little for an empty store: there is
-	// nothing that is not in use. What it takes on disk is less, compressed, and more
-	// until Pebble has compacted it.
+	// DBSize is what the quota counts: Bytes, plus the size of an empty store. All of it is in use. The
+	// size on disk is smaller through compression, and larger until Pebble has compacted.
 	DBSize    int64
 	IsLearner bool
 }
@@ -34,8 +33,7 @@ func (m *Member) Status() Status {
 	}
 }
 
-// emptyBytes is the size of an etcd that holds nothing; who divides by it must not
-// find 0.
+// emptyBytes is the size of an empty etcd. Tools divide by the size, so it must not be 0.
 const emptyBytes = 20 << 10
 
 // Leader returns the member that leads, 0 if none is known.
@@ -44,10 +42,10 @@ func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 // Term returns raft's term.
 func (m *Member) Term() uint64 { return m.backend.core.Status().Term }
 
-// IsLearner says whether the member is a learner.
+// IsLearner reports whether the member is a learner.
 func (m *Member) IsLearner() bool { return m.backend.core.Learns() }
 
-// GroupBytes is Bytes of one group.
+// GroupBytes is like Bytes, for one group.
 func (m *Member) GroupBytes(group mvcc.GroupID) int64 {
 	return m.backend.replicas[group-mvcc.CoreGroup].store.Bytes()
 }
@@ -59,7 +57,7 @@ type GroupStatus struct {
 	group.Replicas
 	Applied    uint64
 	LogEntries uint64
-	// Bytes are what all versions of the group's keys take that no compaction has freed.
+	// Bytes is the uncompressed size of the group's versions that no compaction has freed.
 	Bytes int64
 }
 
@@ -67,7 +65,7 @@ type GroupStatus struct {
 func (m *Member) Groups() []GroupStatus {
 	all := make([]GroupStatus, 0, len(m.backend.replicas))
 	for _, r := range m.backend.replicas {
-		first, _ := r.log.FirstIndex() // they know no errors
+		first, _ := r.log.FirstIndex() // These never fail.
 		last, _ := r.log.LastIndex()
 		all = append(all, GroupStatus{
 			Name: r.name, Status: r.Status(), Replicas: r.Replicas(),

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A TableVersion is a version of a table of records, against which a request was checked.
-// The zero value is of a request that was not.
+// A TableVersion is the version of a table of records against which a request was checked. The zero value
+// means that there was no check.
 type TableVersion struct {
 	Table   string
 	Version int64
@@ -26,19 +26,19 @@ func (rs *records) isNewest(v TableVersion) error {
 	return err
 }
 
-// knowsNewest is isNewest for who may not wait: false if the table would have to be read.
+// knowsNewest is like isNewest, but never blocks. It also returns false if the table is not cached.
 func (rs *records) knowsNewest(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version
 }
 
-// append encodes v, for another member.
+// append encodes v for another member.
 func (v TableVersion) append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(v.Version))
 	return append(binary.AppendUvarint(dst, uint64(len(v.Table))), v.Table...)
 }
 
-// decodeTableVersion returns what append has encoded, and what stands behind it.
+// decodeTableVersion reverses append, and returns the rest of data.
 func decodeTableVersion(data []byte) (v TableVersion, rest []byte, err error) {
 	version, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

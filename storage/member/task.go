@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// errGivenUp means that a database has failed, and has ended who used it.
+// errGivenUp means that a failed database has ended the goroutine that used it.
 var errGivenUp = errors.New("member: the database has given up")
 
-// task is a call on a goroutine of its own: a database that fails ends the goroutine that
-// uses it, or keeps it for ever, and so does a disk that does not answer.
+// task is a call on its own goroutine. A failed database ends the goroutine that uses it, or blocks it for
+// ever, and so does a hanging disk.
 type task struct {
-	// done is closed when the call has ended, and err is what it has returned then.
+	// done is closed when the call has ended. err is then its result.
 	done chan struct{}
 	err  error
 }
@@ -25,7 +25,7 @@ func startTask(fn func() error) *task {
 	return t
 }
 
-// finished says whether the call has ended.
+// finished reports whether the call has ended.
 func (t *task) finished() bool {
 	select {
 	case <-t.done:
@@ -35,7 +35,7 @@ func (t *task) finished() bool {
 	}
 }
 
-// waitForTask waits for a task, but not for longer than the limit.
+// waitForTask waits for a task, for at most limit.
 func (e *env) waitForTask(t *task, limit time.Duration) {
 	timer := e.cfg.Clock.NewTimer(limit)
 	defer timer.Stop()

@@ -28,7 +28,8 @@ type tokenKeys struct {
 	others map[uint64][][]byte
 }
 
-// tokenKey is one of this member's. It signs with it from that time on, until it has a newer one.
+// tokenKey is one of this member's keys. The member signs with it from the time from, until a newer one is
+// due.
 type tokenKey struct {
 	key  []byte
 	from time.Time
@@ -36,17 +37,17 @@ type tokenKey struct {
 
 const (
 	tokenKeyBytes = 32
-	// tokenKeyLife is how long a member signs with a key, and how long it knows it after that.
+	// tokenKeyLife is how long a member signs with a key, and how long it accepts the key after that.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is how long before it signs with a key a member tells it to the others, which
-	// ask every tokenKeyInterval.
+	// tokenKeyAhead is how long before its use a key is offered to the other members, which ask every
+	// tokenKeyInterval.
 	tokenKeyAhead    = time.Hour
 	tokenKeyInterval = 10 * time.Minute
-	// maxTokenKeys is how many a member can have: that before, the one it signs with, and the next.
+	// maxTokenKeys bounds a member's keys: the previous, the current and the next one.
 	maxTokenKeys = 3
 )
 
-// renew makes the next of this member's keys if it is time, and forgets the oldest.
+// renew creates this member's next key if that is due, and drops expired ones.
 func (k *tokenKeys) renew(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -65,7 +66,7 @@ func (k *tokenKeys) renew(now time.Time) {
 	}
 }
 
-// ofOwn returns this member's keys, that which it signs with first.
+// ofOwn returns this member's keys, the current signing key first.
 func (k *tokenKeys) ofOwn(now time.Time) [][]byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -79,8 +80,8 @@ func (k *tokenKeys) ofOwn(now time.Time) [][]byte {
 	return keys
 }
 
-// TokenKeys returns what a member's tokens may be signed with, that which it signs with now
-// first; nil if that is not known here, or it is a member no more.
+// TokenKeys returns the keys that a member's tokens may be signed with, the current one first. It returns
+// nil if they are unknown, or the member was removed.
 func (m *Member) TokenKeys(id uint64) [][]byte { return m.tokenKeys.of(id) }
 
 func (k *tokenKeys) of(id uint64) [][]byte {
@@ -95,10 +96,10 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 	return k.others[id]
 }
 
-// HaveTokenKeys says whether every member has such keys, and will.
+// HaveTokenKeys reports whether every member, now and in future, has token keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop makes new keys in time, and learns those of the others.
+// loop renews this member's keys, and fetches those of the others.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
@@ -110,14 +111,13 @@ func (k *tokenKeys) loop(ctx context.Context) {
 		}
 		k.renew(k.now())
 		for _, id := range k.network.connectedMembers() {
-			// It is asked again the next time.
+			// The next tick tries again.
 			_ = k.learn(ctx, id)
 		}
 	}
 }
 
-// learn asks a member for its keys. One of the first version does not know the
-// question, and has none.
+// learn fetches a member's keys. A member of the first release does not know the method, and has none.
 func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()
@@ -139,5 +139,5 @@ func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve answers learn: the keys one after another.
+// serve answers learn with the concatenated keys.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ofOwn(k.now()), nil) }

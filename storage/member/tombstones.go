@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonesRest is for how many times as long as some tombstones took no others are written: all
-// members write them at the same time, and nobody waits for them.
+// tombstonesRest is the pause after a batch of tombstones, as a multiple of the batch's duration. All
+// members write them at the same time, and they are not urgent.
 const tombstonesRest = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
@@ -20,8 +20,7 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the tombstones of keys that were deleted in bulk (storage/mvcc, bulk.go).
-// Nobody waits for them but compactions, snapshots and backups.
+// loop writes the missing tombstones. Only compactions, snapshots and backups wait for them.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {
@@ -50,8 +49,8 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 	}
 }
 
-// logMismatch logs an error that says that this member differs from others, and returns any
-// other.
+// logMismatch logs an error that means that this member's keys differ from the sequencer's. It returns any
+// other error.
 func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err
@@ -61,7 +60,7 @@ func (be *backend) logMismatch(r *replica, err error) error {
 	return nil
 }
 
-// finishDeletes writes all tombstones up to revision rev that are missing.
+// finishDeletes writes all missing tombstones up to rev.
 func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 	for _, r := range be.replicas {
 		for {
@@ -77,7 +76,7 @@ func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// wake has tombstones written.
+// wake makes loop look for missing tombstones.
 func (tw *tombstoneWriter) wake() {
 	select {
 	case tw.due <- struct{}{}:

@@ -16,10 +16,9 @@ type truncator struct {
 	network *network
 }
 
-// The logs are truncated after each flush of the state, which comes by itself when the
-// memtable is full. Where that takes more than Config.SnapshotCount entries the state is
-// flushed for the logs. How often is bounded by what the count says of its user: every flush
-// costs some syncs and a table that is to be compacted, and a thousand entries a second soon
+// The logs are truncated after each flush of the state, which happens when the memtable is full. If a log
+// gets Config.SnapshotCount entries before that, the state is flushed early. The check runs less often for
+// a larger count: every flush costs some syncs and a table to compact, and a thousand entries a second soon
 // fill a memtable anyway.
 const (
 	lookPerEntry    = time.Millisecond
@@ -27,7 +26,7 @@ const (
 	maxLookInterval = 10 * time.Second
 )
 
-// lookInterval is how often is looked whether a log is to be truncated.
+// lookInterval returns the interval at which the logs' lengths are checked.
 func (c *Config) lookInterval() time.Duration {
 	entries := min(c.SnapshotCount, uint64(maxLookInterval/lookPerEntry))
 	return max(time.Duration(entries)*lookPerEntry, minLookInterval)
@@ -61,7 +60,7 @@ func (tr *truncator) loop(ctx context.Context) {
 	}
 }
 
-// isLogLong says whether a log has more entries than it should, if the state were durable.
+// isLogLong reports whether a flush of the state would let a log drop SnapshotCount entries.
 func (tr *truncator) isLogLong() bool {
 	for _, r := range tr.backend.replicas {
 		first, _ := r.log.FirstIndex()
@@ -72,7 +71,7 @@ func (tr *truncator) isLogLong() bool {
 	return false
 }
 
-// truncate truncates each log as far as the state would survive a crash without it.
+// truncate truncates each log up to the index that the state has on disk.
 func (tr *truncator) truncate() error {
 	for _, r := range tr.backend.replicas {
 		durable, err := r.store.DurableApplied()
@@ -88,13 +87,12 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds what is kept of a log for replicas that are a little behind, and what log
-// files. The groups share these, so that the entries of one that is seldom written to may keep all
-// that the others have written since.
+// maxCatchUpBytes bounds the entries, and the log files, that are kept for slightly lagging replicas. The
+// groups share the files, so the entries of a quiet group could otherwise keep all that the others have
+// written since.
 const maxCatchUpBytes = 256 << 20
 
-// keepFor returns up to where a log may be truncated, if the state needs
-// nothing up to index.
+// keepFor returns the index up to which a log may be truncated, if the state needs nothing up to index.
 func (tr *truncator) keepFor(rep *replica, index uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return index
@@ -102,7 +100,7 @@ func (tr *truncator) keepFor(rep *replica, index uint64) uint64 {
 	return min(tr.cfg.catchUpBehind(rep.log, index), rep.laggards.keptBehind())
 }
 
-// catchUpBehind returns behind which entry a log is kept for replicas that are a little behind.
+// catchUpBehind returns the index after which a log is kept for slightly lagging replicas.
 func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(index-min(index, c.CatchUpEntries), first-1), index)
@@ -111,13 +109,13 @@ func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 	}))
 }
 
-// bytesFor returns how many bytes are kept with the entries behind one: theirs, or those of the files
-// that they are in, if that is more.
+// bytesFor returns the cost of keeping the entries after an index: their size, or that of their files if it
+// is larger.
 func bytesFor(log *group.Log, behind uint64) int64 {
 	return max(log.BytesBehind(behind), log.BytesKept(behind+1))
 }
 
-// followLaggards looks whether the logs need still be kept for replicas that lag.
+// followLaggards releases the log that lagging replicas no longer need, or that exceeds HeldLogBytes.
 func (tr *truncator) followLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {
@@ -125,7 +123,7 @@ func (tr *truncator) followLaggards(ctx context.Context) {
 		}
 		all, err := r.progress(ctx)
 		if err != nil {
-			return // it stops
+			return // The member is stopping.
 		}
 		applied := r.AppliedIndex()
 		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)

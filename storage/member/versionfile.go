@@ -11,13 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A data directory's format is the level of formats (group.Formats) that may be in it. It
-// begins with the cluster's, and is raised before anything of a newer level is written
-// anywhere in the cluster: from then on a binary that does not read that level refuses the
-// directory.
+// A data directory's format is the level of formats (group.Formats) that it may contain. It starts at the
+// cluster's level, and is raised before any member writes a newer format. From then on binaries that cannot
+// read that level refuse the directory.
 
-// maxVersionBytes bounds what is read of a VERSION; ours has about 1000 bytes, and
-// more with many routes.
+// maxVersionBytes bounds the size of VERSION. It has about 1,000 bytes, and more with many routes.
 const maxVersionBytes = 1 << 16
 
 // versionFile is the content of VERSION.
@@ -27,24 +25,23 @@ type versionFile struct {
 	createdBy string
 }
 
-// versionJSON is how VERSION is written: a JSON object, indented, identifiers in
-// hexadecimal as etcd shows them.
+// versionJSON is the encoding of VERSION: an indented JSON object, with IDs in hexadecimal as etcd shows
+// them.
 //
-// Every format has to keep "format" and "created_by", which older binaries read
-// before they refuse. It is part of the file format, and should not be changed.
+// Every format must keep "format" and "created_by", which older binaries read before they refuse the
+// directory. The encoding is part of the file format, and should not be changed.
 type versionJSON struct {
 	Format    group.Formats `json:"format"`
 	ClusterID string        `json:"cluster_id"`
 	MemberID  string        `json:"member_id"`
 	Name      string        `json:"name"`
 	CreatedBy string        `json:"created_by"`
-	// Routes is as the package route writes it.
+	// Routes is the text of a route.Table.
 	Routes string `json:"routes"`
 	Joined bool   `json:"joined"`
 	// Voters is empty if Joined.
 	Voters []voterJSON `json:"voters"`
-	// CRC32C is the checksum, in hexadecimal, of the object as it is written
-	// with this field empty.
+	// CRC32C is the hexadecimal checksum of the encoded object with this field empty.
 	CRC32C string `json:"crc32c"`
 }
 
@@ -54,11 +51,10 @@ type voterJSON struct {
 	PeerURLs []string `json:"peer_urls"`
 }
 
-// encode writes the object.
 func (j versionJSON) encode() []byte {
 	b, err := json.MarshalIndent(j, "", "  ")
 	if err != nil {
-		panic(err) // strings, a number and a bool
+		panic(err) // Strings, numbers and bools always encode.
 	}
 	return append(b, '\n')
 }
@@ -88,7 +84,7 @@ func (v *versionFile) encode() []byte {
 
 var errNewerFormat = errors.New("written by a newer Pebbledash")
 
-// decodeVersion reads VERSION, for a binary that reads formats up to newest.
+// decodeVersion parses VERSION, for a binary that reads formats up to newest.
 func decodeVersion(content []byte, newest group.Formats) (*versionFile, error) {
 	if len(content) > maxVersionBytes {
 		return nil, fmt.Errorf("it has more than %d bytes", maxVersionBytes)
@@ -143,5 +139,5 @@ func (j versionJSON) identity() (Identity, error) {
 	return id, id.check()
 }
 
-// parseID reads what [FormatID] writes.
+// parseID reverses [FormatID].
 func parseID(s string) (uint64, error) { return strconv.ParseUint(s, 16, 64) }
