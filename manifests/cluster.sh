@@ -7,7 +7,7 @@
 #
 #   MEMBERS  how many, 1 to 5; 3 if not set
 #   DATA     a folder for the members' data and logs; data/cluster if not set.
-#            What is there goes on as the cluster that it was.
+#            An existing cluster there is started again.
 #
 # Member m1 serves clients at 2379, other members at 2380 and the console at 2383;
 # m2 at 12379, 12380 and 12383; and so on.
@@ -26,7 +26,7 @@ peer() { echo "http://127.0.0.1:$((2380 + 10000 * ($1 - 1)))"; }
 operators() { echo "http://127.0.0.1:$((2383 + 10000 * ($1 - 1)))"; }
 join() { local IFS=,; echo "$*"; }
 
-# ready asks a member whether it serves.
+# ready succeeds if a member serves clients.
 ready() {
 	local status=
 	{
@@ -77,5 +77,5 @@ echo "console: $(operators 1)/console/"
 echo "export ETCDCTL_ENDPOINTS=$(join "${endpoints[@]}")"
 echo "kube-apiserver --etcd-servers=$(join "${endpoints[@]}")"
 
-# Members that are killed can be started again by hand; the others go on.
+# A killed member can be restarted by hand. The others keep running.
 wait

@@ -45,7 +45,7 @@ endpoints:
   - addresses: [10.0.0.2]
   - addresses: [10.0.0.3]
 ---
-# What whoever may view a namespace does not see by that: the store.
+# Access to the store itself, which the view role of a namespace does not give.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -55,8 +55,8 @@ rules:
     resources: [clustermembers, raftgroups, storedresources]
     verbs: [get, list, watch]
 ---
-# Whoever may view a namespace may ask for its history. They only see that of objects which they may
-# read: with this role none of Secrets.
+# A user who may view a namespace may read its history, but only for objects that the user may
+# read. With this role that excludes Secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

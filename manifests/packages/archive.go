@@ -10,7 +10,7 @@ import (
 	"slices"
 )
 
-// archive writes the .tar.gz: the program and what else there is to install by hand.
+// archive writes the .tar.gz, with the program and the files to install by hand.
 func (r *release) archive(p *program) error {
 	folder := "pebbledash-" + r.version + "-linux-" + p.arch
 	return r.write(folder+".tar.gz", func(f *os.File) error {
@@ -38,7 +38,7 @@ func (r *release) archive(p *program) error {
 	})
 }
 
-// tarWriter writes files with the time of the release, which belong to root. After an error it
+// tarWriter writes files that belong to root and have the time of the release. After an error it
 // does nothing.
 type tarWriter struct {
 	*tar.Writer
@@ -54,7 +54,7 @@ func (t *tarWriter) header(h *tar.Header) bool {
 	return t.err == nil
 }
 
-// folder writes a folder that belongs to a user and a group of one number.
+// folder writes a folder whose user and group are both owner.
 func (t *tarWriter) folder(name string, mode int64, owner int) {
 	t.header(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: mode, Uid: owner, Gid: owner})
 }

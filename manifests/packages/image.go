@@ -18,13 +18,12 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// nobody is the user and the group of the image, by number, for Kubernetes must see that it is
-// not root.
+// nobody is the user and group of the image. It is numeric, so that Kubernetes can verify that it
+// is not root.
 const nobody = 65532
 
-// image writes an archive in OCI's format, for "podman load", "docker load" and "ctr images
-// import". The image is what manifests/Containerfile describes: the program and nothing that
-// runs beside it, for a user who is not root.
+// image writes an OCI archive for "podman load", "docker load" and "ctr images import". Like
+// manifests/Containerfile, it has no other program, and its user is not root.
 func (r *release) image(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)
@@ -80,7 +79,7 @@ func (r *release) image(p *program) error {
 		return err
 	}
 
-	// Both names are for the one who loads the image: podman and docker read the first.
+	// Both annotations name the image when it is loaded. podman and docker read the first.
 	name := "localhost/pebbledash:" + r.version
 	folder := filepath.Join(r.work, "image-"+p.arch)
 	files, err := layout.Write(folder, empty.Index)
@@ -99,7 +98,7 @@ func (r *release) image(p *program) error {
 	})
 }
 
-// layer makes a layer of what fill writes.
+// layer returns a layer with the files that fill writes.
 func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 	var content bytes.Buffer
 	t := &tarWriter{Writer: tar.NewWriter(&content), r: r}
@@ -112,12 +111,12 @@ func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 	}, tarball.WithMediaType(types.OCILayer), tarball.WithCompressedCaching)
 }
 
-// authorities are those that browsers trust, for what the member connects to by names of the
-// internet.
+// authorities returns the root certificates that browsers trust, for connections to public
+// services.
 func authorities() []byte {
 	var b bytes.Buffer
 	for root := range bundle.Roots() {
-		if root.Constraint == nil { // which a file can't say
+		if root.Constraint == nil { // a PEM file cannot express constraints
 			_ = pem.Encode(&b, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})
 		}
 	}

@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestInstalled installs what "make dist" has made on a copy of this machine, where the real
-// systemd starts the member by its unit; see testdata/installed.sh. The copy has no network, and
-// is gone afterwards. It needs root and systemd-nspawn, and PEBBLEDASH_INSTALL=1.
+// TestInstalled installs the result of "make dist" on a copy of this machine, where the real
+// systemd starts the member; see testdata/installed.sh. The copy has no network, and is deleted
+// afterwards. The test needs root, systemd-nspawn and PEBBLEDASH_INSTALL=1.
 func TestInstalled(t *testing.T) {
 	if os.Getenv("PEBBLEDASH_INSTALL") == "" {
 		t.Skip("make test-dist runs it, as root")
@@ -42,7 +42,7 @@ func TestInstalled(t *testing.T) {
 	}
 }
 
-// machineName is what packages call this machine.
+// machineName returns this machine's architecture as packages name it.
 func machineName(kind string) string {
 	if kind == "rpm" {
 		return map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]

@@ -16,25 +16,25 @@ import (
 	"time"
 )
 
-// release is what is made, and of what.
+// release describes the inputs and outputs of a build.
 type release struct {
-	// root is the checkout, out the directory of what is made, and work one for what is not kept.
+	// root is the checkout, out the output directory, and work a temporary directory.
 	root, out, work string
-	// version is what "git describe" says.
+	// version is the output of "git describe".
 	version string
 	// ldflags tell the program its version.
 	ldflags string
-	// time is the commit's, which all files have.
+	// time is the time of the commit, and of all files.
 	time  time.Time
 	archs []string
 }
 
-// program is the program for one architecture, with what comes along.
+// program is the program for one architecture, with its documentation.
 type program struct {
 	arch string
 	// binary is its path, and libc the version of the C library in it.
 	binary, libc string
-	// manual and completions are the same for all; the latter by shell.
+	// manual and completions are the same for all architectures. completions is indexed by shell.
 	manual      []byte
 	completions map[string][]byte
 }
@@ -69,7 +69,7 @@ func (r *release) make() error {
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		return err
 	}
-	// The program that runs here comes first, for it writes the manual of all.
+	// This machine's program comes first, because it writes the manual for all.
 	others := slices.DeleteFunc(slices.Clone(r.archs), func(arch string) bool { return arch == runtime.GOARCH })
 	p := &program{}
 	for _, arch := range append([]string{runtime.GOARCH}, others...) {
@@ -83,7 +83,7 @@ func (r *release) make() error {
 	return r.checksums()
 }
 
-// check refuses what could not be made, before anything is.
+// check refuses an impossible release before anything is built.
 func (r *release) check() error {
 	if !slices.Contains(r.archs, runtime.GOARCH) {
 		return fmt.Errorf("-archs must have this machine's, %s: the program writes its manual itself", runtime.GOARCH)
@@ -118,10 +118,10 @@ func commitTime(root string) (time.Time, error) {
 	return time.Unix(seconds, 0).UTC(), err
 }
 
-// compiler is one for another architecture than the machine's.
+// compiler is a cross compiler.
 type compiler struct {
 	command string
-	// packages are Debian's that have it.
+	// packages are the Debian packages that provide it.
 	packages string
 }
 
@@ -131,8 +131,8 @@ var compilers = map[string]compiler{
 }
 
 // build compiles the program as "make build" does, with cgo, so that Pebble keeps memtables and
-// blocks outside of Go's heap. Only the linking differs: the program has the C library in it, and
-// no symbols. So what "make build" has compiled is not compiled again.
+// blocks outside Go's heap. It links statically and without symbols. Only the linking differs, so
+// the build cache of "make build" is reused.
 func (r *release) build(p *program) error {
 	p.binary = filepath.Join(r.work, "pebbledash-"+p.arch)
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-pgo=cmd/pebbledash/cpu.pgo", "-tags=static",
@@ -149,8 +149,8 @@ func (r *release) build(p *program) error {
 		return err
 	}
 	log.Printf("%s: compiling", p.arch)
-	// The linker warns of what the C library does by modules: looking up names, which Go does (see
-	// cmd/pebbledash/static.go), and users, which nobody does.
+	// The linker warns that the C library needs modules to look up hosts and users. Go looks up
+	// hosts (see cmd/pebbledash/static.go), and nothing looks up users.
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
 	}
@@ -168,7 +168,7 @@ func libc(compiler string) (string, error) {
 	return strings.Join(strings.Fields(string(out)), "."), nil
 }
 
-// document has the program write its manual, and what shells complete it by.
+// document runs the program to write its manual and its shell completions.
 func (r *release) document(p *program) error {
 	if p.manual != nil {
 		return nil

@@ -9,8 +9,8 @@ import (
 	"github.com/CycloneDX/cyclonedx-go"
 )
 
-// materials writes the list of what is in the program (SBOM), in CycloneDX's format: what Go
-// has recorded there, and the C library.
+// materials writes the bill of materials (SBOM) in CycloneDX's format: the modules that Go has
+// recorded, and the C library.
 func (r *release) materials(p *program) error {
 	info, err := buildinfo.ReadFile(p.binary)
 	if err != nil {
@@ -46,7 +46,7 @@ func (r *release) materials(p *program) error {
 	})
 }
 
-// golang is a module of Go.
+// golang returns the component of a Go module.
 func golang(path, version string) cyclonedx.Component {
 	url := "pkg:golang/" + path + "@" + strings.ReplaceAll(version, "+", "%2B")
 	return cyclonedx.Component{Type: cyclonedx.ComponentTypeLibrary, BOMRef: url, Name: path, Version: version, PackageURL: url}

@@ -21,7 +21,7 @@ const (
 	summary  = "Storage gateway that speaks the etcd v3 protocol"
 )
 
-// plugin is the program's name as a plugin of kubectl's.
+// plugin is the program's name as a kubectl plugin.
 const plugin = "kubectl-pebbledash"
 
 //go:embed files/pebbledash.env
@@ -31,7 +31,7 @@ var variables []byte
 type packaged struct {
 	path string
 	mode fs.FileMode
-	// content is nil where source is the file itself.
+	// content is nil if source names the file.
 	content []byte
 	source  string
 	// kind is files.Type...; empty for a plain file.
@@ -86,7 +86,7 @@ func (r *release) write(name string, fill func(*os.File) error) error {
 	return f.Close()
 }
 
-// contents are the files of a package, of which the configuration is the operator's.
+// contents returns the files of a package. Upgrades do not replace the configuration.
 func (r *release) contents(p *program) (files.Contents, error) {
 	template, unit, err := r.units()
 	if err != nil {
@@ -145,14 +145,14 @@ func compressed(content []byte) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// units returns manifests/systemd/pebbledash@.service with the program where packages have it,
-// and what that says for the one member that is described by pebbledash.env.
+// units returns manifests/systemd/pebbledash@.service with the packaged path of the program, and
+// the unit derived from it for the member in pebbledash.env.
 func (r *release) units() (template, unit []byte, err error) {
 	template, err = os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash@.service"))
 	if err != nil {
 		return nil, nil, err
 	}
-	// replace requires that what it replaces is there, once.
+	// replace requires that old occurs exactly once.
 	replace := func(in []byte, old, by string) []byte {
 		if n := bytes.Count(in, []byte(old)); n != 1 && err == nil {
 			err = fmt.Errorf("pebbledash@.service has %q %d times, and not once", old, n)

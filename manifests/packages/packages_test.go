@@ -22,8 +22,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// made makes a release with a file in place of the program, on which packages do not depend;
-// the list of materials is that of the test.
+// made builds a release with a dummy file as the program. The bill of materials is that of the test
+// binary.
 func made(t *testing.T, version string) *release {
 	t.Helper()
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: version, time: time.Unix(1_800_000_000, 0).UTC()}
@@ -103,7 +103,7 @@ func unpack(t *testing.T, r io.Reader) io.Reader {
 	return z
 }
 
-// filesOf reads an archive to its end, and returns what it has by name.
+// filesOf reads an archive, and returns its headers by name.
 func filesOf(t *testing.T, r io.Reader) map[string]*tar.Header {
 	t.Helper()
 	files := map[string]*tar.Header{}

@@ -6,7 +6,7 @@ import (
 )
 
 var (
-	// described is what "git describe" says of a commit after a tag.
+	// described matches the output of "git describe" for a commit after a tag.
 	described = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )

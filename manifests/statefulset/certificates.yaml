@@ -1,5 +1,5 @@
-# cert-manager makes the certificates: one authority for clients and one for members, so
-# that a client's certificate does not make a member.
+# cert-manager makes the certificates. Clients and members have different authorities, so that a
+# client cannot pose as a member.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -52,7 +52,7 @@ spec:
   ca:
     secretName: pebbledash-peer-ca
 ---
-# What members show to clients.
+# The certificate that clients see.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -74,8 +74,8 @@ spec:
   ipAddresses: [127.0.0.1]
   issuerRef: {name: pebbledash-ca, kind: Issuer, group: cert-manager.io}
 ---
-# What members show to each other. A member that connects must come from one of these
-# names, so there is no wildcard.
+# The certificate between members. A member must connect from one of these names, so there is no
+# wildcard.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -94,7 +94,7 @@ spec:
     - pebbledash-2.pebbledash.pebbledash.svc
   issuerRef: {name: pebbledash-peer-ca, kind: Issuer, group: cert-manager.io}
 ---
-# What kube-apiserver shows: --etcd-certfile, --etcd-keyfile, and --etcd-cafile.
+# kube-apiserver's certificate: --etcd-certfile, --etcd-keyfile and --etcd-cafile.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

@@ -35,7 +35,7 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
 ---
-# One member at a time may be taken away.
+# Only one member at a time may be evicted.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -137,8 +137,8 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A member that is alive and cannot do its work is not mended by a restart:
-          # only /readyz asks for the other members.
+          # A restart does not help a member that lacks a quorum, so only /readyz depends on the
+          # other members.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

@@ -2,12 +2,12 @@ package app
 
 import "time"
 
-// codeInterval is how often code is taken out of the process's memory. What is used comes back in
-// less than a millisecond.
+// codeInterval is how often the program's code is dropped from memory. Code in use is paged in
+// again in less than a millisecond.
 const codeInterval = time.Minute
 
-// forgetUnusedCode keeps the program's code from filling memory: the start alone uses 30 MiB of it
-// that are seldom used again.
+// forgetUnusedCode drops the program's code from memory at intervals. The start alone touches 30
+// MiB of code that is seldom used again.
 func (j *joined) forgetUnusedCode() {
 	p, err := ownProgram()
 	if err != nil {

@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// program is what this process runs.
+// program is the executable of this process.
 type program struct {
 	path string
-	// constant are the places in its file of code and constants, which the process never writes.
+	// constant holds the file offsets of code and constants, which the process never writes.
 	constant map[uint64]bool
 }
 
@@ -37,8 +37,8 @@ func ownProgram() (p program, err error) {
 	return p, file.Close()
 }
 
-// forget takes code and constants out of the process's memory. What is used comes back at once, from
-// the kernel's cache.
+// forget drops code and constants from the process's memory. Pages in use come back from the
+// kernel's cache.
 func (p program) forget() error {
 	maps, err := os.Open("/proc/self/smaps")
 	if err != nil {
@@ -55,11 +55,11 @@ func (p program) forget() error {
 	return err
 }
 
-// mapping is a part of memory.
+// mapping is a range of addresses.
 type mapping struct{ start, end uintptr }
 
-// mappings returns where code and constants are as they are in the file. NB: debuggers and the
-// kernel's probes change code, and what they have changed would be lost.
+// mappings returns the ranges of code and constants that are unchanged from the file.
+// NB: debuggers and kernel probes change code, and dropping those pages would lose the changes.
 func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 	lines := bufio.NewScanner(smaps)
 	for constant := false; lines.Scan(); {

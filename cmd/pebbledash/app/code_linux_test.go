@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestForgetCode: what has been used of this program does not stay in memory, and the program goes on.
+// Code that was used is dropped from memory, and the program keeps running.
 func TestForgetCode(t *testing.T) {
 	resident := func() int {
 		status, err := os.ReadFile("/proc/self/status")

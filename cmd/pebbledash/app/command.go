@@ -23,26 +23,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// Exit codes. exitUsage says that another start with the same arguments and environment
-// fails too, which service managers go by: it must not be 2, with which a Go program ends
-// that panics. It is EX_USAGE of sysexits.h.
+// Exit codes. exitUsage (EX_USAGE of sysexits.h) tells service managers that a restart with the
+// same arguments would fail too. It must not be 2, which is the exit code of a Go panic.
 const (
 	exitFailed = 1
 	exitUsage  = 64
 )
 
-// usageError is what is wrong with the arguments themselves.
+// usageError is an error in the command line.
 type usageError struct{ error }
 
-// configError is what is wrong with what the arguments and the environment add up to.
+// configError is an error in the configuration that results from flags and variables.
 type configError struct{ error }
 
 // Unwrap is for errors.As.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to end once ctx is done. Everything in it
-// has shorter limits of its own but for calls to a disk that does not answer. Kubernetes
-// kills after 30 seconds.
+// stopLimit is how long the command may take to end once ctx is done. Only calls to a stalled disk
+// have no shorter limit of their own. Kubernetes kills after 30 seconds.
 const stopLimit = 25 * time.Second
 
 // Main runs the command and returns the process's exit code, at the latest stopLimit after
@@ -72,7 +70,7 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	return exitFailed
 }
 
-// within returns what fn returns, or an error stopLimit after ctx is done.
+// within returns the result of fn, or an error if fn still runs stopLimit after ctx is done.
 func within(ctx context.Context, c clock.Clock, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
@@ -99,16 +97,16 @@ func execute(ctx context.Context, run runFunc, args, environ []string, stdout, s
 	return cmd.ExecuteContext(ctx)
 }
 
-// etcdctlCommands are what etcdctl can do, and this program leaves to it.
+// etcdctlCommands are the commands of etcdctl that this program does not have.
 const etcdctlCommands = `
 alarm auth check compaction defrag del elect endpoint get lease lock make-mirror member move-leader put role txn user watch
 `
 
-// runFunc serves until ctx is done; it is Run but for tests.
+// runFunc serves until ctx is done. It is Run, except in tests.
 type runFunc func(context.Context, *options.CompletedConfig) error
 
-// NewCommand returns the server's command, which calls run with what the
-// arguments and environ add up to.
+// NewCommand returns the server's command. It calls run with the configuration from the arguments
+// and environ.
 func NewCommand(run runFunc, environ []string) *cobra.Command {
 	o := options.New()
 	var sections cliflag.NamedFlagSets
@@ -154,7 +152,7 @@ ETCD_DATA_DIR. A flag wins over its variable.`,
 			o.HostAddress = hostAddress
 			o.HoldsMember = func(dir string) bool {
 				old, err := member.HoldsMember(dir)
-				return old && err == nil // what is wrong is said when the member starts
+				return old && err == nil // the member's start reports the error
 			}
 			completed := o.Complete(flags.Changed)
 			if errs := completed.Validate(); len(errs) > 0 {
@@ -219,7 +217,7 @@ func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings
 	return append([]string{"the configuration is that of " + path + ": other flags and the environment do not count"}, warnings...), nil
 }
 
-// hostAddress returns the address of the interface that the default route has, "" if there is none.
+// hostAddress returns the address of the default route's interface, or "".
 func hostAddress() string {
 	ip, err := utilnet.ChooseHostInterface()
 	if err != nil {
@@ -228,7 +226,7 @@ func hostAddress() string {
 	return ip.String()
 }
 
-// terminalWidth returns 0 where standard output is no terminal: no wrapping.
+// terminalWidth returns 0, which disables wrapping, if standard output is not a terminal.
 func terminalWidth() int {
 	width, _, err := term.GetSize(int(os.Stdout.Fd()))
 	if err != nil {
@@ -237,7 +235,7 @@ func terminalWidth() int {
 	return width
 }
 
-// noArguments has a command refuse arguments.
+// noArguments refuses all arguments.
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		return usageError{fmt.Errorf("%s takes no arguments; there is %q", cmd.CommandPath(), args[0])}

@@ -45,7 +45,7 @@ func TestVersion(t *testing.T) {
 	require.Equal(t, stdout, byCommand)
 }
 
-// What "go install" and "go build" leave in a program that the linker is told nothing of.
+// The version of a program that "go install" or "go build" has built without linker flags.
 func TestRecordedVersion(t *testing.T) {
 	const sha = "3d5ef93abcde0123456789abcdef0123456789ab"
 	for _, c := range []struct {
@@ -179,8 +179,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// A service manager that does not start again after wrong flags must do so after a panic,
-// with which a Go program ends with 2.
+// A service manager must not restart after wrong flags, but must after a panic, which exits with 2.
 func TestExitCodes(t *testing.T) {
 	require.NotContains(t, []int{0, exitFailed, 2}, exitUsage)
 	unit, err := os.ReadFile("../../../manifests/systemd/pebbledash@.service")
@@ -188,7 +187,7 @@ func TestExitCodes(t *testing.T) {
 	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", exitUsage))
 }
 
-// The command ends when it is told to, whatever does not come back.
+// The command ends after a signal, even if a call hangs.
 func TestCommandEnds(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -212,7 +211,7 @@ func TestCommandEnds(t *testing.T) {
 	require.ErrorIs(t, within(t.Context(), c, func() error { return failure }), failure)
 }
 
-// A configuration file stands for everything else that is given.
+// A configuration file overrides all flags and variables.
 func TestCommandReadsAFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "etcd.yml")
 	require.NoError(t, os.WriteFile(path, []byte("name: of-file\nlisten-client-urls: [http://127.0.0.1:1, http://127.0.0.1:2]\n"+
@@ -240,8 +239,7 @@ func TestCommandReadsAFile(t *testing.T) {
 	}
 }
 
-// A member that has data ignores --discovery, which it was first started with; a new one
-// would wait for members that nobody names.
+// A member with data ignores the --discovery of its first start. A new member refuses it.
 func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	dir := t.TempDir()
 	start := func() (cfg *options.CompletedConfig, err error) {
@@ -262,7 +260,7 @@ func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	require.NoError(t, r.discover(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 }
 
-// What was given arrives, and what run returns comes back.
+// run gets the flags, and the command returns its error.
 func TestCommandRuns(t *testing.T) {
 	var got *options.CompletedConfig
 	failure := errors.New("no luck")

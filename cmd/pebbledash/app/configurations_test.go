@@ -61,9 +61,9 @@ func TestConfigurations(t *testing.T) {
 	})
 }
 
-// stage is where one member starts: names on it stand for others.
+// stage is the environment of one member. The script's paths and addresses are placeholders.
 type stage struct {
-	// names are pairs: what is there, and what the script calls it.
+	// names are pairs of a real name and its placeholder.
 	names   []string
 	metrics string
 }
@@ -116,7 +116,7 @@ func (s *stage) play(t *testing.T, args, environ []string) string {
 	cancel()
 	require.NoError(t, <-done)
 
-	defaults := map[string]string{"listen-metrics-urls": "http://" + s.metrics} // which is only for us
+	defaults := map[string]string{"listen-metrics-urls": "http://" + s.metrics} // the test has added it
 	for _, fs := range options.New().Flags().FlagSets {
 		fs.VisitAll(func(f *pflag.Flag) {
 			if _, ok := defaults[f.Name]; !ok {

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// clientFlags are etcdctl's, for commands that ask a member: where it is, and who asks.
+// clientFlags are etcdctl's flags for endpoints and credentials.
 type clientFlags struct {
 	endpoints             []string
 	caCert, cert, key     string
@@ -27,7 +27,7 @@ type clientFlags struct {
 	dialTimeout           time.Duration
 }
 
-// clientEnv begins the names of the variables that stand for flags, which are etcdctl's.
+// clientEnv is the prefix of etcdctl's variables.
 const clientEnv = "ETCDCTL_"
 
 func (f *clientFlags) add(to *pflag.FlagSet) {
@@ -67,7 +67,7 @@ func (f *clientFlags) fromEnv(flags *pflag.FlagSet, environ []string) error {
 	return errors.Join(errs...)
 }
 
-// config is what the flags say.
+// config returns the configuration that the flags describe.
 func (f *clientFlags) config(ask io.Writer) (dial.Config, error) {
 	cfg := dial.Config{Endpoints: f.endpoints, DialTimeout: f.dialTimeout}
 	var err error
@@ -93,7 +93,7 @@ func (f *clientFlags) config(ask io.Writer) (dial.Config, error) {
 	return cfg, err
 }
 
-// tls is nil if no flag says anything of it.
+// tls returns nil if no TLS flag is set.
 func (f *clientFlags) tls() (*tls.Config, error) {
 	if (f.cert == "") != (f.key == "") {
 		return nil, usageError{errors.New("--cert and --key must be set together")}

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// discover finds the members of a new cluster that the flags do not name. A member that has
-// data knows them.
+// discover finds the members of a new cluster if the flags do not name them. A member with data
+// skips it.
 func (r *runner) discover(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
 	if !cfg.Discovery.Used() {
 		return nil

@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// newFrontCommands returns etcd's commands that run in front of a cluster. There is no need
-// for others: etcd's own work in front of Pebbledash.
+// newFrontCommands returns stubs for etcd's proxy commands. They point to etcd's own, which work in
+// front of Pebbledash.
 func newFrontCommands() []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range []struct{ use, instead string }{

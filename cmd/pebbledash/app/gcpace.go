@@ -10,47 +10,45 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// The heap's headroom is what may be allocated between two collections. Go's own rule, as
-// much as is live, is wrong for a small heap, which would be collected many times a
-// second and the stacks of waiting calls shrunk each time, a third of the CPU of a get;
-// and for a large one that changes little, which would keep twice what it needs.
+// The heap's headroom is the memory that may be allocated between two collections. Go's default,
+// the size of the live heap, fits neither extreme. A small heap is collected many times a second,
+// which shrinks the stacks of waiting calls and costs a third of the CPU of a get. A large, stable
+// heap takes twice the memory that it needs.
 const (
-	// minHeadroom is the least headroom, and minShare what part of what is live it is at
-	// least. Of a small store it is a large part of the memory.
+	// The headroom is at least minHeadroom, and at least the live heap divided by minShare. In a
+	// small store it is a large part of the memory.
 	minHeadroom = 24 << 20
 	minShare    = 8
-	// extraHeadroom is how much the greatest headroom is above what is live.
+	// extraHeadroom is the most by which the headroom exceeds the live heap.
 	extraHeadroom = 128 << 20
-	// leastLive bounds the percentage by which the heap may grow: what is live may
-	// become more before the next look.
+	// leastLive bounds the percentage of growth, because the live heap may grow before the next
+	// sample.
 	leastLive = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is for how long there must be less to do before the headroom shrinks.
+	// calmTime is how long the load must be low before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// Collections are too many, or mark too much, above busyRate a second, or busyMarking
-	// bytes a second, and may be more below the others.
+	// The headroom grows above busyRate collections or busyMarking marked bytes a second. It may
+	// shrink below calmRate and calmMarking.
 	busyRate, calmRate       = 4.0, 1.0
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
-// pacer decides about the headroom. Its methods are not for several goroutines.
+// pacer chooses the headroom. It is not safe for concurrent use.
 type pacer struct {
 	headroom, live uint64
-	// since is how long the headroom is what it is, collections how often the collector
-	// has run meanwhile.
+	// since is the time since the headroom last changed. collections counts the collections in that
+	// time.
 	since       time.Duration
 	collections uint64
 }
 
-// look takes in what has happened for a while, and says by how many per cent of what is
-// live the heap may grow.
+// look takes a sample, and returns the percentage by which the live heap may grow.
 func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	p.since += elapsed
 	p.collections += collections
 	p.live = live
-	// One collection is due at any time: it says nothing of how often they come, and that
-	// there was none does not say that there is none soon.
+	// A single collection may come at any time, so neither one nor none shows the rate.
 	seconds := max(p.since, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -91,7 +89,7 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 		collections, live := read()
 		wanted := p.look(now.Sub(at), collections-before, live)
 		at, before = now, collections
-		// To set it stops the world for a moment.
+		// Setting it stops the world for a moment.
 		if wanted*10 < percent*9 || wanted*10 > percent*11 {
 			percent = wanted
 			set(percent)
@@ -105,7 +103,7 @@ func readCollector() (collections, live uint64) {
 	return s[0].Value.Uint64(), s[1].Value.Uint64()
 }
 
-// paceCollector is paceHeap of this process, unless the operator has set GOGC.
+// paceCollector runs paceHeap for this process, unless GOGC is set.
 func (j *joined) paceCollector() {
 	if os.Getenv("GOGC") != "" {
 		return

@@ -39,7 +39,7 @@ func TestPacer(t *testing.T) {
 	require.Equal(t, 12, look(1, 0, 400*mib))
 	require.Equal(t, 12, look(1, 0, 8000*mib), "also before it has changed")
 
-	// Few collections of much that is live are busy, too.
+	// Few collections of a large live heap count as busy too.
 	for range 6 {
 		look(1, 1, 400*mib)
 		look(7, 0, 400*mib)
@@ -52,7 +52,7 @@ func TestPacer(t *testing.T) {
 	require.Equal(t, 240, look(1, 0, 10*mib))
 }
 
-// TestPaceHeap sets only what differs.
+// paceHeap sets the percentage only when it changes.
 func TestPaceHeap(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

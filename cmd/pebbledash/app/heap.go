@@ -10,18 +10,18 @@ import (
 )
 
 const (
-	// restInterval is for how long the collector has not run where there is little to do.
+	// restInterval is the time without a collection after which the process counts as idle.
 	restInterval = 10 * time.Second
 	// worthReturning is how much memory is worth a collection.
 	worthReturning = 64 << 20
 )
 
-// heapUse is what is known of the heap.
+// heapUse is a sample of the heap's statistics.
 type heapUse struct {
 	// collections is how often the collector has run.
 	collections uint64
-	// returnable are the bytes that a collection would free at most, and those that are
-	// free and were not returned to the operating system.
+	// returnable is the most that a collection would free, plus the free bytes that the operating
+	// system has not got back.
 	returnable uint64
 }
 
@@ -37,9 +37,8 @@ func readHeap() heapUse {
 	return heapUse{cycles, objects + free - min(live, objects)}
 }
 
-// returnMemory returns what a busy time has left in the heap to the operating system once
-// there is little to do: the collector runs when the heap has grown enough, which may not
-// be for hours then, and keeps what it has freed.
+// returnMemory returns unused heap to the operating system when the process is idle. Otherwise the
+// next collection may be hours away, because it waits for the heap to grow.
 func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free func()) {
 	ticker := c.NewTicker(restInterval)
 	defer ticker.Stop()
@@ -59,7 +58,7 @@ func returnMemory(ctx context.Context, c clock.Clock, read func() heapUse, free 
 	}
 }
 
-// keepHeap is returnMemory of this process.
+// keepHeap runs returnMemory for this process.
 func (j *joined) keepHeap() {
 	j.background.Go(func() { returnMemory(j.lifetime, j.env.Clock, readHeap, debug.FreeOSMemory) })
 }

@@ -18,8 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/inspect"
 )
 
-// newInspectCommands returns the commands that look into the data directory of a
-// member that does not run.
+// newInspectCommands returns the commands that read the data directory of a stopped member.
 func newInspectCommands(environ []string) []*cobra.Command {
 	return []*cobra.Command{newVerify(), newDump(), newHistory(environ), newGroups()}
 }
@@ -32,9 +31,8 @@ const (
 	formatYAML   = "yaml"
 )
 
-// newLook returns a command over a data directory, whose arguments are named by args;
-// look is called with the directory open, and what it writes is buffered. The first of
-// formats, if any, is the default of --write-out.
+// newLook returns a command that opens a data directory and calls look, with buffered output. args
+// names its arguments. The first of formats, if any, is the default of --write-out.
 func newLook(
 	name, short string, args, formats []string,
 	look func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
@@ -69,7 +67,7 @@ func newLook(
 	return cmd
 }
 
-// withoutPipe is err, unless that says only that who reads has seen enough.
+// withoutPipe returns err, or nil if the reader has closed the pipe.
 func withoutPipe(err error) error {
 	if errors.Is(err, syscall.EPIPE) {
 		return nil
@@ -77,7 +75,7 @@ func withoutPipe(err error) error {
 	return err
 }
 
-// noteUnapplied says that the state may be behind the log.
+// noteUnapplied prints a note if the state may be behind the log.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	groups, err := dir.Groups()
 	if err != nil {
@@ -97,7 +95,7 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	return err
 }
 
-// tabs writes tables of which a bounded number of rows is in memory.
+// tabs writes tables, and keeps a bounded number of rows in memory.
 type tabs struct {
 	*tabwriter.Writer
 	out  io.Writer
@@ -105,7 +103,7 @@ type tabs struct {
 	err  error
 }
 
-// tabsRows is for how many rows the columns are aligned.
+// tabsRows is the number of rows that are aligned together.
 const tabsRows = 1000
 
 func newTabs(out io.Writer) *tabs {
@@ -127,7 +125,7 @@ func (t *tabs) row(cells ...any) {
 	}
 }
 
-// section leaves a line free, behind which columns are new ones.
+// section writes an empty line, and starts new columns.
 func (t *tabs) section() {
 	if t.err == nil {
 		t.err = t.Flush()
@@ -147,7 +145,7 @@ func (t *tabs) flush() error {
 // printable is terminal.Line for keys and values.
 func printable(b []byte) string { return terminal.Line(string(b)) }
 
-// keyJSON is as etcdctl writes a key; bytes are in base64.
+// keyJSON is etcdctl's JSON for a key. Bytes are in base64.
 type keyJSON struct {
 	Key            []byte `json:"key"`
 	CreateRevision int64  `json:"create_revision,omitempty"`

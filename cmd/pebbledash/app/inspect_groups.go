@@ -29,8 +29,7 @@ func newGroups() *cobra.Command {
 		})
 }
 
-// groupsReport is what "groups" says. Its JSON is for programs, and should only be
-// added to.
+// groupsReport is the output of "groups". Programs read its JSON, so fields may only be added.
 type groupsReport struct {
 	ClusterID string         `json:"cluster_id"`
 	MemberID  string         `json:"member_id"`

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// newHistory returns "history", which asks a running member by its commands, and else looks
-// into a data directory.
+// newHistory returns the command "history". It reads a data directory, and its subcommands ask a
+// running member.
 func newHistory(environ []string) *cobra.Command {
 	cmd := newLook("history", "Show what changed, when and by whom, and write objects as they were",
 		[]string{"DATA_DIR", "KEY"}, []string{formatTable, formatSimple, formatJSON, formatYAML},
@@ -101,7 +101,7 @@ func (w *versionWriter) flush() error {
 	return nil
 }
 
-// shorten keeps a value to what fits into a line.
+// shorten cuts a value to fit into a line.
 func shorten(b []byte) string {
 	const most = 60
 	s := printable(b[:min(len(b), 4*most)])

@@ -85,7 +85,7 @@ func inspected(t *testing.T) string {
 	return dir
 }
 
-// volatile is what depends on timing and on the file format.
+// volatile matches output that depends on timing and on the file format.
 var volatile = regexp.MustCompile(`entries \d+ to \d+`)
 
 // The command "run" runs the command of its input, in which DIR is a data directory,
@@ -144,7 +144,7 @@ func TestInspectDamage(t *testing.T) {
 	require.Contains(t, stderr, "pebbledash snapshot restore")
 }
 
-// closedPipe is one that nobody reads any more.
+// closedPipe is a pipe whose reader has left.
 type closedPipe struct{}
 
 func (closedPipe) Write([]byte) (int, error) {
@@ -158,7 +158,7 @@ func TestInspectBrokenPipe(t *testing.T) {
 		require.Zero(t, Main(t.Context(), args, nil, io.Writer(closedPipe{}), &errs), errs.String())
 		require.Empty(t, errs.String())
 	}
-	// Damage is told by the exit code all the same.
+	// The exit code still reports damage.
 	db, err := engine.Open(engine.Config{
 		Dir: filepath.Join(dir, "state"), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },

@@ -26,7 +26,7 @@ type journalHandler struct {
 
 type journalWriter struct {
 	send func(message string, p journal.Priority, vars map[string]string) error
-	// fallback takes what the journal does not.
+	// fallback gets the lines that cannot be sent to the journal.
 	fallback io.Writer
 	name     string
 
@@ -35,8 +35,8 @@ type journalWriter struct {
 	line bytes.Buffer
 }
 
-// newJournalHandler returns a handler to the journal, which must be there; when it
-// fails later, lines go to fallback.
+// newJournalHandler returns a handler for the journal, which must exist. If the journal fails
+// later, lines go to fallback.
 func newJournalHandler(cfg options.LogConfig, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
 		return nil, errors.New("cannot open log: --log-outputs=systemd/journal: there is no journal here")

@@ -9,27 +9,27 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// routeKlog has Kubernetes' libraries log to logger, and gRPC's. A process has one klog
-// and one log of gRPC's, so this is for the process, and not for a server.
+// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. Both are global, so it
+// affects the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Its errors are also clients' mistakes.
+	// gRPC also logs clients' mistakes as errors.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet is for a process that may be no server: commands return their errors, and need no log of
-// gRPC's beside them. A server routes that log to its own.
+// Quiet discards gRPC's log, because commands return their errors. A server later routes that log
+// to its own.
 func Quiet() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
 
-// libraryHandler takes what a library says for less important than the library does:
-// what it tells is for whoever debugs, and its errors are not the member's.
+// libraryHandler lowers the level of a library's lines. Its information is only for debugging, and
+// its errors are not errors of the member.
 type libraryHandler struct{ slog.Handler }
 
-// retried is how Kubernetes' libraries call an error after which they try again,
-// soon and often. A file that stays broken is complained about by gateway/serving.
+// retried is the message of errors that Kubernetes' libraries retry often. gateway/serving logs a
+// file that stays broken.
 const retried = "Unhandled Error"
 
 func libraryLevel(l slog.Level) slog.Level {

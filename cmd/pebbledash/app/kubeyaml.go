@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// writeYAML writes a key as one document: what is known of it as comments, and the
-// value, which is an object if Kubernetes has written it.
+// writeYAML writes a key as one document: its metadata as comments, then its value. A value that
+// Kubernetes wrote is shown as an object.
 func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	about := fmt.Sprintf("revision %d, created at %d, version %d", kv.ModRevision, kv.CreateRevision, kv.Version)
 	if kv.Version == 0 {
@@ -31,8 +31,8 @@ func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	return err
 }
 
-// valueYAML returns a value as YAML. What is no object is the field value, or in
-// base64 the field binary.
+// valueYAML returns a value as YAML. A value that is not an object goes into the field "value", or
+// in base64 into "binary".
 func valueYAML(value []byte) []byte {
 	obj, err := objects.Decode(value)
 	note := ""

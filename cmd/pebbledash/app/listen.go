@@ -16,22 +16,21 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
-// Listener is an open socket of the server. Where its URL asks for TLS, the
-// connections that it accepts speak it already, and have agreed on h2 or
-// http/1.1 if the client asked.
+// Listener is an open socket of the server. If its URL asks for TLS, it accepts TLS connections,
+// and negotiates h2 or http/1.1.
 type Listener struct {
 	net.Listener
 	// URL is the one from the command line; a port of 0 is still 0.
 	URL url.URL
-	// Group is the name of the group that a group's listener is for; else empty.
+	// Group is the name of the listener's group, or empty.
 	Group string
-	// Either is what some clients speak TLS by where another URL asks for plain text on
-	// the same address, or the other way round; else nil.
+	// Either is the TLS configuration of an address that serves both TLS and plain text. It is nil
+	// otherwise.
 	Either *tls.Config
 }
 
-// listen opens a socket for each URL, or for none; two that ask for TLS and for plain
-// text on one address share it. tlsConfig may be nil if no URL asks for TLS.
+// listen opens a socket for each URL, or none if one fails. A TLS URL and a plain URL with the same
+// address share a socket. tlsConfig may be nil if no URL asks for TLS.
 func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	var opened []Listener
 	for i, u := range urls {
@@ -85,8 +84,8 @@ func listenOne(u url.URL) (net.Listener, error) {
 	return entrance.Listen(l), nil
 }
 
-// removeStaleSocket removes what a process left behind that was killed. A
-// socket on which somebody answers is left alone.
+// removeStaleSocket removes the socket of a killed process. It keeps a socket that accepts
+// connections.
 func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -105,7 +104,7 @@ func removeStaleSocket(path string) error {
 	return os.Remove(path)
 }
 
-// closeAll closes the listeners. One that is closed already is no error.
+// closeAll closes the listeners, and ignores those that are already closed.
 func closeAll(ls []Listener) error {
 	var errs []error
 	for _, l := range ls {

@@ -40,7 +40,7 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// It opens the file by itself, at the first line.
+				// lumberjack opens the file at the first line.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -56,7 +56,7 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 	return slog.New(newHandler(cfg, w)), files, nil
 }
 
-// newHandler writes each line to w by one call.
+// newHandler writes each line to w in one call.
 func newHandler(cfg options.LogConfig, w io.Writer) slog.Handler {
 	if cfg.JSON {
 		return newMachineHandler(w, cfg.Level)
@@ -64,7 +64,7 @@ func newHandler(cfg options.LogConfig, w io.Writer) slog.Handler {
 	return newPersonHandler(w, cfg.Level)
 }
 
-// rotated is a file that is continued by a new one from time to time, as etcd does it.
+// rotated returns a log file that is rotated as in etcd.
 func rotated(path string, r *options.LogRotation) *lumberjack.Logger {
 	return &lumberjack.Logger{
 		Filename: path, MaxSize: r.MaxMegabytes, MaxAge: r.MaxDays, MaxBackups: r.MaxBackups,
@@ -141,9 +141,9 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 		shared: shared,
 		attrs: slog.NewTextHandler(&shared.line, &slog.HandlerOptions{
 			Level: level,
-			// What stands at the beginning of the line is left out of the pairs. The
-			// record that Handle passes on has an empty message and no time, so an
-			// attribute of the same name is still shown.
+			// The fields at the start of the line are left out of the pairs. Handle passes on a
+			// record without message and time, so an attribute with one of their names is still
+			// shown.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""

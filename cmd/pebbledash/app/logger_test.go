@@ -40,7 +40,7 @@ func TestPersonHandler(t *testing.T) {
 			func() { logger.With("name", "a").WithGroup("log").Warn("slow", "index", 7) },
 			"WARN  slow  name=a log.index=7\n",
 		},
-		// What a line begins with does not hide an attribute of that name.
+		// The fields at the start of a line do not hide an attribute of the same name.
 		{
 			func() { logger.Info("compacted", "level", 6, "msg", "m", "time", "t") },
 			"INFO  compacted  level=6 msg=m time=t\n",

@@ -15,14 +15,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// crowded is how many processors are few: from there on Go has as many threads as
-// there are processors, which is its default.
+// crowded is the number of processors from which Go's default, one thread for each, is kept.
 const crowded = 8
 
-// shareProcessors gives a machine of few processors twice as many threads to run
-// Go's goroutines. With one a processor, a long list, a flush or a compaction keeps a
-// processor for ten milliseconds from everybody else; the kernel takes turns between
-// threads much sooner. Whoever sets GOMAXPROCS knows better.
+// shareProcessors doubles GOMAXPROCS on a machine with few processors, unless it is set. With one
+// thread for each processor, a long list, a flush or a compaction blocks other goroutines for ten
+// milliseconds. The kernel switches between threads much sooner.
 func shareProcessors(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
 	n, why := threads(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
@@ -32,15 +30,15 @@ func shareProcessors(logger *slog.Logger) {
 	logger.Info("threads that run goroutines", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// threads returns how many threads are to run goroutines, and why. Go has chosen now: as
-// many as there are processors, or fewer where a container's quota allows less.
+// threads returns the value for GOMAXPROCS, and the reason. now is Go's choice: the number of
+// processors, or less under a container's quota.
 func threads(processors, now int, given bool) (n int, why string) {
 	switch {
 	case given:
 		return now, "GOMAXPROCS is set"
 	case now < processors:
-		// More of them would use the quota up sooner, and then the kernel stops the whole
-		// process for the rest of the period, heartbeats too.
+		// More threads would use up the quota sooner. The kernel would then stop the whole process,
+		// heartbeats too, for the rest of the period.
 		return now, "the control group has a quota of processor time"
 	case now < crowded:
 		return 2 * now, "there are few processors, which threads share better than goroutines"
@@ -48,26 +46,25 @@ func threads(processors, now int, given bool) (n int, why string) {
 	return now, "one for each processor"
 }
 
-// What the defaults of bounds of memory are at most, as a part of the memory that the
-// process may have. They are what they are without a limit from 2 GiB on.
+// The defaults of the memory flags are at most these shares of the memory limit. From a limit of 2
+// GiB on, the shares have no effect.
 const (
 	cacheShare    = 8
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is how many of --memtable-mib there are at a busy time: two of the state,
-	// and two of the log, which are twice as large.
+	// memTables is the peak memory of memtables, in units of --memtable-mib: two of the state, and
+	// two of the log, which are twice as large.
 	memTables = 6
-	// spareShare of the limit is for what is neither heap nor cache: stacks, code, and
-	// what the kernel counts.
+	// spareShare is the share of the limit for stacks, code and the kernel's own accounting.
 	spareShare = 10
-	// minHeapShare of the limit is the least limit of the heap, whatever the flags say:
-	// with less the collector would run all the time.
+	// minHeapShare is the share of the limit that the heap gets regardless of the flags. With less,
+	// the collector would run all the time.
 	minHeapShare = 4
 )
 
-// useMemory keeps the process within the memory that its control group may have: the
-// kernel kills who takes more. Flags and GOMEMLIMIT that are given stay as they are.
+// useMemory keeps the process within the memory limit of its control group, above which the kernel
+// kills it. It does not override flags or GOMEMLIMIT.
 func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 	limit, err := memlimit.FromCgroup()
 	switch {
@@ -88,8 +85,8 @@ func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
-// fitMemory lowers the bounds of memory that are defaults to what goes with a limit of so
-// many bytes, and returns what is left for Go's heap.
+// fitMemory lowers the memory flags that have their defaults to fit a limit in bytes. It returns
+// the bytes that remain for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)
 	fit := func(flag string, bytes, share, least int64) int64 {
@@ -99,7 +96,7 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 			if f == nil || f.Changed || bytes>>20 <= most {
 				continue
 			}
-			_ = f.Value.Set(strconv.FormatInt(most, 10)) // for /flagz; a number is one
+			_ = f.Value.Set(strconv.FormatInt(most, 10)) // for /flagz; a number always parses
 			return most << 20
 		}
 		return bytes

@@ -48,7 +48,7 @@ func newManualCommand(sections cliflag.NamedFlagSets) *cobra.Command {
 // manual is a page in the macros of man(7).
 type manual struct{ strings.Builder }
 
-// text writes paragraphs. Lines that begin with blanks stay lines of their own.
+// text writes paragraphs. Indented lines are not joined.
 func (m *manual) text(s string) {
 	for line := range strings.SplitSeq(strings.TrimSpace(s), "\n") {
 		if line == "" {
@@ -68,7 +68,7 @@ func (m *manual) macro(name string, args ...string) {
 	m.WriteString("\n")
 }
 
-// quoteTroff takes the meaning from what troff would interpret.
+// quoteTroff escapes the characters that troff interprets.
 func quoteTroff(s string) string {
 	s = strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(s)
 	if strings.HasPrefix(s, ".") || strings.HasPrefix(s, "'") {
@@ -100,7 +100,7 @@ func (m *manual) write(root *cobra.Command, sections cliflag.NamedFlagSets) {
 	m.text("etcdctl(1), https://github.com/pebbledash/pebbledash")
 }
 
-// commands writes what is below a command.
+// commands writes the subcommands of parent.
 func (m *manual) commands(parent *cobra.Command) {
 	for _, cmd := range parent.Commands() {
 		if cmd.Hidden {

@@ -111,8 +111,8 @@ func requireCluster(t *testing.T, names []string, endpoints ...string) {
 	}
 }
 
-// A member is ready once it has been compared with the others, which takes long where there is
-// much. To be stopped meanwhile is no failure.
+// A member is ready once it has been compared with the others, which takes long for a large store.
+// Stopping it meanwhile is not a failure.
 func TestInitialCorruptCheck(t *testing.T) {
 	at := freeAddresses(t, 2)
 	args := []string{

@@ -13,14 +13,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/serving"
 )
 
-// newRegistry returns the registry of the process, with what is said of that.
+// newRegistry returns a registry with the metrics of the process.
 func newRegistry() *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
-	// etcd's, besides those of the process.
+	// etcd has these too.
 	auto := promauto.With(reg)
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "os", Subsystem: "fd", Name: "used", Help: "The number of used file descriptors.",
@@ -31,7 +31,7 @@ func newRegistry() *prometheus.Registry {
 	return reg
 }
 
-// register adds when the certificates of both sides end.
+// register adds the expiry of the clients' and the members' certificates.
 func (cs *certificates) register(reg prometheus.Registerer) {
 	for side, files := range map[string]*serving.TLS{"clients": cs.clients, "members": cs.members} {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
@@ -48,7 +48,7 @@ func (cs *certificates) register(reg prometheus.Registerer) {
 	}
 }
 
-// usedFiles is 0 where the system does not say.
+// usedFiles returns 0 if the system does not report the number.
 func usedFiles() float64 {
 	names, err := os.ReadDir("/proc/self/fd")
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// sideFlags are those of the source, or of the destination.
+// sideFlags are the flags for the source or for the destination.
 type sideFlags struct {
 	side                      string
 	urls                      []string
@@ -67,7 +67,7 @@ func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
 	return e, nil
 }
 
-// migrateFlags are those of "migrate" and of what is below it.
+// migrateFlags are the flags of "migrate" and its subcommands.
 type migrateFlags struct {
 	from, to sideFlags
 	workDir  string
@@ -159,10 +159,10 @@ over 90% of a quota of the new one. Leases that expire are no writes.`
 	return cmd
 }
 
-// askTimeout bounds the questions that are answered at once.
+// askTimeout bounds the calls that should return at once.
 const askTimeout = 10 * time.Second
 
-// newMigrateAsk returns a command that asks the new cluster one thing, by answer.
+// newMigrateAsk returns a command that makes one call to the new cluster, through answer.
 func newMigrateAsk(use, short string, answer func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
 	cmd := newOffline(use, short)
 	cmd.Args = noArguments
@@ -212,13 +212,13 @@ func newMigrateAbort() *cobra.Command {
 	})
 }
 
-// migrateProgress shows how far a migration is.
+// migrateProgress shows the progress of a migration.
 type migrateProgress struct {
 	line  *liveLine
 	clock clock.Clock
-	// hint is what to do when both are in step.
+	// hint is the next step once both clusters are in sync.
 	hint string
-	// wasInStep says that they were once.
+	// wasInStep reports whether they have ever been in sync.
 	wasInStep bool
 	// phase and revision are those that were shown last.
 	phase    migrate.Phase
@@ -265,7 +265,7 @@ func (p *migrateProgress) retrying(err error) {
 	_, _ = fmt.Fprintf(p.line.out, "trying again: %v\n", err)
 }
 
-// end ends the line that changes.
+// end finishes the progress line.
 func (p *migrateProgress) end() {
 	p.line.end()
 	p.phase = ""

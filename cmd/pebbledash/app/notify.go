@@ -5,14 +5,13 @@ import (
 	"net"
 )
 
-// notifySystemd tells the service manager about a change of state, such as
-// "READY=1", over the datagram socket that NOTIFY_SOCKET names; see
-// sd_notify(3). Without a socket there is nobody to tell.
+// notifySystemd sends a state, such as "READY=1", to the service manager at NOTIFY_SOCKET; see
+// sd_notify(3). Without a socket it does nothing.
 func notifySystemd(socket, state string) error {
 	if socket == "" {
 		return nil
 	}
-	// A name that begins with @ is in the abstract namespace, to package net too.
+	// Package net also treats a leading @ as the abstract namespace.
 	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
 		return fmt.Errorf("cannot notify the service manager: %w", err)

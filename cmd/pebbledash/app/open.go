@@ -28,33 +28,33 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// streamWorkers stay to serve calls, with the stack that they have grown.
+// streamWorkers is the number of goroutines that are kept, with their stacks, to serve calls.
 const streamWorkers = 256
 
-// joined is a member with the gateway before it and the hub between them.
+// joined is a member, its gateway, and the hub between them.
 type joined struct {
 	env     *Env
 	hub     *watchcache.Hub
 	member  *member.Member
 	gateway *gateway.Server
-	// operators is nil without listeners for it.
+	// operators is nil if the operators' API has no listeners.
 	operators *operators.Server
 	traces    *traces
-	// serving is gateway for those who come before it is there.
+	// serving holds gateway for callbacks that may run before it exists.
 	serving atomic.Pointer[gateway.Server]
 	// ready is closed once clients are served.
 	ready chan struct{}
-	// failed gets what the member can't go on from.
+	// failed receives the member's fatal error.
 	failed chan error
-	// lifetime is ended by Stop.
+	// lifetime ends with Stop.
 	lifetime context.Context
 	end      context.CancelFunc
-	// background are what works beside calls, until the end.
+	// background counts the goroutines that run until lifetime ends.
 	background sync.WaitGroup
 }
 
-// open opens the member's store and puts the gateway before it. It is the one
-// place where the rooms of storage and gateway are joined. ctx ends the opening.
+// open opens the member's store and starts its gateway. It is the only place that connects storage
+// and gateway. ctx cancels the opening.
 func open(ctx context.Context, env *Env) (server, error) {
 	c := env.Config
 	prefix, err := route.ParsePrefix(c.EtcdPrefix)
@@ -111,7 +111,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.hub.Start(j.member, j.member.Closed())
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
-	// What was changed before nobody has told it.
+	// The gateway has missed the changes before this point.
 	j.gateway.ReadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.compact()
@@ -128,7 +128,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	return j, nil
 }
 
-// openOperators makes what people see who operate the store.
+// openOperators creates the operators' API and the console.
 func (j *joined) openOperators(prefix route.Prefix) (err error) {
 	env, c := j.env, j.env.Config
 	j.operators, err = operators.New(operators.Config{
@@ -153,8 +153,8 @@ func (j *joined) openOperators(prefix route.Prefix) (err error) {
 	return nil
 }
 
-// memberConfig says how the member runs, as this version.
-// REQUIRES: the hub and the traces are there.
+// memberConfig returns the member's configuration.
+// REQUIRES: j.hub and j.traces are set.
 func (j *joined) memberConfig(ver string) member.Config {
 	env, c := j.env, j.env.Config
 	return member.Config{
@@ -196,8 +196,8 @@ func (j *joined) memberConfig(ver string) member.Config {
 	}
 }
 
-// gatewayConfig says what the gateway serves with.
-// REQUIRES: as memberConfig.
+// gatewayConfig returns the gateway's configuration.
+// REQUIRES: j.hub and j.traces are set.
 func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.Mint) gateway.Config {
 	env, c := j.env, j.env.Config
 	return gateway.Config{
@@ -239,14 +239,14 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 	}
 }
 
-// recordsChanged tells the gateway, once it is there.
+// recordsChanged notifies the gateway, if it exists.
 func (j *joined) recordsChanged(table string) {
 	if g := j.serving.Load(); g != nil {
 		g.RecordsChanged(table)
 	}
 }
 
-// compact has the member compact the store by itself, if it leads, until it stops.
+// compact starts automatic compaction, which acts while this member leads.
 func (j *joined) compact() {
 	c := j.env.Config
 	j.background.Go(func() {
@@ -277,7 +277,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
 		cfg.HistoryEvents = c.WatchCacheSize
 		if cfg.HistoryEvents == 0 {
-			cfg.HistoryEvents = -1 // nothing, and not the default
+			cfg.HistoryEvents = -1 // 0 would mean the default
 		}
 		cfg.HistorySizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
@@ -302,8 +302,7 @@ func (j *joined) Ready() <-chan struct{} { return j.ready }
 func (j *joined) Serve() error {
 	env := j.env
 	served := make(chan error, len(env.ClientListeners)+len(env.GroupListeners)+len(env.MetricsListeners)+len(env.OperatorListeners))
-	// Health and metrics are told from the beginning: a member that waits for the
-	// others is alive.
+	// Health and metrics are served from the start: a member that waits for the others is alive.
 	for _, l := range env.MetricsListeners {
 		go func() { served <- j.gateway.ServeOps(l) }()
 	}
@@ -350,7 +349,7 @@ func (j *joined) Serve() error {
 	return nil
 }
 
-// soonReady is how long the first start of a cluster may take before the log says whom it waits for.
+// soonReady is how long a start may take before the log names the members that are missing.
 const soonReady = 10 * time.Second
 
 func (j *joined) sayWhoIsMissing() {
@@ -367,7 +366,7 @@ func (j *joined) sayWhoIsMissing() {
 	}
 }
 
-// checkSelf refuses to serve what differs from what the other members have.
+// checkSelf returns an error if this member's data differs from that of the others.
 func (j *joined) checkSelf() error {
 	if !j.env.Config.InitialCorruptCheck {
 		return nil
@@ -392,7 +391,7 @@ func (j *joined) checkSelf() error {
 // Stop implements server.
 func (j *joined) Stop(ctx context.Context) error {
 	j.end()
-	// Streams end with the hub, calls with the gateway; both at once.
+	// The hub ends streams and the gateway ends calls, both at the same time.
 	var wg sync.WaitGroup
 	wg.Go(func() { j.gateway.Stop(ctx) })
 	wg.Go(j.hub.Close)

@@ -18,10 +18,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// screen is a terminal that shows what a command writes.
+// screen is the terminal that shows a command's output.
 type screen struct {
 	coloured bool
-	// pager is a shell's command that shows the text page by page, "" for none.
+	// pager is the shell command of the pager, or "".
 	pager   string
 	environ []string
 }
@@ -31,7 +31,7 @@ func isTerminal(out io.Writer) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// screenOf returns what is known of a command's output, nil if that is no terminal.
+// screenOf returns the screen of out, or nil if out is not a terminal.
 func screenOf(out io.Writer, environ []string) *screen {
 	if !isTerminal(out) {
 		return nil
@@ -54,19 +54,19 @@ func screenOf(out io.Writer, environ []string) *screen {
 		s.pager = pager
 	}
 	if _, given := env("LESS"); !given {
-		// It ends where all fits on the screen, shows colours, and leaves the text there.
+		// less exits if the text fits on the screen, shows colours, and leaves the text there.
 		s.environ = append(slices.Clone(environ), "LESS=FRX")
 	}
 	return s
 }
 
-// isColoured says whether somebody sees colours.
+// isColoured reports whether out shows colours.
 func isColoured(out io.Writer, environ []string) bool {
 	s := screenOf(out, environ)
 	return s != nil && s.coloured
 }
 
-// Colours, as terminals name them.
+// ANSI colours.
 const (
 	red, green, cyan, uncoloured = "31", "32", "36", "0"
 )
@@ -101,10 +101,10 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	return errors.Join(withoutPipe(write(&terminal.Writer{To: out})), withoutPipe(out.Flush()))
 }
 
-// page runs the pager until whoever reads leaves it, or the command is stopped.
+// page runs the pager until the user quits it or the command is stopped.
 func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Writer) error) error {
 	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", s.pager)
-	// A pager that is killed leaves the terminal as it was in it.
+	// A pager that is killed does not restore the terminal.
 	pager.Cancel = func() error { return pager.Process.Signal(syscall.SIGTERM) }
 	pager.Env, pager.Stdout, pager.Stderr = s.environ, to, terminal.Raw(cmd.ErrOrStderr())
 	in, err := pager.StdinPipe()
@@ -119,7 +119,8 @@ func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Wri
 	return cmp.Or(err, pagerError(s.pager, pager.Wait()))
 }
 
-// pagerError is of a pager that there is not: others end as whoever reads wants them to.
+// pagerError returns an error only if the pager does not exist. Its other exit codes are the user's
+// business.
 func pagerError(name string, err error) error {
 	const notFound = 127
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == notFound {

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTerminal returns the two ends of a terminal: what is written to the second can be read from
-// the first.
+// openTerminal returns the two ends of a terminal. The first reads the output that is written to
+// the second.
 func openTerminal(t *testing.T) (screen, terminal *os.File) {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -54,7 +54,7 @@ func TestPager(t *testing.T) {
 		require.Equal(t, c.want, got, c.name)
 	}
 	require.ErrorContains(t, output(cmd, []string{"PAGER=/there/is/none"}, write), "PAGER=cat for none")
-	// Whoever reads has seen enough.
+	// The user quits the pager early.
 	require.NoError(t, output(cmd, []string{"PAGER=exit"}, func(out io.Writer) error {
 		_, err := out.Write(make([]byte, 1<<20))
 		return err
@@ -63,7 +63,7 @@ func TestPager(t *testing.T) {
 		require.False(t, isColoured(terminal, []string{plain}))
 	}
 
-	// Elsewhere than on a terminal nothing of it counts.
+	// Without a terminal the variables have no effect.
 	var out bytes.Buffer
 	cmd.SetOut(&out)
 	require.NoError(t, output(cmd, []string{"PAGER=/there/is/none"}, write))

@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// createPrivately makes all files that the process creates from now on its owner's alone. Pebble
-// takes its modes from the umask.
+// createPrivately makes all files that the process creates from now on accessible only to their
+// owner. Pebble takes its modes from the umask.
 //
 // NB: the server calls it after it has opened its listeners, so that the operator's umask decides
 // who may connect to a Unix socket.

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// liveLine says how far something is: on a terminal in one line that is drawn again
-// and again, elsewhere in a new line from time to time.
+// liveLine shows progress. On a terminal it redraws one line; elsewhere it prints a line at
+// intervals.
 type liveLine struct {
 	out      io.Writer
 	terminal bool
@@ -20,7 +20,7 @@ type liveLine struct {
 
 const (
 	barWidth = 30
-	// How often it is shown.
+	// The intervals between updates.
 	barInterval  = 100 * time.Millisecond
 	lineInterval = 5 * time.Second
 )
@@ -29,7 +29,7 @@ func newLiveLine(out io.Writer) *liveLine {
 	return &liveLine{out: out, terminal: isTerminal(out)}
 }
 
-// due says whether it is time to show something new.
+// due reports whether it is time for an update.
 func (l *liveLine) due(now time.Time) bool {
 	if l.terminal {
 		return now.Sub(l.shown) >= barInterval
@@ -37,8 +37,7 @@ func (l *liveLine) due(now time.Time) bool {
 	return now.Sub(l.shown) >= lineInterval
 }
 
-// show shows text, behind a bar of which a share is full where there is a terminal; a
-// negative share is no bar.
+// show shows text. On a terminal it draws a bar that is filled to share, unless share is negative.
 func (l *liveLine) show(now time.Time, share float64, text string) {
 	l.shown = now
 	if !l.terminal {
@@ -49,12 +48,12 @@ func (l *liveLine) show(now time.Time, share float64, text string) {
 		full := int(min(1, share) * barWidth)
 		text = "[" + strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full) + "] " + text
 	}
-	// \x1b[K clears what a longer line before has left.
+	// \x1b[K clears the rest of the line.
 	_, _ = fmt.Fprintf(terminal.Raw(l.out), "\r%s\x1b[K", terminal.Text(text))
 	l.drawn = true
 }
 
-// end leaves the line to what comes next.
+// end finishes the line.
 func (l *liveLine) end() {
 	if l.drawn {
 		_, _ = fmt.Fprintln(l.out)
@@ -62,7 +61,7 @@ func (l *liveLine) end() {
 	l.drawn = false
 }
 
-// progress says how many of a number of bytes are done.
+// progress shows how many bytes of a total are done.
 type progress struct {
 	line        *liveLine
 	what, note  string
@@ -70,14 +69,14 @@ type progress struct {
 	done, total int64
 }
 
-// newProgress shows what is done of total bytes, of which 0 is not known yet.
+// newProgress returns the progress towards total bytes. 0 means that the total is not known yet.
 func newProgress(out io.Writer, what string, total int64) *progress {
 	p := &progress{line: newLiveLine(out), what: what, total: total, began: time.Now()}
 	p.line.shown = p.began
 	return p
 }
 
-// set says how much is done, and what else there is to say.
+// set updates the bytes done, the total and the note.
 func (p *progress) set(done, total int64, note string) {
 	p.done, p.total, p.note = done, total, note
 	if now := time.Now(); p.line.due(now) {
@@ -85,7 +84,7 @@ func (p *progress) set(done, total int64, note string) {
 	}
 }
 
-// add says that so much more is done.
+// add adds n to the bytes done.
 func (p *progress) add(n int64) { p.set(p.done+n, p.total, p.note) }
 
 func (p *progress) show(now time.Time) {
@@ -102,7 +101,7 @@ func (p *progress) show(now time.Time) {
 	p.line.show(now, share, text)
 }
 
-// end leaves the line to what comes next.
+// end finishes the line.
 func (p *progress) end() {
 	if p.line.drawn {
 		p.show(time.Now())

@@ -23,33 +23,32 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// stopGrace is how long requests may take to end once the server stops. etcd
-// is gone within a second and a half of SIGTERM, and so are we.
+// stopGrace is how long requests may take to end once the server stops. Like etcd, the process
+// exits within a second and a half of SIGTERM.
 const stopGrace = time.Second
 
-// resolveTimeout is how long the names of a new cluster's members may take to
-// resolve; etcd's.
+// resolveTimeout bounds the resolution of the names of a new cluster's members, as in etcd.
 const resolveTimeout = 30 * time.Second
 
-// Env is everything that the server is given besides its configuration: what
-// the process has one of. A test can make another.
+// Env holds the configuration and the resources of the process that the server uses. Tests make
+// their own.
 type Env struct {
 	Config   *options.CompletedConfig
 	Logger   *slog.Logger
 	Clock    clock.Clock
 	Registry *prometheus.Registry
-	// ClientListeners serve clients, GroupListeners too, each in the name of a
-	// group, MetricsListeners only metrics and health, and PeerListeners other
-	// members. The server closes them; Run closes those that it has left open.
+	// ClientListeners and GroupListeners serve clients, MetricsListeners only metrics and health,
+	// and PeerListeners other members. The server closes them, and Run closes any that it leaves
+	// open.
 	ClientListeners  []Listener
 	GroupListeners   []Listener
 	MetricsListeners []Listener
 	PeerListeners    []Listener
-	// OperatorListeners serve the operators' API. VerifyClient verifies the certificate of
-	// who comes there.
+	// OperatorListeners serve the operators' API. VerifyClient verifies the certificates of its
+	// clients.
 	OperatorListeners []Listener
 	VerifyClient      func(*http.Request) error
-	// PeerDialTLS is for one connection to a member whose URL asks for TLS.
+	// PeerDialTLS returns the configuration for one TLS connection to another member.
 	PeerDialTLS func() *tls.Config
 }
 
@@ -58,10 +57,9 @@ func (e *Env) closeListeners() error {
 		closeAll(e.MetricsListeners), closeAll(e.OperatorListeners), closeAll(e.PeerListeners))
 }
 
-// server is what Run asks of the gateway and the member behind it.
+// server is the part of the gateway and its member that Run uses.
 type server interface {
-	// Serve serves until Stop is called, and then returns nil; or until it cannot
-	// go on. It is called once.
+	// Serve serves until it fails, or returns nil after Stop. It is called once.
 	Serve() error
 	// Ready is closed once requests can be answered: the log is replayed, and
 	// there is a leader.
@@ -84,9 +82,9 @@ func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 	return r.run(ctx, cfg)
 }
 
-// runner is Run with what a test replaces.
+// runner holds the dependencies of Run that tests replace.
 type runner struct {
-	// open ends early when the context does.
+	// open returns early if the context ends.
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
@@ -142,7 +140,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
 }
 
-// withRemedy adds to an error of the data directory's file system what helps.
+// withRemedy adds advice to an error of the data directory's file system.
 func withRemedy(err error, dir string) error {
 	var denied *fs.PathError
 	switch {
@@ -154,14 +152,13 @@ func withRemedy(err error, dir string) error {
 	return err
 }
 
-// isBelow says whether a path is that of a directory, or of something in it.
+// isBelow reports whether path is dir or is inside it.
 func isBelow(dir, path string) bool {
 	rel, err := filepath.Rel(dir, path)
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// unlessStopped returns why the server has not started, or nil if it was told to stop
-// meanwhile, which is no failure.
+// unlessStopped returns err, or nil if the server was told to stop while it started.
 func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	if ctx.Err() == nil {
 		return err
@@ -170,7 +167,7 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	return nil
 }
 
-// follow follows the files of certificates until what it returns is called.
+// follow reloads changed certificates until stop is called.
 func follow(cs *certificates) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -224,7 +221,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 		case failure = <-served:
 			switch {
 			case errors.Is(failure, member.ErrRemoved):
-				failure = nil // it has nothing to do any more, which is no failure
+				failure = nil // a removed member exits normally
 			case failure == nil:
 				failure = errors.New("the server ended by itself")
 				fallthrough
@@ -238,11 +235,11 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Also where nobody has told the process to stop, and so nobody kills it.
+	// The limit also applies after a failure, when no supervisor is about to kill the process.
 	err := within(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {
-		failure = nil // The store says it again.
+		failure = nil // err already contains it
 	}
 	return errors.Join(failure, err)
 }
@@ -253,8 +250,8 @@ func (r *runner) notify(logger *slog.Logger, state string) {
 	}
 }
 
-// prepareDataDir makes the data directory, for our eyes only. If it holds no
-// member yet, the flags that only a first start reads are checked first.
+// prepareDataDir creates the data directory, accessible only to its owner. If it holds no member
+// yet, the flags of a first start are checked before.
 func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
 	old, err := member.HoldsMember(cfg.DataDir)
 	if err != nil {
@@ -276,7 +273,7 @@ func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *s
 	return nil
 }
 
-// checkFirstStart checks what etcd checks only of a member without data.
+// checkFirstStart makes the checks that etcd makes only for a member without data.
 func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 	initial, err := member.ParseInitialCluster(cfg.InitialCluster, cfg.InitialClusterToken)
 	if err != nil {
@@ -290,7 +287,7 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 		return nil
 	}
 	if cfg.Discovery.Used() {
-		return nil // it has found itself by these URLs
+		return nil // discovery has found the member by these URLs
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()

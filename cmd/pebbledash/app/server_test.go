@@ -224,7 +224,7 @@ func TestRunFailsOfAFullDisk(t *testing.T) {
 		"the file system of --data-dir="+r.cfg.DataDir+" is full; make room, and start again: write x: no space left on device")
 }
 
-// Only what is wrong with the data directory has to do with its owner.
+// Only errors of the data directory get advice about its owner.
 func TestRemedyOfMissingRights(t *testing.T) {
 	for path, helps := range map[string]bool{"/a/data/x": true, "/a/data": true, "/a": true, "/a/data-keys": false, "/etc/key.pem": false} {
 		err := fmt.Errorf("cannot start: %w", &os.PathError{Op: "open", Path: path, Err: syscall.EACCES})
@@ -281,8 +281,8 @@ func TestRunDoesNotStart(t *testing.T) {
 	require.NoDirExists(t, filepath.Join(crowded, "fixtures"))
 }
 
-// A member that is there may be started with the flags it once joined with, and
-// with others that would be wrong for a new one.
+// An existing member may start with the flags that it joined with, and with flags that would be
+// wrong for a new one.
 func TestRunExistingMember(t *testing.T) {
 	for _, flag := range []string{"--initial-cluster-state=existing", "--initial-cluster=default=http://10.0.0.1:2380"} {
 		cfg := testConfig(t, flag)
@@ -294,7 +294,7 @@ func TestRunExistingMember(t *testing.T) {
 	}
 }
 
-// A new member may join a cluster; what the others' URLs are is not looked at.
+// A new member may join a cluster. The URLs of the others are not checked.
 func TestRunJoiningMember(t *testing.T) {
 	cfg := testConfig(t, "--initial-cluster-state=existing",
 		"--initial-cluster=default=http://10.0.0.1:2380,a=http://10.0.0.2:2380")
@@ -302,7 +302,7 @@ func TestRunJoiningMember(t *testing.T) {
 	require.DirExists(t, cfg.DataDir)
 }
 
-// Whatever listens is opened, told of, and closed at the end.
+// Every listener is opened, logged, and closed at the end.
 func TestRunListeners(t *testing.T) {
 	r := startServer(t, testConfig(t, "--group-listen-client-urls=pods=http://127.0.0.1:0,events=http://127.0.0.1:0"))
 	env := r.server.env

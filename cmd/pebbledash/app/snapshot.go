@@ -20,8 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// newSnapshotCommand returns the command "snapshot": etcdutl's of that name, with the
-// same flags.
+// newSnapshotCommand returns the command "snapshot", which has the flags of etcdutl's.
 func newSnapshotCommand() *cobra.Command {
 	cmd := newOffline("snapshot", "Restore snapshots of etcd or Pebbledash, and show what they contain")
 	cmd.AddCommand(newSnapshotRestore(), newSnapshotStatus())
@@ -29,13 +28,13 @@ func newSnapshotCommand() *cobra.Command {
 	return cmd
 }
 
-// refuseOthers has cmd, which only holds commands, fail if it is given anything else. cobra would show
-// the help and succeed, and a script would believe that its snapshot was saved.
+// refuseOthers makes cmd fail on anything but its subcommands. cobra would show the help and
+// succeed, and a script would assume that its snapshot was saved.
 func refuseOthers(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
 		err = options.Explain(given.Flags(), err)
-		if given == cmd { // and not one of its commands
+		if given == cmd { // and not a subcommand
 			err = fmt.Errorf("%w; %s", err, hint)
 		}
 		return usageError{err}
@@ -48,8 +47,7 @@ func refuseOthers(cmd *cobra.Command, hint string) {
 	}
 }
 
-// newOffline returns a command beside the server, which would show the server's flags
-// as its help otherwise.
+// newOffline returns a subcommand with its own help, instead of the server's flags.
 func newOffline(use, short string) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, SilenceErrors: true, SilenceUsage: true}
 	plain := &cobra.Command{}
@@ -58,7 +56,7 @@ func newOffline(use, short string) *cobra.Command {
 	return cmd
 }
 
-// oneFile has a command take the name of one file.
+// oneFile requires exactly one argument, a file name.
 func oneFile(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
 		return usageError{fmt.Errorf("the name of one file is required, there are %d", len(args))}
@@ -97,7 +95,7 @@ func statusRow(s snapshot.Status) []string {
 	}
 }
 
-// statusFormats write what etcdutl writes.
+// statusFormats are the output formats of etcdutl.
 var statusFormats = map[string]func(io.Writer, snapshot.Status) error{
 	"simple": func(w io.Writer, s snapshot.Status) error {
 		_, err := fmt.Fprintln(w, strings.Join(statusRow(s), ", "))
@@ -114,7 +112,7 @@ var statusFormats = map[string]func(io.Writer, snapshot.Status) error{
 	},
 }
 
-// writeTable draws a table: the header in the middle, all else to the right.
+// writeTable draws a table with a centred header and right-aligned cells.
 func writeTable(w io.Writer, header []string, rows [][]string) error {
 	widths := make([]int, len(header))
 	for _, row := range append([][]string{header}, rows...) {
@@ -155,8 +153,8 @@ func writeTable(w io.Writer, header []string, rows [][]string) error {
 // humanBytes writes a size as etcdutl does.
 func humanBytes(n int64) string { return humanize.Bytes(uint64(n)) }
 
-// restoreFlags are those of "snapshot restore" and "backup restore": whose the data
-// directory is to be.
+// restoreFlags are the flags of "snapshot restore" and "backup restore" that describe the new
+// member.
 type restoreFlags struct {
 	dataDir, walDir, cluster, token, peerURLs, name string
 	resourceGroups, etcdPrefix                      string
@@ -175,7 +173,7 @@ func (f *restoreFlags) add(fs *pflag.FlagSet) {
 	fs.BoolVar(&f.markCompacted, "mark-compacted", false, "Compact the history at the new revision. Must be set together with --bump-revision.")
 }
 
-// config is what the flags say, but for what is to be restored.
+// config returns the configuration that the flags describe, without the source.
 func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	if (f.bump > 0) != f.markCompacted {
 		return member.RestoreConfig{}, usageError{errors.New("--bump-revision and --mark-compacted must be set together")}
@@ -236,7 +234,7 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	}
 	res, err := member.Restore(cmd.Context(), cfg)
 	if err != nil {
-		return err // the process ends
+		return err // the process exits, so the file may stay open
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(),
 		"restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %d versions of keys, %d leases\n",

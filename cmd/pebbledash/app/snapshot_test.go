@@ -28,8 +28,8 @@ func snapshotOf36(t *testing.T) string {
 	return path
 }
 
-// TestSnapshotStatus writes a status in all formats; what etcdutl writes is compared
-// with by the conformance tests.
+// TestSnapshotStatus writes a status in all formats. The conformance tests compare them with
+// etcdutl's.
 func TestSnapshotStatus(t *testing.T) {
 	path := snapshotOf36(t)
 	outputs := map[string]string{}
@@ -54,8 +54,8 @@ func TestSnapshotStatus(t *testing.T) {
 	}
 }
 
-// TestSnapshotRestoreCommand restores a file, and refuses what it can't do before it
-// makes anything.
+// TestSnapshotRestoreCommand restores a file. Wrong arguments are refused before anything is
+// created.
 func TestSnapshotRestoreCommand(t *testing.T) {
 	path := snapshotOf36(t)
 	damaged := filepath.Join(t.TempDir(), "damaged")

@@ -15,11 +15,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// certificates are what TLS needs on both sides.
+// certificates are the TLS files for clients and for members.
 type certificates struct{ clients, members *serving.TLS }
 
-// newCertificates reads the files that the configuration names, and makes those
-// that it wants to be made.
+// newCertificates loads the configured files, and creates self-signed ones if the flags ask for
+// them.
 func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) (*certificates, error) {
 	clients, members := c.TLS, c.PeerTLS
 	if c.AutoTLS && clients.CertFile == "" {
@@ -48,8 +48,8 @@ func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.
 	return &cs, nil
 }
 
-// selfSign has config name the member's own certificate for the hosts of urls, and
-// makes it if there is none.
+// selfSign points config to the member's self-signed certificate for the hosts of urls. It creates
+// the certificate if there is none.
 func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) error {
 	var hosts []string
 	for _, u := range urls {
@@ -71,7 +71,7 @@ func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options
 	return nil
 }
 
-// run follows the files until ctx ends.
+// run reloads changed files until ctx ends.
 func (cs *certificates) run(ctx context.Context) {
 	var both sync.WaitGroup
 	both.Go(func() { cs.clients.Run(ctx) })

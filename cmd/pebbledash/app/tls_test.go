@@ -168,7 +168,7 @@ func TestPeerTLS(t *testing.T) {
 	_, err = greet(t, address, &tls.Config{RootCAs: trust(cert), Certificates: []tls.Certificate{mallory}})
 	require.Error(t, err, "one with another authority's is refused")
 
-	// What dials checks whom it has reached.
+	// The dialing side verifies the server.
 	ls, err := listen([]url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}, &tls.Config{Certificates: []tls.Certificate{mallory}})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = closeAll(ls) })
@@ -270,7 +270,7 @@ func TestTLSErrors(t *testing.T) {
 	}
 }
 
-// What Kubernetes' libraries log comes out as ours, and as less important.
+// The lines of Kubernetes' libraries appear in our log, at a lower level.
 func TestLibraryLog(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(libraryHandler{newPersonHandler(&out, slog.LevelInfo)}).With("from", "library")

@@ -18,13 +18,13 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 )
 
-// serviceName is what traces are of where --tracing-config-file says nothing.
+// serviceName is the default name of the service in traces.
 const serviceName = "pebbledash"
 
-// traces is where traces of requests go; nil is nowhere.
+// traces exports the traces of requests. nil disables tracing.
 type traces struct {
 	tracing.TracerProvider
-	// perMillion is how many requests are traced besides those whose clients want it.
+	// perMillion is the sampling rate for requests whose clients do not ask for a trace.
 	perMillion int32
 }
 
@@ -42,15 +42,14 @@ func (t *traces) chance() int32 {
 	return t.perMillion
 }
 
-// stop sends what is left, until ctx ends.
+// stop sends the remaining spans, until ctx ends.
 func (t *traces) stop(ctx context.Context) {
 	if t != nil {
 		_ = t.Shutdown(ctx)
 	}
 }
 
-// newTraces returns where the configuration wants traces to go. It does not wait for
-// a connection.
+// newTraces returns the configured exporter. It does not wait for a connection.
 func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error) {
 	t := c.Tracing
 	config := &tracingapi.TracingConfiguration{Endpoint: &t.Address, SamplingRatePerMillion: &t.TracesPerMillion}
@@ -69,8 +68,8 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 		perMillion = *config.SamplingRatePerMillion
 	}
 	logTracing(logger)
-	// Chance is ours, before anything is spent on a request that is not traced: of
-	// what comes through, all is.
+	// The gateway samples first, so that untraced requests cost nothing. Every span that arrives
+	// here is exported.
 	all := int32(1_000_000)
 	config.SamplingRatePerMillion = &all
 	of := []attribute.KeyValue{attribute.String("service.name", t.ServiceName)}
@@ -85,7 +84,7 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 	return &traces{provider, perMillion}, nil
 }
 
-// tracingConfigFile is kube-apiserver's, of which all versions are the same.
+// tracingConfigFile is kube-apiserver's format, which is the same in all versions.
 type tracingConfigFile struct {
 	APIVersion string `json:"apiVersion"`
 	Kind       string `json:"kind"`
@@ -122,8 +121,7 @@ func orNothing(s string) string {
 	return s
 }
 
-// logTracing has OpenTelemetry, which has one logger for the process, say into ours
-// what goes wrong with sending traces.
+// logTracing sends OpenTelemetry's errors to logger. It affects the whole process.
 func logTracing(logger *slog.Logger) {
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) {
 		logger.Warn("traces were not sent", "error", err.Error())

@@ -18,8 +18,8 @@ var (
 	gitSHA  = ""
 )
 
-// Version returns the version of Pebbledash and the commit it was built from: what the linker
-// was told or, after "go install" and "go build", what the Go toolchain has recorded.
+// Version returns the version of Pebbledash and its commit. They come from the linker's flags or,
+// after "go install" and "go build", from the build information.
 func Version() (ver, commit string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -29,7 +29,7 @@ func Version() (ver, commit string) {
 	return cmp.Or(version, ver), cmp.Or(gitSHA, commit)
 }
 
-// pseudoVersion ends with a commit, where there is no tag for it.
+// pseudoVersion matches the version of a commit without a tag.
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
 func recorded(info *debug.BuildInfo) (ver, commit string) {
@@ -55,8 +55,8 @@ func newVersionCommand() *cobra.Command {
 	return cmd
 }
 
-// printVersion prints what etcd prints, line by line, because programs read it,
-// and then our own version. The first line is the etcd that we behave like.
+// printVersion prints etcd's lines, because programs parse them, and then Pebbledash's version. The
+// first line names the compatible version of etcd.
 func printVersion(w io.Writer) error {
 	ver, commit := Version()
 	_, err := fmt.Fprintf(w, `etcd Version: %s

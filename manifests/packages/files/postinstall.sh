@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs once the files are there: of a .deb with "configure" and the version that was there
-# before, of an .rpm with how many versions there are.
+# Runs after the files are installed. A .deb passes "configure" and the previous version. An .rpm
+# passes the number of installed versions.
 set -e
 
 if command -v systemd-sysusers >/dev/null; then
@@ -10,8 +10,8 @@ elif ! getent passwd pebbledash >/dev/null; then
 fi
 install -d -m 0700 -o pebbledash -g pebbledash /var/lib/pebbledash
 
-# Whoever has configured a member starts it. Members that run are restarted with the new version.
-# They serve once their cluster has a quorum, for which packages must not wait for ever.
+# The operator starts a member after configuring it. Running members are restarted with the new
+# version. They serve once their cluster has a quorum, so the wait is bounded.
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload
 	timeout 90 systemctl try-restart pebbledash.service 'pebbledash@*.service' ||

@@ -1,6 +1,5 @@
 #!/bin/sh
-# Runs once the files are gone. The data in /var/lib/pebbledash always stays, and the user who
-# owns it.
+# Runs after the files are removed. The data in /var/lib/pebbledash and its user always stay.
 set -e
 
 if [ -d /run/systemd/system ]; then

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs before the files go: with "remove" or 0 if no other version takes their place.
+# Runs before the files are removed. The argument is "remove" or 0 unless this is an upgrade.
 set -e
 
 case "$1" in

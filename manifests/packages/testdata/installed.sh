@@ -20,7 +20,7 @@ export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379
 value() { "$etcdctl" get k --print-value-only; }
 property() { systemctl show --property="$1" --value pebbledash; }
 
-# It is started by whoever has configured it, as its own user.
+# The operator starts the member, which runs as its own user.
 install "$file"
 ! systemctl is-active pebbledash
 echo 'ETCD_LOG_LEVEL=warn' >>/etc/pebbledash/pebbledash.env
@@ -45,7 +45,7 @@ install "$newer"
 grep ETCD_LOG_LEVEL=warn /etc/pebbledash/pebbledash.env
 "$etcdctl" put k v2
 
-# What is removed stops, and leaves the data for another installation.
+# Removing the package stops the member, and keeps the data.
 remove
 ! systemctl is-active pebbledash
 ! "$etcdctl" --command-timeout=1s get k

@@ -16,25 +16,25 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Config says who looks, and where.
+// Config describes the member, and where it looks for the others.
 type Config struct {
 	options.DiscoveryConfig
-	// Name and PeerURLs are those of the member that looks.
+	// Name and PeerURLs are this member's.
 	Name     string
 	PeerURLs []url.URL
 	// ClusterToken is --initial-cluster-token.
 	ClusterToken string
-	// Resolver is asked for names; nil is the system's.
+	// Resolver resolves names; nil is the system's.
 	Resolver *net.Resolver
 	Clock    clock.Clock
 	Logger   *slog.Logger
 }
 
-// Cluster is what was found.
+// Cluster is the result of a discovery.
 type Cluster struct {
-	// Members is what --initial-cluster would say, and Token --initial-cluster-token.
+	// Members and Token replace --initial-cluster and --initial-cluster-token.
 	Members, Token string
-	// Self is what Members calls the member that looks.
+	// Self is this member's name in Members.
 	Self string
 }
 

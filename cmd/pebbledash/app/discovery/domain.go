@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// services are the SRV records that are looked at, with what is spoken there.
+// services are the SRV records to look up, with their schemes.
 var services = []struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
 // findInDomain reads the SRV records of a domain. It is enough if one of the services has some.
@@ -64,7 +64,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// addressesOf returns where others find this member, with what is spoken there.
+// addressesOf returns this member's resolved peer addresses, with their schemes.
 func addressesOf(ctx context.Context, resolver *net.Resolver, cfg Config) (map[string]string, error) {
 	own := map[string]string{}
 	for _, u := range cfg.PeerURLs {

@@ -22,13 +22,13 @@ import (
 //	/_etcd/registry/TOKEN/_config/size      how many members the cluster begins with
 //	/_etcd/registry/TOKEN/members/ID        name=url,name=url
 //
-// Who has written himself in first is a member, until there are so many.
+// The first members to register, up to that size, form the cluster.
 const registry = "/_etcd/registry/"
 
-// maxBackoff is how long is waited at most between two questions that fail.
+// maxBackoff is the longest wait between two failed requests.
 const maxBackoff = 30 * time.Second
 
-// service is a discovery service, asked by one member.
+// service is one member's client of a discovery service.
 type service struct {
 	cfg    Config
 	client *clientv3.Client
@@ -59,7 +59,7 @@ func findAtService(ctx context.Context, cfg Config) (Cluster, error) {
 	return Cluster{Members: members, Token: cfg.Token, Self: cfg.Name}, nil
 }
 
-// join writes the member in, and returns all members once they are there.
+// join registers the member, and returns all members once they have registered.
 func (s *service) join(ctx context.Context) (string, error) {
 	size, err := s.size(ctx)
 	if err != nil {
@@ -115,8 +115,8 @@ func (s *service) size(ctx context.Context) (int, error) {
 	return size, nil
 }
 
-// members returns those who have come, the first ones first, at most size; and as of when.
-// It is an error if there are so many without this one.
+// members returns up to size members in the order of their registration, and the revision of the
+// read. It fails if the cluster is full without this member.
 func (s *service) members(ctx context.Context, size int) ([]string, int64, error) {
 	var answer *clientv3.GetResponse
 	err := s.ask(ctx, func(ctx context.Context) (err error) {
@@ -141,19 +141,19 @@ func (s *service) members(ctx context.Context, size int) ([]string, int64, error
 	return members, answer.Header.Revision, nil
 }
 
-// wait returns when somebody has come after a revision.
+// wait returns when a member has registered after revision.
 func (s *service) wait(ctx context.Context, revision int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for answer := range s.client.Watch(ctx, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 		if answer.Err() != nil || len(answer.Events) > 0 {
-			break // an error is met again by who asks for the members
+			break // the next call of members reports an error
 		}
 	}
 	return ctx.Err()
 }
 
-// ask puts a question until it is answered.
+// ask retries a request until it succeeds.
 func (s *service) ask(ctx context.Context, question func(context.Context) error) error {
 	for backoff := time.Second; ; backoff = min(2*backoff, maxBackoff) {
 		bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
@@ -184,7 +184,7 @@ func connect(ctx context.Context, cfg Config) (*clientv3.Client, error) {
 	})
 }
 
-// tlsOf is nil where nothing speaks TLS.
+// tlsOf returns nil if TLS is not used.
 func tlsOf(cfg options.DiscoveryConfig) (*tls.Config, error) {
 	if cfg.Insecure && cfg.CertFile == "" && cfg.TrustedCAFile == "" && !cfg.SkipVerify && cfg.ServerName == "" {
 		return nil, nil

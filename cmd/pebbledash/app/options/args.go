@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// DoubleDash writes long flags that came with one dash, `-name=a`, with two.
-// etcd takes both, and pflag would read a row of one-letter flags.
+// DoubleDash rewrites long flags with one dash, `-name=a`, to have two. etcd accepts both, but
+// pflag would read a row of one-letter flags.
 func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 	out := make([]string, 0, len(args))
 	for i := 0; i < len(args); i++ {
@@ -21,7 +21,7 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 			arg = "-" + arg
 		}
 		out = append(out, arg)
-		// What follows is the flag's value, however it looks.
+		// The next argument is the flag's value, even if it looks like a flag.
 		if flag != nil && strings.HasPrefix(arg, "--") && !hasValue && flag.NoOptDefVal == "" && i+1 < len(args) {
 			i++
 			out = append(out, args[i])

@@ -12,7 +12,7 @@ import (
 // defaultBcryptCost is bcrypt's own.
 const defaultBcryptCost = 10
 
-// AuthOptions are about users that log in, once authentication is switched on.
+// AuthOptions configure tokens and passwords for authentication.
 type AuthOptions struct {
 	Token      string
 	TokenTTL   uint
@@ -31,10 +31,10 @@ func (o *AuthOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.UintVar(&o.BcryptCost, "bcrypt-cost", o.BcryptCost, "Cost of hashing a password, between 4 and 31; each step doubles it.")
 }
 
-// maxTokenTTL is what fits in a time.Duration.
+// maxTokenTTL is the most that fits in a time.Duration.
 const maxTokenTTL = uint(1<<63-1) / uint(time.Second)
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *AuthOptions) Validate() []error {
 	var errs []error
 	if _, _, err := auth.ParseTokenSpec(o.Token); err != nil {
@@ -49,5 +49,5 @@ func (o *AuthOptions) Validate() []error {
 func (o *AuthOptions) applyTo(c *CompletedConfig) {
 	c.AuthToken = o.Token
 	c.AuthTokenTTL = time.Duration(o.TokenTTL) * time.Second
-	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // out of bounds as it is
+	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // still out of bounds, but it fits an int
 }

@@ -19,8 +19,7 @@ const (
 	setMemberLocalAddr  = "SetMemberLocalAddr"
 )
 
-// gates are etcd's features: what there is to say of each that does nothing, or is
-// done always, when it is asked for.
+// gates maps etcd's features to the reason why they have no effect here, or to "" if they have one.
 var gates = map[string]string{
 	initialCorruptCheck:            "",
 	compactHashCheck:               "",
@@ -35,7 +34,7 @@ var gates = map[string]string{
 	"TxnModeWriteWithSharedBuffer": whyBolt,
 }
 
-// CheckOptions are about whether all members have the same.
+// CheckOptions configure the comparison of the members' data.
 type CheckOptions struct {
 	Gates            string
 	CorruptCheckTime time.Duration
@@ -56,7 +55,7 @@ func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 		"How often the leader checks for a compaction, with CompactHashCheck.")
 }
 
-// features returns which features are asked for.
+// features parses --feature-gates.
 func (o *CheckOptions) features() (map[string]bool, error) {
 	on := map[string]bool{}
 	if o.Gates == "" {
@@ -81,7 +80,7 @@ func (o *CheckOptions) features() (map[string]bool, error) {
 	return on, nil
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *CheckOptions) Validate() []error {
 	var errs []error
 	if _, err := o.features(); err != nil {

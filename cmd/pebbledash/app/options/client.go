@@ -13,15 +13,14 @@ import (
 const (
 	defaultClientURL = "http://localhost:2379"
 
-	// minWatchProgressInterval is etcd's: what is asked to be more often is done
-	// this often.
+	// minWatchProgressInterval is etcd's minimum. Shorter intervals are raised to it.
 	minWatchProgressInterval = 100 * time.Millisecond
 	// maxMaxRequestBytes keeps a request below the size that gRPC, the log and a
 	// client's own limits can carry.
 	maxMaxRequestBytes = 1 << 30
 )
 
-// ClientOptions are about what clients may do, and where.
+// ClientOptions configure the listeners and limits for clients.
 type ClientOptions struct {
 	ListenURLs            URLs
 	AdvertiseURLs         URLs
@@ -83,10 +82,10 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 		"Interval of progress notifications on idle watches; at least 100ms.")
 }
 
-// Complete fills in what follows from other flags. The default of
-// --advertise-client-urls holds only together with that of
-// --listen-client-urls, as in etcd. A configuration file may do without it, as in etcd:
-// clients are then told what is listened on. host is this machine.
+// Complete fills in the values that depend on other flags. As in etcd, the default of
+// --advertise-client-urls applies only with the default of --listen-client-urls. A configuration
+// file may omit it: the member then advertises the URLs that it listens on. host is this machine's
+// address.
 func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, host string) {
 	switch {
 	case !wasSet("listen-client-urls") || wasSet("advertise-client-urls"):
@@ -103,7 +102,7 @@ func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, h
 	}
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *ClientOptions) Validate() []error {
 	var errs []error
 	if len(o.ListenURLs) == 0 {
@@ -145,10 +144,10 @@ func defaultKeepAlive() KeepAliveConfig {
 	return KeepAliveConfig{MinTime: 5 * time.Second, Interval: 2 * time.Hour, Timeout: 20 * time.Second}
 }
 
-// withDefaults returns what the flags mean to etcd, where pings can not be turned off: if the
-// interval or the timeout is 0, both have their defaults. A least time of 0 is the default, too, and not
-// gRPC's five minutes as in etcd: members of 58fbc72 let clients ping so often, and kube-apiserver pings
-// twice a minute.
+// withDefaults applies etcd's rules, under which pings cannot be turned off: if the interval or the
+// timeout is 0, both get their defaults. A minimum time of 0 also gets the default, and not gRPC's
+// five minutes as in etcd, because kube-apiserver pings twice a minute and release 58fbc72 allowed
+// that.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
 	if k.MinTime == 0 {
@@ -174,7 +173,7 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.KeepAlive = o.KeepAlive.withDefaults()
 	c.WatchProgressNotifyInterval = o.WatchProgressInterval
 	switch {
-	case o.WatchProgressInterval == 0: // etcd's word for its default
+	case o.WatchProgressInterval == 0: // the default, as in etcd
 		c.WatchProgressNotifyInterval = newClientOptions().WatchProgressInterval
 	case o.WatchProgressInterval < minWatchProgressInterval:
 		c.WatchProgressNotifyInterval = minWatchProgressInterval

@@ -21,7 +21,7 @@ const (
 	maxMembers = 7
 )
 
-// ClusterOptions are about the cluster that the member forms or joins.
+// ClusterOptions describe the cluster that the member forms or joins.
 type ClusterOptions struct {
 	AdvertisePeerURLs URLs
 	InitialCluster    string
@@ -32,7 +32,7 @@ type ClusterOptions struct {
 	StrictReconfigCheck bool
 	MaxLearners         int
 
-	// presumed says that InitialCluster follows from other flags.
+	// presumed reports whether InitialCluster was derived from other flags.
 	presumed bool
 }
 
@@ -63,14 +63,14 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.IntVar(&o.MaxLearners, "max-learners", o.MaxLearners, "Maximum number of learners.")
 }
 
-// Complete fills in what follows from other flags.
+// Complete fills in the values that depend on other flags.
 func (o *ClusterOptions) Complete(name string) {
 	if o.InitialCluster == "" {
 		o.InitialCluster, o.presumed = initialClusterOf(name, o.AdvertisePeerURLs), true
 	}
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *ClusterOptions) Validate(name string) []error {
 	var errs []error
 	if len(o.AdvertisePeerURLs) == 0 {
@@ -89,7 +89,7 @@ func (o *ClusterOptions) Validate(name string) []error {
 
 func (o *ClusterOptions) validateInitialCluster(name string) []error {
 	if len(o.AdvertisePeerURLs) == 0 || name == "" || o.InitialCluster == "" {
-		return nil // for it cannot be right, or the members are discovered
+		return nil // another error covers it, or the members are discovered
 	}
 	if strings.ContainsAny(name, ",=") {
 		return []error{fmt.Errorf("--name %q must not contain a comma or an equals sign", name)}

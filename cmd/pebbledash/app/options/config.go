@@ -24,22 +24,22 @@ type CompletedConfig struct {
 	AdvertisePeerURLs []url.URL
 	// PeerLocalAddr is the source address of connections to other members, or zero.
 	PeerLocalAddr netip.Addr
-	// PeerTLS is for serving other members and for connecting to them. Where
-	// PeerAutoTLS asks for a certificate that the member makes, its files are not
-	// named yet.
+	// PeerTLS is for serving other members and for connecting to them. With PeerAutoTLS it does not
+	// name its files yet.
 	PeerTLS     serving.TLSConfig
 	PeerAutoTLS bool
-	// InitialCluster is "name=url,name=url", all members', sorted by name. It is empty
-	// where Discovery is used, until the members are found.
+	// InitialCluster lists all members as "name=url,name=url", sorted by name. With Discovery it is
+	// empty until the members are found.
 	InitialCluster string
-	// PresumedCluster says that no flag names the members, and InitialCluster has this one.
+	// PresumedCluster reports whether no flag names the members, so that InitialCluster has only
+	// this one.
 	PresumedCluster bool
-	// InitialName is what InitialCluster calls this member, if it is not Name.
+	// InitialName is this member's name in InitialCluster, if it differs from Name.
 	InitialName         string
 	Discovery           DiscoveryConfig
 	InitialClusterToken string
-	// NewCluster is false where the member shall join a cluster that exists. It
-	// is of no meaning once the data directory holds a member.
+	// NewCluster is false if the member joins an existing cluster. It is ignored once the data
+	// directory holds a member.
 	NewCluster bool
 	// HeartbeatInterval is the length of a raft tick.
 	HeartbeatInterval time.Duration
@@ -53,16 +53,15 @@ type CompletedConfig struct {
 	// MaxLearners bounds the members that do not vote.
 	MaxLearners int
 
-	// ResourceGroups and EtcdPrefix are as given, Routes is what they mean. They
-	// are those that a new cluster gets; once the data directory holds a member,
-	// its routes count.
+	// ResourceGroups and EtcdPrefix are the flags' values, and Routes is their parsed form. They
+	// apply to a new cluster. An existing member has its routes in its data directory.
 	ResourceGroups string
 	EtcdPrefix     string
 	Routes         *route.Table
 	// GroupListenClientURLs are sorted. Every group is in Routes.
 	GroupListenClientURLs []GroupURL
-	// SpreadLeaders gives each group's leader a home of its own; else they follow
-	// core's.
+	// SpreadLeaders distributes the groups' leaders over the members. Otherwise core's leader leads
+	// all groups.
 	SpreadLeaders bool
 
 	ListenClientURLs    []url.URL
@@ -74,10 +73,10 @@ type CompletedConfig struct {
 	EnablePprof         bool
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// TLS is for serving clients; AutoTLS is as PeerAutoTLS.
+	// TLS is for serving clients. With AutoTLS it does not name its files yet.
 	TLS     serving.TLSConfig
 	AutoTLS bool
-	// SelfSignedYears is for how long certificates hold that the member makes.
+	// SelfSignedYears is the lifetime of self-signed certificates.
 	SelfSignedYears int
 
 	// MaxRequestBytes bounds one request of a client.
@@ -87,55 +86,53 @@ type CompletedConfig struct {
 	// MaxConcurrentStreams bounds the streams of one connection.
 	MaxConcurrentStreams uint32
 	KeepAlive            KeepAliveConfig
-	// GRPCTransport names what serves gRPC to clients.
+	// GRPCTransport names the implementation of gRPC for clients.
 	GRPCTransport string
-	// WatchProgressNotifyInterval is how often an idle watch that asked for it
-	// hears of the revision.
+	// WatchProgressNotifyInterval is the interval of progress notifications on idle watches.
 	WatchProgressNotifyInterval time.Duration
 
-	// EnableGRPCGateway serves the API as JSON. CORS are the origins that may use it
-	// from a browser, HostWhitelist the names by which HTTP is served without TLS;
-	// all if they are empty.
+	// EnableGRPCGateway serves the API as JSON. CORS lists the origins that may use it from a
+	// browser. HostWhitelist lists the host names for HTTP without TLS. An empty list allows all.
 	EnableGRPCGateway   bool
 	CORS, HostWhitelist []string
 
-	// MaxRequestsInflight and MaxMutatingRequestsInflight bound the requests that
-	// are executed at a time; 0 is no limit. ResourceMaxInflight are on top.
+	// MaxRequestsInflight and MaxMutatingRequestsInflight bound the requests that run at a time; 0
+	// is no limit. ResourceMaxInflight adds limits for single resources.
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
 	ResourceMaxInflight         route.Numbers
 
-	// WatchCache says whether resources are kept in memory: of each so many events,
-	// where WatchCacheSizes does not say otherwise, and of all so many bytes.
+	// WatchCache enables the cache of resources. It keeps WatchCacheSize events of each resource,
+	// unless WatchCacheSizes has another number, and WatchCacheBytes in all.
 	WatchCache      bool
 	WatchCacheSize  int
 	WatchCacheSizes route.Numbers
 	WatchCacheBytes int64
-	// History says which versions outlive compactions, but for its Prefix; nil is none.
+	// History selects the versions that outlive compactions; nil keeps none. Its Prefix is not set
+	// yet.
 	History *member.HistoryConfig
 
 	// CacheBytes bounds the store's block cache, MemTableBytes its memtable.
 	CacheBytes    int64
 	MemTableBytes uint64
 
-	// QuotaBytes is what the versions of all keys may take, 0 for the default, less for
-	// no bound; GroupQuotaBytes is the same of single groups.
+	// QuotaBytes bounds the versions of all keys: 0 is the default, and a negative value is no
+	// bound. GroupQuotaBytes bounds single groups.
 	QuotaBytes      int64
 	GroupQuotaBytes map[string]int64
 
-	// CompactionPeriod or CompactionRevisions is what history the member keeps when it
-	// compacts by itself; it does not where both are 0.
+	// CompactionPeriod or CompactionRevisions is the history that automatic compaction keeps. It is
+	// off if both are 0.
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
-	// InitialCorruptCheck compares what the member has with the others before it
-	// serves; CorruptCheckTime and CompactHashCheckTime are how often the leader
-	// does, and looks whether it should after a compaction; 0 is never.
+	// InitialCorruptCheck compares the member's data with the others before it serves.
+	// CorruptCheckTime is how often the leader compares all members. CompactHashCheckTime is how
+	// often it checks for a compaction to compare after. 0 is never.
 	InitialCorruptCheck                    bool
 	CorruptCheckTime, CompactHashCheckTime time.Duration
 
-	// SlowRequest is how long a call takes at least that is logged; 0 for the
-	// default.
+	// SlowRequest is the duration from which a call is logged; 0 for the default.
 	SlowRequest time.Duration
 
 	// SnapshotCount is how many entries of a group are applied before its log is truncated.
@@ -143,12 +140,12 @@ type CompletedConfig struct {
 	// CatchUpEntries are kept in each log for members that are behind.
 	CatchUpEntries uint64
 
-	// AuthToken says which tokens users get that log in, AuthTokenTTL for how long
-	// simple ones are good unused, and BcryptCost what passwords are hashed with.
+	// AuthToken selects the kind of tokens. AuthTokenTTL is how long an unused simple token lasts.
+	// BcryptCost is the cost of hashing a password.
 	AuthToken    string
 	AuthTokenTTL time.Duration
 	BcryptCost   int
-	// ClientCertAuth has clients be the users that their certificates name.
+	// ClientCertAuth makes the common name of a client's certificate its user name.
 	ClientCertAuth bool
 
 	Tracing TracingConfig
@@ -157,55 +154,53 @@ type CompletedConfig struct {
 	// Flags are all flags with their values, as they were given.
 	Flags cliflag.NamedFlagSets
 
-	// Warnings are what the operator should be told when the server starts, such
-	// as a flag that has no effect yet.
+	// Warnings are logged when the server starts, for example about a flag without effect.
 	Warnings []string
 }
 
-// KeepAliveConfig is how gRPC tells living connections from dead ones.
+// KeepAliveConfig configures gRPC's detection of dead connections.
 type KeepAliveConfig struct {
-	// MinTime is the shortest interval between pings that a client may keep;
-	// pings are allowed without streams.
+	// MinTime is the shortest allowed interval between a client's pings. Pings are allowed without
+	// streams.
 	MinTime time.Duration
-	// Interval is when the server pings a silent client.
+	// Interval is the silence after which the server pings a client.
 	Interval time.Duration
 	// Timeout is how long the server waits for the answer to its ping.
 	Timeout time.Duration
 }
 
-// TracingConfig says where traces of requests go: what is in ConfigFile, or what the
-// other fields say; nowhere if it is zero.
+// TracingConfig configures traces, by ConfigFile or by the other fields. The zero value disables
+// them.
 type TracingConfig struct {
 	// ConfigFile holds kube-apiserver's TracingConfiguration.
 	ConfigFile string
 
 	Address, ServiceName, InstanceID string
-	// TracesPerMillion is how many requests are traced besides those whose clients
-	// want it.
+	// TracesPerMillion is the sampling rate for requests whose clients do not ask for a trace.
 	TracesPerMillion int32
 }
 
-// LogConfig says what is logged, how and where.
+// LogConfig configures the level, format and outputs of the log.
 type LogConfig struct {
 	Level slog.Level
-	// JSON is for machines; else lines are for people.
+	// JSON selects JSON instead of lines for people.
 	JSON bool
 	// Outputs are "stderr", "stdout" or paths of files, or the journal alone. Never
 	// empty.
 	Outputs []string
-	// Rotation is how files are rotated; nil is not at all.
+	// Rotation is nil if files are not rotated.
 	Rotation *LogRotation
 }
 
-// LogRotation says when a file of the log is continued by a new one, and how long the
-// old ones are kept. Its JSON is etcd's.
+// LogRotation configures when a log file is rotated, and how long old files are kept. Its JSON is
+// etcd's.
 type LogRotation struct {
-	// MaxMegabytes is the size after which there is a new one; 0 is 100.
+	// MaxMegabytes is the size at which a file is rotated; 0 is 100.
 	MaxMegabytes int `json:"maxsize"`
-	// MaxDays and MaxBackups bound the old ones; 0 is no bound.
+	// MaxDays and MaxBackups bound the old files; 0 is no bound.
 	MaxDays    int `json:"maxage"`
 	MaxBackups int `json:"maxbackups"`
-	// LocalTime names them by local time instead of UTC.
+	// LocalTime names the old files by local time instead of UTC.
 	LocalTime bool `json:"localtime"`
 	Compress  bool `json:"compress"`
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// passwordFlag is the one whose value may have blanks and quotation marks of its own.
+// passwordFlag is the only flag whose value keeps its surrounding blanks and quotation marks.
 const passwordFlag = "discovery-password"
 
-// DiscoveryOptions say where a new cluster finds its members when --initial-cluster does
-// not name them: in DNS, or at a discovery service, which is an etcd or a Pebbledash.
+// DiscoveryOptions configure how a new cluster finds its members without --initial-cluster: in DNS,
+// or at a discovery service, which is an etcd or a Pebbledash.
 type DiscoveryOptions struct {
 	DiscoveryConfig
 	// user may be name:password.
@@ -23,31 +23,31 @@ type DiscoveryOptions struct {
 
 const whyNoV2Service = "the v2 discovery service no longer exists; use --initial-cluster, --discovery-srv or --discovery-endpoints"
 
-// DiscoveryConfig is empty where --initial-cluster names the members.
+// DiscoveryConfig is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
-	// V2 is the address of a service of etcd 3.6 and before, which only a member that has
-	// data may be given, and ignores.
+	// V2 is the URL of a discovery service of etcd 3.6 or older. A member with data ignores it, and
+	// a new member refuses it.
 	V2 string
 
-	// SRV is the domain whose SRV records are the members. ServiceName ends the services'
+	// SRV is the domain whose SRV records name the members. ServiceName is a suffix of the records'
 	// names.
 	SRV, ServiceName string
 
-	// Endpoints are those of the discovery service, and Token is the cluster there.
+	// Endpoints are those of the discovery service, and Token names the cluster there.
 	Endpoints []string
 	Token     string
 
 	DialTimeout, RequestTimeout     time.Duration
 	KeepAliveTime, KeepAliveTimeout time.Duration
 
-	// Insecure is without TLS. SkipVerify takes any certificate.
+	// Insecure disables TLS. SkipVerify accepts any certificate.
 	Insecure, SkipVerify             bool
 	CertFile, KeyFile, TrustedCAFile string
 	ServerName                       string
 	User, Password, AuthToken        string
 }
 
-// Used says whether members are discovered.
+// Used reports whether the members are discovered.
 func (c *DiscoveryConfig) Used() bool { return c.SRV != "" || len(c.Endpoints) > 0 || c.V2 != "" }
 
 func newDiscoveryOptions() *DiscoveryOptions {
@@ -84,8 +84,8 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Token for the discovery service, instead of a user. In etcd only a key of the configuration file.")
 }
 
-// Validate returns everything that is wrong. named says that --initial-cluster was given, and
-// old that the member has data.
+// Validate returns all errors. named reports whether --initial-cluster was given, and old whether
+// the member has data.
 func (o *DiscoveryOptions) Validate(named, old bool) []error {
 	var errs []error
 	if o.V2 != "" && !old {

@@ -1,17 +1,15 @@
-// Package options turns the command line and the ETCD_ variables into a
-// [CompletedConfig]. The flags are etcd's: same names, same defaults, same
-// meaning, so that a manifest written for etcd works here unchanged; a flag of etcd
-// that has no effect here says why (inherited.go).
+// Package options turns the command line and the ETCD_ variables into a [CompletedConfig]. The
+// flags have etcd's names, defaults and meanings, so a manifest for etcd works unchanged. The flags
+// of etcd that have no effect here are in inherited.go, each with the reason.
 //
-// Flags come in sections, one section a file. A section adds its flags, fills
-// in what follows from other flags (Complete), finds what is wrong (Validate),
-// and writes its part of the configuration (applyTo). The order is
+// Each section of flags has a file. A section adds its flags, derives missing values (Complete),
+// checks them (Validate), and writes its part of the configuration (applyTo). The order is
 //
 //	o := options.New()
 //	o.Flags() ... parse ...      the command line
 //	options.ApplyEnv(...)        the environment, for flags not given
 //	c := o.Complete(flagWasSet)
-//	c.Validate()                 everything that is wrong, at once
+//	c.Validate()                 all errors at once
 //	c.Config()
 //
 // Nothing here touches the disk or the network.

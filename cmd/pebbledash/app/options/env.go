@@ -10,13 +10,12 @@ import (
 
 const envPrefix = "ETCD_"
 
-// ApplyEnv sets the flags that the command line did not give from their ETCD_
-// variables: --data-dir is ETCD_DATA_DIR. A variable that is empty counts as
-// not there. Where there is a configuration file only that is looked at, for the
-// others do not count beside it. environ is what os.Environ returns.
+// ApplyEnv sets the flags that the command line did not give from their ETCD_ variables: --data-dir
+// is ETCD_DATA_DIR. An empty variable counts as unset. If a configuration file is named, all other
+// variables are ignored. environ has the form of os.Environ.
 //
-// The warnings are about variables that have no effect, or that brought along what their
-// file had around them, and hold no values. The error holds everything that is wrong.
+// The warnings are about variables without effect or with stray characters, and contain no values.
+// The error joins all errors.
 func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error) {
 	if file := fs.Lookup(ConfigFileFlag); file != nil && !file.Changed {
 		for _, kv := range environ {
@@ -76,14 +75,13 @@ func flagOfEnv(name string) string {
 	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, envPrefix), "_", "-"))
 }
 
-// cleanKey takes away what a file of variables may have had in front of a name or behind it,
-// and whoever read the file has left there.
+// cleanKey removes the stray characters that a file of variables may leave around a name.
 func cleanKey(key string) string {
 	return strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(strings.TrimPrefix(key, "\ufeff")), "export "))
 }
 
-// cleanValue does the same with a value. Docker, for one, takes a file's quotation marks,
-// blanks and carriage returns for a part of it.
+// cleanValue does the same for a value. Docker, for example, keeps a file's quotation marks, blanks
+// and carriage returns.
 func cleanValue(value string) string {
 	value = strings.TrimSpace(value)
 	for _, mark := range []string{`"`, `'`} {

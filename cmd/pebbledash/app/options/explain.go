@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Explain returns an error of fs in words for who has mistyped a flag or its value.
+// Explain rewrites an error of fs for a user who has mistyped a flag or its value.
 func Explain(fs *pflag.FlagSet, err error) error {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
@@ -23,7 +23,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		if short := unknown.GetSpecifiedShortnames(); short != "" { // a name behind one dash, which etcd takes
+		if short := unknown.GetSpecifiedShortnames(); short != "" { // a long name after one dash, as etcd accepts
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {
@@ -35,7 +35,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 	return err
 }
 
-// wanted says what strconv would have taken.
+// wanted describes the values that strconv accepts.
 func wanted(err *strconv.NumError) string {
 	switch {
 	case errors.Is(err, strconv.ErrRange):

@@ -17,18 +17,18 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// ConfigFileFlag names a file that says everything: as in etcd, other flags and the
-// environment do not count beside it.
+// ConfigFileFlag names the configuration file. As in etcd, it overrides all other flags and
+// variables.
 const ConfigFileFlag = "config-file"
 
 // section is a part of the configuration file: the file itself, or a key that holds
 // further keys.
 type section struct {
-	// prefix is what the flags have in front that the section's keys are named after.
+	// prefix turns the section's keys into the names of flags.
 	prefix string
-	// flags are those of its keys that are named after no flag.
+	// flags maps the keys that are not named after their flags.
 	flags map[string]string
-	// idle are keys of etcd that have no flag and do nothing here, and why.
+	// idle maps etcd's keys without flag or effect to the reason.
 	idle map[string]string
 	// sections are its keys that hold further keys.
 	sections map[string]section
@@ -42,7 +42,7 @@ var (
 		"username": "discovery-user", "token": "discovery-auth-token",
 	}}
 	discoveryParts = map[string]section{"secure": discoverySecure, "auth": discoveryAuth}
-	// wholeFile is how etcd lays out its configuration.
+	// wholeFile is the layout of etcd's configuration file.
 	wholeFile = section{
 		flags: map[string]string{"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"},
 		idle:  map[string]string{"grpc-additional-server-options": "it is for programs that have an etcd within"},
@@ -73,17 +73,16 @@ var (
 // fileReader sets flags from a configuration file.
 type fileReader struct {
 	fs *pflag.FlagSet
-	// setBy are the keys that have set flags.
+	// setBy maps each flag to the key that has set it.
 	setBy    map[string]string
 	warnings []string
 	errs     []error
 }
 
-// ApplyFile sets the flags of o, which are in fs, from a configuration file of etcd, in YAML:
-// the names of flags are its keys, lists may be lists, and some are in sections. A key without
-// a value, or with an empty one, counts as not there. As in etcd the case of letters in a key
-// does not matter, and a key that there is not has no effect; but one that is probably misspelt
-// is an error. The error holds everything that is wrong.
+// ApplyFile sets the flags of o, which are in fs, from etcd's YAML configuration file. Its keys are
+// the names of flags, some of them in sections. An empty value counts as unset. As in etcd, keys
+// are case-insensitive and unknown keys are ignored, but a key that looks misspelt is an error. The
+// error joins all errors.
 func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, err error) {
 	o.fromFile = true
 	r := &fileReader{fs: fs, setBy: map[string]string{}}
@@ -98,7 +97,7 @@ func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, 
 	return r.warnings, nil
 }
 
-// parse returns the first document, nil if there is nothing in it.
+// parse returns the first document, or nil if it is empty.
 func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 	documents := yaml.NewDecoder(bytes.NewReader(data))
 	var first, second yaml.Node
@@ -114,7 +113,7 @@ func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 	return first.Content[0], nil
 }
 
-// explain adds the probable cause to an error of YAML's.
+// explain adds the probable cause to a YAML error.
 func explain(data []byte, err error) error {
 	if bytes.IndexByte(data, 0) >= 0 {
 		return fmt.Errorf("the file is no text in UTF-8, or in UTF-16 with a byte order mark: %w", err)
@@ -138,7 +137,7 @@ func (r *fileReader) complain(n *yaml.Node, key, format string, args ...any) {
 	r.errs = append(r.errs, fmt.Errorf("line %d: %s%w", n.Line, key, fmt.Errorf(format, args...)))
 }
 
-// read sets the flags of a section, whose own key is path, with a dot at the end.
+// read sets the flags of a section. path is the section's key, with a trailing dot.
 func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	if n == nil || isEmpty(n) {
 		return
@@ -163,7 +162,7 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	}
 }
 
-// set sets the flag that a key means.
+// set sets the flag of a key.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	if why := s.idle[key]; why != "" {
 		r.warnings = append(r.warnings, path+" has no effect: "+why)
@@ -191,7 +190,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	}
 }
 
-// lookup returns the flag that a key of a section means, nil if there is none.
+// lookup returns the flag of a key in a section, or nil.
 func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	name, ok := s.flags[key]
 	if !ok {
@@ -207,12 +206,12 @@ func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	return flag
 }
 
-// isCommandFlag says that a flag is about the command, and only for the command line.
+// isCommandFlag reports whether a flag is only for the command line.
 func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }
 
-// unknown judges a key that there is not.
+// unknown records a warning or an error for an unknown key.
 func (r *fileReader) unknown(path, key string, n *yaml.Node, s section) {
 	known := slices.Collect(maps.Keys(s.sections))
 	known = slices.AppendSeq(known, maps.Keys(s.flags))
@@ -236,7 +235,7 @@ func resolve(n *yaml.Node) *yaml.Node {
 	return n
 }
 
-// isEmpty says that there is nothing in a value.
+// isEmpty reports whether a value is empty.
 func isEmpty(n *yaml.Node) bool {
 	n = resolve(n)
 	if n.Kind == yaml.ScalarNode {
@@ -245,7 +244,7 @@ func isEmpty(n *yaml.Node) bool {
 	return !slices.ContainsFunc(n.Content, func(n *yaml.Node) bool { return resolve(n).Kind != yaml.ScalarNode || !isEmpty(n) })
 }
 
-// fileValue writes a value of YAML as it is on the command line.
+// fileValue converts a YAML value to its form on the command line.
 func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 	n = resolve(n)
 	switch n.Kind {
@@ -268,8 +267,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 	return "", errors.New("must be a value or a list of values")
 }
 
-// scalar writes one value. Only where the flag is no text is there anything to translate;
-// numbers are never rounded.
+// scalar converts one value. Strings stay as they are, and numbers are never rounded.
 func scalar(flag *pflag.Flag, n *yaml.Node) string {
 	text := strings.TrimSpace(n.Value)
 	if flag.Name == passwordFlag {

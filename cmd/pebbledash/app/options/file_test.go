@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// config returns what a configuration file adds up to.
+// config returns the configuration that a file describes.
 func config(t *testing.T, file string) *CompletedConfig {
 	t.Helper()
 	o, flags := allFlags()
@@ -30,7 +30,7 @@ func wide(order binary.AppendByteOrder, s string) string {
 	return string(b)
 }
 
-// However a file is saved, it says the same.
+// The encoding and layout of a file do not change its meaning.
 func TestFileAsPeopleSaveIt(t *testing.T) {
 	const plain = `name: infra-ä
 data-dir: /var/lib/etcd
@@ -136,7 +136,7 @@ discovery-config:
 	require.Empty(t, c.InitialCluster)
 }
 
-// Without advertise-client-urls clients are told what is listened on.
+// Without advertise-client-urls the member advertises the URLs that it listens on.
 func TestFileWithoutAdvertisedURLs(t *testing.T) {
 	for listen, want := range map[string]string{
 		"http://127.0.0.1:23900":                      "http://127.0.0.1:23900",
@@ -165,7 +165,7 @@ func TestAdvertisedHost(t *testing.T) {
 	require.Equal(t, []string{"http://192.0.2.7:7002"}, Strings(c.AdvertiseClientURLs))
 }
 
-// What can't be read says why, and where.
+// Errors name their cause and line.
 func TestFileErrors(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"name: a\npeer-transport-security:\n\tcert-file: x\n", "line 3 is indented with a tab, where YAML wants blanks"},
@@ -205,7 +205,7 @@ func FuzzApplyFile(f *testing.F) {
 	})
 }
 
-// Whoever reads a file of variables may leave in them what the file has around them.
+// Programs that read a file of variables may leave quotes and blanks in the values.
 func TestVariablesAsPeopleSaveThem(t *testing.T) {
 	want, errs := parse(nil, []string{"ETCD_NAME=a", "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:1", "ETCD_MAX_TXN_OPS=7"})
 	require.Empty(t, errs)

@@ -9,22 +9,21 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// former is a flag that etcd 3.4, 3.5 or 3.6 has and 3.7 has no more, or that every etcd
-// takes and ignores. It is taken on the command line, as a variable and as a key of the
-// configuration file, and what it asks for is done if there is still a way.
+// former is a flag that etcd 3.4, 3.5 or 3.6 has and 3.7 lacks, or that every etcd ignores. It is
+// accepted as a flag, a variable and a configuration key, and takes effect if it has a successor.
 type former struct {
 	name string
-	// now is what the flag is called now; a value that begins with "=" is kept as it is.
+	// now is the name of the successor, optionally with "=" and a fixed value.
 	now string
 	// gate is the feature of --feature-gates that a switch has become.
 	gate string
-	// why says why there is neither, as the end of a sentence.
+	// why is the reason why there is neither, as the end of a sentence.
 	why string
-	// text says that a flag that has no successor wants a value. Else it is a switch, of
-	// which any value is taken.
+	// text reports whether a flag without a successor needs a value. Otherwise it is a switch that
+	// accepts any value.
 	text bool
-	// only are the values that can be taken, the first one being what etcd does without
-	// the flag. All can be if there are none.
+	// only lists the accepted values, starting with etcd's default. If it is empty, all are
+	// accepted.
 	only []string
 }
 
@@ -91,9 +90,9 @@ var formerFlags = []former{
 	{name: "vv", why: whyIgnored},
 }
 
-// FormerOptions are what formerFlags were given.
+// FormerOptions are the values of formerFlags.
 type FormerOptions struct {
-	// fs has all flags; nil where AddFlags was not called: none was given.
+	// fs has all flags. It is nil if AddFlags was not called.
 	fs       *pflag.FlagSet
 	warnings []string
 	errs     []error
@@ -120,7 +119,7 @@ func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 	}
 }
 
-// effect says what the flag does here.
+// effect describes the flag's effect here.
 func (f *former) effect() string {
 	switch name, _, fixed := strings.Cut(f.now, "="); {
 	case fixed:
@@ -135,8 +134,8 @@ func (f *former) effect() string {
 	return "has no effect: " + f.why
 }
 
-// Complete gives the values on to what the flags are called now. Where both were given the
-// former one counts, as in etcd 3.6.
+// Complete passes the values on to the successors. If both flags were given, the former one wins,
+// as in etcd 3.6.
 func (o *FormerOptions) Complete() {
 	if o.fs == nil {
 		return
@@ -168,15 +167,15 @@ func (o *FormerOptions) giveOn(f former, value string) error {
 	return nil
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *FormerOptions) Validate() []error { return o.errs }
 
 func (o *FormerOptions) applyTo(c *CompletedConfig) { c.Warnings = append(o.warnings, c.Warnings...) }
 
-// formerValue is what a former flag was given, and of what type it is.
+// formerValue is the value and the type of a former flag.
 type formerValue struct{ text, kind string }
 
-// Set implements pflag.Value. What is no switch is judged by the flag that gets the value.
+// Set implements pflag.Value. It checks only switches; the successor checks other values.
 func (v *formerValue) Set(s string) error {
 	v.text = s
 	if v.kind != "bool" {

@@ -2,7 +2,7 @@ package options
 
 import "github.com/spf13/pflag"
 
-// GlobalOptions are about the command itself. Of them only --config-file has an ETCD_ variable.
+// GlobalOptions are the flags of the command itself. Only --config-file has an ETCD_ variable.
 type GlobalOptions struct {
 	ConfigFile string
 	Version    bool

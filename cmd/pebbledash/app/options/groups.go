@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// GroupOptions are about the raft groups that share the keys.
+// GroupOptions configure the raft groups.
 type GroupOptions struct {
 	ResourceGroups string
 	EtcdPrefix     string
@@ -44,7 +44,7 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 		"Distribute the groups' leaders over the members. By default one member leads all groups.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *GroupOptions) Validate() []error {
 	var errs []error
 	for _, u := range o.ListenURLs.list() {
@@ -93,11 +93,10 @@ type GroupURL struct {
 	URL   url.URL
 }
 
-// String writes it as it is on the command line.
+// String returns the form of the command line.
 func (u GroupURL) String() string { return u.Group + "=" + u.URL.String() }
 
-// GroupURLs is a flag's list of them, sorted and without repetitions. Setting it
-// adds to the list; the empty string empties it.
+// GroupURLs is a sorted list without duplicates. Set adds to it, and the empty string clears it.
 type GroupURLs []GroupURL
 
 // Set implements pflag.Value.

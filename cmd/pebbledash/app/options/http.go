@@ -10,7 +10,7 @@ import (
 // all stands for every origin, and for every host.
 const all = "*"
 
-// HTTPOptions are about what the clients' ports serve besides gRPC, and to whom.
+// HTTPOptions configure HTTP and JSON on the clients' ports.
 type HTTPOptions struct {
 	JSON          bool
 	CORS          string
@@ -30,7 +30,7 @@ func (o *HTTPOptions) AddFlags(fs *pflag.FlagSet) {
 		"Host names that are accepted for HTTP without TLS, comma-separated; empty or * for all.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *HTTPOptions) Validate() []error {
 	if _, err := o.origins(); err != nil {
 		return []error{fmt.Errorf("--cors: %w", err)}

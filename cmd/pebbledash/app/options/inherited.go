@@ -9,13 +9,13 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// inherited is a flag of etcd that is taken so that a command line, a manifest or a
-// configuration written for etcd starts here, and that has nothing to do here.
+// inherited is a flag of etcd that has no effect here. It is accepted so that configurations for
+// etcd work.
 type inherited struct {
 	name string
 	// standard is etcd's default; its type is the flag's.
 	standard any
-	// why says why the flag has no effect, as the end of a sentence.
+	// why is the reason why the flag has no effect, as the end of a sentence.
 	why string
 	// values are the values that etcd 3.4 to 3.7 accept; nil for any.
 	values []string
@@ -53,9 +53,9 @@ var inheritedFlags = []inherited{
 	{name: "warning-apply-duration", standard: 100 * time.Millisecond, why: "--warning-unary-request-duration logs slow requests"},
 }
 
-// InheritedOptions are the values of inheritedFlags, which nobody needs.
+// InheritedOptions are the values of inheritedFlags.
 type InheritedOptions struct {
-	// fs is nil where AddFlags was not called: all have their standard values.
+	// fs is nil if AddFlags was not called.
 	fs *pflag.FlagSet
 }
 

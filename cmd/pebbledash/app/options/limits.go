@@ -12,7 +12,7 @@ import (
 // maxInflight bounds the limits themselves.
 const maxInflight = 1 << 20
 
-// LimitOptions are about how many requests are executed at a time.
+// LimitOptions bound the requests that run at a time.
 type LimitOptions struct {
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
@@ -38,7 +38,7 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 		"Additional limits for the requests for a resource, as resource#n,group/resource#n: events#50,leases#100.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *LimitOptions) Validate() []error {
 	var errs []error
 	for _, f := range []struct {

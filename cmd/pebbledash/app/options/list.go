@@ -9,9 +9,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// ListVar adds a flag that is a list of texts with commas between, and may be given several
-// times. Blanks around an element do not count, nor does a comma too many; what has a comma in
-// it stands in quotation marks.
+// ListVar adds a comma-separated list flag that may be repeated. Blanks around elements and extra
+// commas are ignored. An element that contains a comma needs quotation marks.
 func ListVar(fs *pflag.FlagSet, values *[]string, name string, standard []string, usage string) {
 	*values = standard
 	fs.Var(&list{values: values}, name, usage)
@@ -38,7 +37,7 @@ func (l *list) Set(s string) error {
 
 // String implements pflag.Value. Nothing is shown for an empty list, so that --help has no default.
 func (l *list) String() string {
-	if l.values == nil || len(*l.values) == 0 { // pflag asks a value of its own making too
+	if l.values == nil || len(*l.values) == 0 { // pflag also calls it on a zero value
 		return ""
 	}
 	return "[" + strings.Join(*l.values, ",") + "]"

@@ -17,21 +17,21 @@ const (
 	logOutputStdout  = "stdout"
 )
 
-// LogOutputJournal is the output to systemd's journal, in Outputs too.
+// LogOutputJournal names systemd's journal in Outputs.
 const LogOutputJournal = "systemd/journal"
 
-// formerLogger is what etcd 3.4 has unless it is told otherwise.
+// formerLogger is the default logger of etcd 3.4.
 const formerLogger = "capnslog"
 
 const defaultRotation = `{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}`
 
-// LoggingOptions are about the log.
+// LoggingOptions configure the log.
 type LoggingOptions struct {
 	Logger  string
 	Level   string
 	Format  string
 	Outputs string
-	// Rotate says that a file is rotated as Rotation, which is JSON, has it.
+	// Rotate enables rotation. Rotation holds its settings as JSON.
 	Rotate   bool
 	Rotation string
 }
@@ -52,7 +52,7 @@ func (o *LoggingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Logger, "logger", o.Logger, "\"zap\", as in etcd. No effect.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *LoggingOptions) Validate() []error {
 	var errs []error
 	if _, ok := logLevel(o.Level); !ok {

@@ -14,7 +14,7 @@ const (
 	maxElectionMillis = 50_000
 )
 
-// MemberOptions are about this member itself.
+// MemberOptions describe this member.
 type MemberOptions struct {
 	Name           string
 	DataDir        string
@@ -22,7 +22,7 @@ type MemberOptions struct {
 	ElectionMS     uint
 	ListenPeerURLs URLs
 	PreVote        bool
-	// ElectionTickAdvance is always done.
+	// ElectionTickAdvance has no effect: it is always on.
 	ElectionTickAdvance bool
 }
 
@@ -53,14 +53,14 @@ func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 		"Let a starting member that hears of no leader start an election early. Always on; false has no effect.")
 }
 
-// Complete fills in what follows from other flags.
+// Complete fills in the values that depend on other flags.
 func (o *MemberOptions) Complete() {
 	if o.DataDir == "" {
 		o.DataDir = o.Name + ".etcd"
 	}
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *MemberOptions) Validate() []error {
 	var errs []error
 	if o.Name == "" {

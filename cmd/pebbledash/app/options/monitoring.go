@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// MonitoringOptions are about looking at the server from outside.
+// MonitoringOptions configure metrics, profiles, the operators' API and the console.
 type MonitoringOptions struct {
 	ListenMetricsURLs URLs
 	EnablePprof       bool
@@ -40,7 +40,7 @@ func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 		"Kubeconfig of a kube-apiserver that has an APIService for the operators' API. Its users and their permissions then apply.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *MonitoringOptions) Validate() []error {
 	errs := append(o.ListenMetricsURLs.checkBind("listen-metrics-urls"),
 		o.ListenOperatorsURLs.checkBind("listen-operators-urls")...)
@@ -53,7 +53,7 @@ func (o *MonitoringOptions) Validate() []error {
 	return errs
 }
 
-// applyTo comes after that of SecurityOptions.
+// applyTo must run after that of SecurityOptions.
 func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.ListenMetricsURLs = o.ListenMetricsURLs.list()
 	c.ListenOperatorsURLs, c.OperatorsKubeconfig = o.ListenOperatorsURLs.list(), o.OperatorsKubeconfig

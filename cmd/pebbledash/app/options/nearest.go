@@ -2,8 +2,7 @@ package options
 
 import "strings"
 
-// nearest returns the name that was probably meant by one that there is not; "" if none
-// is like it.
+// nearest returns the name that is most similar to given, or "" if none is similar.
 func nearest(given string, names []string) string {
 	squeeze := func(s string) string {
 		return strings.ToLower(strings.NewReplacer("-", "", "_", "", ".", "", " ", "").Replace(s))
@@ -13,7 +12,7 @@ func nearest(given string, names []string) string {
 	best, meant := max(1, len(given)/4)+1, ""
 	for _, name := range names {
 		if len(given)-len(name) > best {
-			continue // which is all that is said of a very long one
+			continue // skips the comparison of a very long name
 		}
 		if d := distance(given, squeeze(name)); d < best || d == best && meant != "" && name < meant {
 			best, meant = d, name
@@ -22,10 +21,10 @@ func nearest(given string, names []string) string {
 	return meant
 }
 
-// distance is how many letters must be added, left out, replaced or swapped with the next to make b
-// of a.
+// distance returns the number of insertions, deletions, replacements and swaps of adjacent letters
+// that turn a into b.
 func distance(a, b string) int {
-	// The rows are from the first letters of a to those of b.
+	// Each row has the distances from a prefix of a to every prefix of b.
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

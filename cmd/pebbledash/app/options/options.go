@@ -32,12 +32,12 @@ type Options struct {
 	Former     *FormerOptions
 	Global     *GlobalOptions
 
-	// HostAddress returns the address by which others reach this machine, "" if nobody
-	// knows. It may be nil.
+	// HostAddress returns the address at which others reach this machine, or "" if it is unknown.
+	// It may be nil.
 	HostAddress func() string
-	// HoldsMember says whether there is a member in a data directory. It may be nil: there is none.
+	// HoldsMember reports whether a data directory holds a member. nil means that none does.
 	HoldsMember func(dir string) bool
-	// fromFile says that a configuration file has set the flags.
+	// fromFile reports whether a configuration file has set the flags.
 	fromFile bool
 }
 
@@ -95,8 +95,7 @@ func (o *Options) Flags() cliflag.NamedFlagSets {
 	return fss
 }
 
-// secretFlags hold what is not to be shown by /flagz. Of etcd's flags these hold, or
-// look as if they held, a secret itself and not the name of a file.
+// secretFlags are hidden from /flagz. Their values are, or look like, secrets and not file names.
 const secretFlags = `
 auth-token discovery-auth-token discovery-password discovery-token discovery-user initial-cluster-token
 `
@@ -115,8 +114,8 @@ func classify(fss *cliflag.NamedFlagSets) {
 // Complete makes them.
 type CompletedOptions struct{ o *Options }
 
-// Complete fills in the values that follow from others. wasSet says whether a
-// flag was given, on the command line or by the environment.
+// Complete fills in the values that depend on others. wasSet reports whether a flag was given, on
+// the command line or in the environment.
 func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	o.Former.Complete()
 	o.Member.Complete()
@@ -131,7 +130,7 @@ func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	return CompletedOptions{o}
 }
 
-// host is what others may call this machine, as far as is known.
+// host returns this machine's address, or "localhost".
 func (o *Options) host() string {
 	if o.HostAddress != nil {
 		if address := o.HostAddress(); address != "" {
@@ -141,7 +140,7 @@ func (o *Options) host() string {
 	return "localhost"
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (c CompletedOptions) Validate() []error {
 	var errs []error
 	errs = append(errs, c.o.Former.Validate()...)
@@ -167,8 +166,8 @@ func (c CompletedOptions) Validate() []error {
 	return errs
 }
 
-// validateListeners checks what the sections cannot see alone: who listens
-// where, and whether there is a certificate for it.
+// validateListeners checks across sections that addresses do not collide, and that each TLS
+// listener has a certificate.
 func (c CompletedOptions) validateListeners() []error {
 	var errs []error
 	shared := append(c.o.Client.ListenURLs.list(), c.o.Client.ListenHTTPURLs.list()...)

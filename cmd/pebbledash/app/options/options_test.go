@@ -138,7 +138,7 @@ func printDifference(b *strings.Builder, prefix string, standard, v reflect.Valu
 	}
 }
 
-// What Config returns shares nothing with the options it came from.
+// The result of Config shares no memory with the options.
 func TestConfigIsACopy(t *testing.T) {
 	o := New()
 	c := o.Complete(func(string) bool { return false })
@@ -161,7 +161,7 @@ func FuzzGroupURLs(f *testing.F) {
 		if us.Set(s) != nil {
 			return
 		}
-		// What was understood can be written and is understood to be the same.
+		// A parsed value prints in a form that parses to the same value.
 		require.NoError(t, again.Set(us.String()))
 		require.Equal(t, us.String(), again.String())
 	})

@@ -13,20 +13,20 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/serving"
 )
 
-// SecurityOptions are about TLS.
+// SecurityOptions configure TLS.
 type SecurityOptions struct {
 	Client, Peer sideOptions
 
-	// ValidityYears is for how long a certificate holds that the member makes.
+	// ValidityYears is the lifetime of self-signed certificates.
 	ValidityYears uint
 	MinVersion    string
 	MaxVersion    string
 	CipherSuites  []string
 }
 
-// sideOptions are those that there are twice: for clients, and for other members.
+// sideOptions are the flags that exist twice: for clients, and for other members.
 type sideOptions struct {
-	// prefix is that of the flags.
+	// prefix is the prefix of the flags' names.
 	prefix string
 
 	CertFile       string
@@ -47,7 +47,7 @@ func newSecurityOptions() *SecurityOptions {
 	return &SecurityOptions{Peer: sideOptions{prefix: "peer-"}, ValidityYears: 1, MinVersion: tlsVersions[0].name}
 }
 
-// maxValidityYears keeps the end of a certificate's time in what can be written.
+// maxValidityYears keeps a certificate's expiry within the range of its encoding.
 const maxValidityYears = 100
 
 // tlsVersions are etcd's names, in order.
@@ -104,7 +104,7 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 		"Cipher suites for TLS 1.2, by Go's names, comma-separated; empty for Go's choice.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *SecurityOptions) Validate() []error {
 	errs := append(o.Client.validate(), o.Peer.validate()...)
 	if o.Peer.AutoTLS && o.Peer.CertFile == "" {
@@ -171,8 +171,7 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without the prefix, of a flag about the certificates of
-// who connects.
+// flag returns the name, without the prefix, of a flag about the connecting side's certificates.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -180,10 +179,10 @@ func (o *sideOptions) flag(name string) string {
 	return name
 }
 
-// hasCert says whether there is, or will be, a certificate to serve with.
+// hasCert reports whether there is, or will be, a certificate to serve with.
 func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 
-// applyTo comes after all that listens.
+// applyTo must run after the sections that set listeners.
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
 	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // nothing here connects to itself
@@ -224,7 +223,7 @@ func (o *SecurityOptions) config(side *sideOptions) serving.TLSConfig {
 	return c
 }
 
-// warn tells of what was probably meant otherwise.
+// warn adds warnings about probable mistakes.
 func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 	if o.ClientCertAuth && !o.hasCert() {
 		c.Warnings = append(c.Warnings, fmt.Sprintf("--%sclient-cert-auth has no effect without TLS", o.prefix))
@@ -246,7 +245,7 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 	}
 }
 
-// tlsVersion returns what a flag's value means; 0 for the empty one.
+// tlsVersion parses the name of a TLS version. The empty name is 0.
 func tlsVersion(flag, name string) (uint16, error) {
 	if name == "" {
 		return 0, nil
@@ -259,8 +258,7 @@ func tlsVersion(flag, name string) (uint16, error) {
 	return math.MaxUint16, fmt.Errorf("--%s: unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", flag, name)
 }
 
-// cipherSuite returns 0 for a name that there is not. Go's older names count too,
-// as with etcd.
+// cipherSuite returns 0 for an unknown name. Like etcd, it accepts Go's older names.
 func cipherSuite(name string) uint16 {
 	switch name {
 	case "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305":

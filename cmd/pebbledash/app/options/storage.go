@@ -19,7 +19,7 @@ const (
 	defaultCatchUpCount  = 5_000
 )
 
-// StorageOptions are about what is kept, and how long.
+// StorageOptions configure logs, quotas, compaction and caches.
 type StorageOptions struct {
 	SnapshotCount       uint64
 	CatchUpEntries      uint64
@@ -30,8 +30,8 @@ type StorageOptions struct {
 	MemTableMiB         int
 }
 
-// Bounds of what is kept in memory. A memtable of less would be flushed for every few
-// requests; one of more takes a restart longer to replay than a supervisor waits.
+// Bounds of the memory flags. A smaller memtable would be flushed every few requests. A larger one
+// takes longer to replay than a supervisor waits for a restart.
 const (
 	maxBlockCacheMiB = 1 << 24
 	minMemTableMiB   = 4
@@ -69,7 +69,7 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 			"and a restart replays up to twice as much of the log. The default is at most a 64th of a container's memory limit.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *StorageOptions) Validate() []error {
 	var errs []error
 	if o.CompactionMode != compactionPeriodic && o.CompactionMode != compactionRevision {
@@ -87,7 +87,7 @@ func (o *StorageOptions) Validate() []error {
 	return errs
 }
 
-// retention returns what history is kept, 0 and 0 for all.
+// retention returns the history that automatic compaction keeps. 0 and 0 keep all.
 func (o *StorageOptions) retention() (period time.Duration, revisions int64, err error) {
 	if n, err := strconv.ParseInt(o.CompactionRetention, 10, 64); err == nil && n >= 0 {
 		switch {

@@ -7,10 +7,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// maxTracesPerMillion is all of them.
+// maxTracesPerMillion traces every request.
 const maxTracesPerMillion = 1_000_000
 
-// TracingOptions are about OpenTelemetry: kube-apiserver's file, or etcd's flags.
+// TracingOptions configure OpenTelemetry, by kube-apiserver's file or by etcd's flags.
 type TracingOptions struct {
 	ConfigFile string
 
@@ -40,7 +40,7 @@ func (o *TracingOptions) AddFlags(fs *pflag.FlagSet) {
 		"Number of traced requests per million, besides those whose clients ask for it.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *TracingOptions) Validate() []error {
 	var errs []error
 	if o.ConfigFile != "" && o.Distributed {

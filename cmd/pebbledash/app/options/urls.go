@@ -38,8 +38,8 @@ func (us *URLs) Type() string { return "urls" }
 // list returns a copy that the caller may keep.
 func (us *URLs) list() []url.URL { return slices.Clone(*us) }
 
-// checkBind returns an error for every URL that cannot be listened on: names
-// are not resolved, but for localhost.
+// checkBind returns an error for every URL that cannot be listened on. The only accepted name is
+// localhost.
 func (us *URLs) checkBind(flag string) []error {
 	var errs []error
 	for _, u := range *us {
@@ -61,15 +61,15 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// reachBy puts this machine's address in place of the default that is advertised where every
-// address is listened on, as etcd does: nobody else gets to localhost.
+// reachBy replaces localhost in the default advertised URL with host if the member listens on all
+// addresses, as etcd does.
 func (us *URLs) reachBy(host string, listen URLs, standard string) {
 	if us.String() == standard && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())
 	}
 }
 
-// Strings writes each of the URLs.
+// Strings returns the URLs as strings.
 func Strings(urls []url.URL) []string {
 	list := make([]string, 0, len(urls))
 	for _, u := range urls {
@@ -78,7 +78,7 @@ func Strings(urls []url.URL) []string {
 	return list
 }
 
-// Address returns what net.Listen takes for u.
+// Address returns the arguments of net.Listen for u.
 func Address(u url.URL) (network, address string) {
 	if isUnix(u) {
 		return "unix", u.Host + u.Path // unix://relative and unix:///absolute
@@ -86,8 +86,7 @@ func Address(u url.URL) (network, address string) {
 	return "tcp", u.Host
 }
 
-// SameAddress reports whether both URLs are listened on at the same address. Where the
-// system chooses the port it chooses another one each time.
+// SameAddress reports whether both URLs listen on the same address. Port 0 never collides.
 func SameAddress(u, other url.URL) bool {
 	network, address := Address(u)
 	otherNetwork, otherAddress := Address(other)
@@ -107,7 +106,7 @@ func mustURLs(s string) URLs {
 	return urls
 }
 
-// parseURLs reads a list that may have blanks, and a comma too many.
+// parseURLs parses a list, and ignores blanks and extra commas.
 func parseURLs(s string) (URLs, error) {
 	var urls URLs
 	for part := range strings.SplitSeq(s, ",") {

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// WatchCacheOptions are about what is kept in memory of each resource.
+// WatchCacheOptions configure the cache of resources.
 type WatchCacheOptions struct {
 	Enabled     bool
 	DefaultSize int
@@ -37,7 +37,7 @@ func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum memory for the events and objects of all resources, in MiB. The least recently read objects are dropped first. The default is at most an eighth of a container's memory limit.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *WatchCacheOptions) Validate() []error {
 	var errs []error
 	if o.DefaultSize < 0 || o.DefaultSize > maxWatchCacheSize {
