@@ -44,7 +44,7 @@ func main() {
 	r := &release{}
 	archs := flag.String("archs", "amd64,arm64", "architectures, comma-separated")
 	flag.StringVar(&r.root, "root", "../..", "the checkout")
-	flag.StringVar(&r.out, "out", "../../dist", "directory for what is made, which must not exist")
+	flag.StringVar(&r.out, "out", "../../dist", "output directory, which must not exist")
 	flag.StringVar(&r.version, "version", "unknown", "version of the program")
 	flag.StringVar(&r.ldflags, "ldflags", "", "flags for the linker")
 	flag.Parse()
@@ -86,7 +86,7 @@ func (r *release) make() error {
 // check refuses an impossible release before anything is built.
 func (r *release) check() error {
 	if !slices.Contains(r.archs, runtime.GOARCH) {
-		return fmt.Errorf("-archs must have this machine's, %s: the program writes its manual itself", runtime.GOARCH)
+		return fmt.Errorf("-archs must include this machine's architecture, %s, because the program writes its own manual", runtime.GOARCH)
 	}
 	for _, arch := range r.archs {
 		c, known := compilers[arch]
@@ -109,7 +109,7 @@ func commitTime(root string) (time.Time, error) {
 	if text == "" {
 		out, err := exec.Command("git", "-C", root, "log", "-1", "--format=%ct").Output()
 		if err != nil {
-			return time.Time{}, fmt.Errorf("git can't tell the time of the commit; set SOURCE_DATE_EPOCH: %w", err)
+			return time.Time{}, fmt.Errorf("cannot get the time of the commit from git; set SOURCE_DATE_EPOCH: %w", err)
 		}
 		text = strings.TrimSpace(string(out))
 	}
@@ -163,7 +163,7 @@ func libc(compiler string) (string, error) {
 	cmd.Stdin, cmd.Stderr = strings.NewReader("#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n"), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("%s can't tell its C library: %w", compiler, err)
+		return "", cannot get the version of the C library from fmt.Errorf("%s: %w", compiler, err)
 	}
 	return strings.Join(strings.Fields(string(out)), "."), nil
 }

@@ -79,7 +79,7 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		var rights string
 		var offset uint64
 		if _, err := fmt.Sscanf(line, "%x-%x %s %x", &m.start, &m.end, &rights, &offset); err != nil {
-			return nil, fmt.Errorf("a line of the process's mappings: %w", err)
+			return nil, fmt.Errorf("cannot parse the process's mappings: %w", err)
 		}
 		constant = strings.HasSuffix(line, " "+p.path) && !strings.Contains(rights, "w") && p.constant[offset]
 		if constant {

@@ -85,7 +85,7 @@ func within(ctx context.Context, c clock.Clock, fn func() error) error {
 	case err := <-done:
 		return err
 	case <-limit.C():
-		return fmt.Errorf("gave up waiting after %v: something has not ended, such as a call to a disk that does not answer", stopLimit)
+		return fmt.Errorf("gave up waiting after %v: a call has not returned, perhaps to a stalled disk", stopLimit)
 	}
 }
 
@@ -214,7 +214,7 @@ func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings
 	if warnings, err = o.ApplyFile(flags, data); err != nil {
 		return nil, configError{err}
 	}
-	return append([]string{"the configuration is that of " + path + ": other flags and the environment do not count"}, warnings...), nil
+	return append([]string{"the configuration is that of " + path + ": other flags and the environment are ignored"}, warnings...), nil
 }
 
 // hostAddress returns the address of the default route's interface, or "".
@@ -238,7 +238,7 @@ func terminalWidth() int {
 // noArguments refuses all arguments.
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return usageError{fmt.Errorf("%s takes no arguments; there is %q", cmd.CommandPath(), args[0])}
+		return usageError{fmt.Errorf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])}
 	}
 	return nil
 }

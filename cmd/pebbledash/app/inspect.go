@@ -90,7 +90,7 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	if len(behind) == 0 {
 		return nil
 	}
-	_, err = fmt.Fprintf(w, "note: the member was not stopped in good order, and the state lacks the last entries of the logs (%s): start the member and stop it again to see those that are committed\n",
+	_, err = fmt.Fprintf(w, "note: the member did not stop cleanly, so the state lacks the last entries of the logs (%s): start the member and stop it again to see those that are committed\n",
 		strings.Join(behind, ", "))
 	return err
 }

@@ -19,7 +19,7 @@ func newDump() *cobra.Command {
 		[]string{"DATA_DIR"}, []string{formatSimple, formatJSON, formatTable, formatYAML},
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, _ []string) error {
 			if revision < 0 {
-				return usageError{errors.New("--revision is less than 0")}
+				return usageError{errors.New("--revision must not be negative")}
 			}
 			if err := noteUnapplied(cmd.ErrOrStderr(), dir); err != nil {
 				return err

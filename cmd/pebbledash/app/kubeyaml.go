@@ -50,7 +50,7 @@ func valueYAML(value []byte) []byte {
 	}
 	doc, err := terminal.YAML(plain)
 	if err != nil {
-		return []byte("# it can't be written as YAML: " + terminal.Line(err.Error()) + "\n")
+		return []byte("# cannot convert to YAML: " + terminal.Line(err.Error()) + "\n")
 	}
 	return append([]byte(note), doc...)
 }

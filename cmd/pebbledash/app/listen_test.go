@@ -40,7 +40,7 @@ func TestListenUnix(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(path, []byte("precious"), 0o600))
 	_, err = listen([]url.URL{*u}, nil)
-	require.ErrorContains(t, err, "is no socket")
+	require.ErrorContains(t, err, "is not a socket")
 	require.FileExists(t, path)
 }
 

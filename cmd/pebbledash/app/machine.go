@@ -41,7 +41,7 @@ func threads(processors, now int, given bool) (n int, why string) {
 		// heartbeats too, for the rest of the period.
 		return now, "the control group has a quota of processor time"
 	case now < crowded:
-		return 2 * now, "there are few processors, which threads share better than goroutines"
+		return 2 * now, "threads share few processors better than goroutines do"
 	}
 	return now, "one for each processor"
 }
@@ -75,7 +75,7 @@ func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 		return
 	}
 	heap := fitMemory(c, limit)
-	why := "it is what the control group's limit leaves"
+	why := "the rest of the control group's limit"
 	if os.Getenv("GOMEMLIMIT") != "" {
 		heap, why = debug.SetMemoryLimit(-1), "GOMEMLIMIT is set"
 	} else {

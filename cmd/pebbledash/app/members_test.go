@@ -305,5 +305,5 @@ func TestDiscoveryService(t *testing.T) {
 	late := member(3)
 	err = <-late.done
 	late.done <- err
-	require.ErrorContains(t, err, "the cluster has its 3 members already")
+	require.ErrorContains(t, err, "the cluster already has its 3 members")
 }

@@ -49,7 +49,7 @@ func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
 	}
 	var colon bool
 	if e.User, e.Password, colon = strings.Cut(f.user, ":"); f.user != "" && !colon {
-		return e, usageError{fmt.Errorf("--%s-user is name:password", f.side)}
+		return e, usageError{fmt.Errorf("--%s-user must be name:password", f.side)}
 	}
 	if f.caFile != "" {
 		var err error
@@ -109,11 +109,11 @@ migrate finish" with the same flags, and point the clients to the new cluster.`
 		if err != nil {
 			return err
 		}
-		show.hint = "stop what writes to the old cluster, then run pebbledash migrate finish with the same flags"
+		show.hint = "stop the clients that write to the old cluster, then run pebbledash migrate finish with the same flags"
 		err = migrate.Run(cmd.Context(), cfg)
 		show.end()
 		if cmd.Context().Err() != nil {
-			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is on still: run the same again to go on with it")
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is not finished: run the same command to continue")
 		}
 		if errors.Is(err, migrate.ErrFinished) && show.wasInStep {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), err)
@@ -129,7 +129,7 @@ func newMigrateFinish() *cobra.Command {
 	cmd.Long = `Waits until the new cluster has every change of the old one, compares all versions of
 keys and all leases, copies the users, and ends the migration. Then the new cluster
 accepts writes. It fails if the old cluster still receives writes, or if the data takes
-over 90% of a quota of the new one. Leases that expire are no writes.`
+over 90% of a quota of the new one. Expiring leases do not count as writes.`
 	cmd.Args = noArguments
 	var f migrateFlags
 	f.add(cmd.Flags())
@@ -146,10 +146,10 @@ over 90% of a quota of the new one. Leases that expire are no writes.`
 		}
 		users := "there are no users"
 		if done.Users {
-			users = "users and roles came over"
+			users = "users and roles were copied"
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(),
-			"finished: both clusters are at revision %d, compacted at %d, with hash %x at revision %d and %d leases; %s\nhave the clients use %s now (kube-apiserver: --etcd-servers), and do not let them go back\n",
+			"finished: both clusters are at revision %d, compacted at %d, with hash %x at revision %d and %d leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them back\n",
 			done.Revision, done.Compacted, done.Hash, done.Compared, done.Leases, users, strings.Join(f.to.urls, ","))
 		if done.Lost > 0 {
 			return errors.Join(err, fmt.Errorf("the old cluster was written to after that: %d revisions are lost", done.Lost))

@@ -380,7 +380,7 @@ func (j *joined) checkSelf() error {
 	}
 	self := j.member.Status().MemberID
 	if slices.Contains(c.Different, self) {
-		return fmt.Errorf("what member %s has at revision %d differs from what the others have: remove the member, "+
+		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
 			"and add it again with an empty data directory", member.FormatID(self), c.Revision)
 	}
 	j.env.Logger.Info("compared with the other members", "revision", c.Revision,

@@ -147,7 +147,7 @@ func withRemedy(err error, dir string) error {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("the file system of --data-dir=%s is full; make room, and start again: %w", dir, err)
 	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
-		return fmt.Errorf("user %d, who runs this, may not use --data-dir=%s; make it the owner, or choose another directory: %w", os.Geteuid(), dir, err)
+		return fmt.Errorf("this process runs as user %d, who may not use --data-dir=%s; make that user the owner, or choose another directory: %w", os.Geteuid(), dir, err)
 	}
 	return err
 }
@@ -163,7 +163,7 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	if ctx.Err() == nil {
 		return err
 	}
-	logger.Warn("stopped before the start was over", "error", err)
+	logger.Warn("stopped while starting", "error", err)
 	return nil
 }
 
@@ -223,7 +223,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 			case errors.Is(failure, member.ErrRemoved):
 				failure = nil // a removed member exits normally
 			case failure == nil:
-				failure = errors.New("the server ended by itself")
+				failure = errors.New("the server stopped unexpectedly")
 				fallthrough
 			default:
 				env.Logger.Error("stopping, because serving has failed", "error", failure)
@@ -281,7 +281,7 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 	}
 	if !cfg.NewCluster {
 		if len(initial.Members) == 1 {
-			return fmt.Errorf("--initial-cluster-state=existing, and %s holds no member, but --initial-cluster names only this one: name the members of the cluster that it shall join as well",
+			return fmt.Errorf("--initial-cluster-state=existing, and %s holds no member, but --initial-cluster names only this one: also name the members of the cluster to join",
 				cfg.DataDir)
 		}
 		return nil

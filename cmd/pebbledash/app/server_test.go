@@ -228,7 +228,7 @@ func TestRunFailsOfAFullDisk(t *testing.T) {
 func TestRemedyOfMissingRights(t *testing.T) {
 	for path, helps := range map[string]bool{"/a/data/x": true, "/a/data": true, "/a": true, "/a/data-keys": false, "/etc/key.pem": false} {
 		err := fmt.Errorf("cannot start: %w", &os.PathError{Op: "open", Path: path, Err: syscall.EACCES})
-		require.Equal(t, helps, strings.Contains(withRemedy(err, "/a/data").Error(), "make it the owner"), path)
+		require.Equal(t, helps, strings.Contains(withRemedy(err, "/a/data").Error(), "make that user the owner"), path)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestRunDoesNotStart(t *testing.T) {
 		{"no peer certificate", []string{"--peer-cert-file=/nonexistent/peer", "--peer-key-file=/nonexistent/key"}, "members: cannot load certificate /nonexistent/peer"},
 		{"no certificate", []string{"--cert-file=/nonexistent/cert", "--key-file=/nonexistent/key"}, "/nonexistent/cert"},
 		{"no log", []string{"--log-outputs=/nonexistent/log"}, "cannot open log"},
-		{"store", nil, "cannot start: user "},
+		{"store", nil, "cannot start: this process runs as user "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := runner{

@@ -59,7 +59,7 @@ func newOffline(use, short string) *cobra.Command {
 // oneFile requires exactly one argument, a file name.
 func oneFile(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usageError{fmt.Errorf("the name of one file is required, there are %d", len(args))}
+		return usageError{fmt.Errorf("one file name is required, but got %d", len(args))}
 	}
 	return nil
 }
@@ -179,7 +179,7 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 		return member.RestoreConfig{}, usageError{errors.New("--bump-revision and --mark-compacted must be set together")}
 	}
 	if f.bump > math.MaxInt64/2 {
-		return member.RestoreConfig{}, usageError{errors.New("--bump-revision is too great")}
+		return member.RestoreConfig{}, usageError{errors.New("--bump-revision is too large")}
 	}
 	if f.dataDir == "" {
 		f.dataDir = f.name + ".etcd"

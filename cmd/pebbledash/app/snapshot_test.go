@@ -71,10 +71,10 @@ func TestSnapshotRestoreCommand(t *testing.T) {
 	}{
 		{[]string{path, "--bump-revision=5"}, exitUsage, "must be set together"},
 		{[]string{path, "--mark-compacted"}, exitUsage, "must be set together"},
-		{[]string{path, "--bump-revision=18446744073709551615", "--mark-compacted"}, exitUsage, "too great"},
+		{[]string{path, "--bump-revision=18446744073709551615", "--mark-compacted"}, exitUsage, "too large"},
 		{[]string{path, "--wal-dir=/elsewhere"}, exitUsage, "the log is in --data-dir"},
-		{[]string{path, path}, exitUsage, "there are 2"},
-		{[]string{}, exitUsage, "there are 0"},
+		{[]string{path, path}, exitUsage, "but got 2"},
+		{[]string{}, exitUsage, "but got 0"},
 		{[]string{path, "--resource-groups=?"}, exitFailed, "resource-groups"},
 		{[]string{path + "x"}, exitFailed, "no such file"},
 		{[]string{damaged}, exitFailed, "damaged"},

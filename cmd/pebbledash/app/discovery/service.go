@@ -106,7 +106,7 @@ func (s *service) size(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	if value == "" {
-		return 0, errors.New("it knows no cluster of that --discovery-token: put the number of members at " + registry + "TOKEN/_config/size first")
+		return 0, errors.New("it has no cluster with this --discovery-token: put the number of members at " + registry + "TOKEN/_config/size first")
 	}
 	size, err := strconv.Atoi(strings.TrimSpace(value))
 	if err != nil || size <= 0 {
@@ -136,7 +136,7 @@ func (s *service) members(ctx context.Context, size int) ([]string, int64, error
 		}
 	}
 	if len(members) == size && !own {
-		return nil, 0, fmt.Errorf("the cluster has its %d members already: take another --discovery-token, or join by --initial-cluster-state=existing", size)
+		return nil, 0, fmt.Errorf("the cluster already has its %d members: use another --discovery-token, or join with --initial-cluster-state=existing", size)
 	}
 	return members, answer.Header.Revision, nil
 }

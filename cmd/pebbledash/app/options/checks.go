@@ -87,7 +87,7 @@ func (o *CheckOptions) Validate() []error {
 		errs = append(errs, err)
 	}
 	if o.CorruptCheckTime < 0 {
-		errs = append(errs, fmt.Errorf("--corrupt-check-time must not be negative, like %v", o.CorruptCheckTime))
+		errs = append(errs, fmt.Errorf("--corrupt-check-time must not be negative, but is %v", o.CorruptCheckTime))
 	}
 	if o.CompactHashTime <= 0 {
 		errs = append(errs, fmt.Errorf("--compact-hash-check-time must be more than 0, not %v", o.CompactHashTime))

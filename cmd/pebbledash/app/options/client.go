@@ -177,7 +177,7 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 		c.WatchProgressNotifyInterval = newClientOptions().WatchProgressInterval
 	case o.WatchProgressInterval < minWatchProgressInterval:
 		c.WatchProgressNotifyInterval = minWatchProgressInterval
-		c.Warnings = append(c.Warnings, fmt.Sprintf("--watch-progress-notify-interval is %v, not %v, which is too often",
+		c.Warnings = append(c.Warnings, fmt.Sprintf("--watch-progress-notify-interval is raised to %v, because %v is too short",
 			minWatchProgressInterval, o.WatchProgressInterval))
 	}
 }

@@ -50,7 +50,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 				clean = cleanValue(value)
 			}
 			if clean != value {
-				warnings = append(warnings, fmt.Sprintf("environment variable %s has blanks, a line's end or quotation marks around its value, which do not count", key))
+				warnings = append(warnings, fmt.Sprintf("environment variable %s has blanks, a line break or quotation marks around its value; they are ignored", key))
 			}
 			if clean == "" {
 				continue

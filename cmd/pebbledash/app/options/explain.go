@@ -39,7 +39,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 func wanted(err *strconv.NumError) string {
 	switch {
 	case errors.Is(err, strconv.ErrRange):
-		return "a number nearer to 0"
+		return "a number closer to 0"
 	case err.Func == "ParseBool":
 		return "true or false"
 	case err.Func == "ParseUint":

@@ -45,7 +45,7 @@ var (
 	// wholeFile is the layout of etcd's configuration file.
 	wholeFile = section{
 		flags: map[string]string{"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"},
-		idle:  map[string]string{"grpc-additional-server-options": "it is for programs that have an etcd within"},
+		idle:  map[string]string{"grpc-additional-server-options": "it is for programs that embed etcd"},
 		sections: map[string]section{
 			"client-transport-security": {
 				flags: map[string]string{
@@ -116,18 +116,18 @@ func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 // explain adds the probable cause to a YAML error.
 func explain(data []byte, err error) error {
 	if bytes.IndexByte(data, 0) >= 0 {
-		return fmt.Errorf("the file is no text in UTF-8, or in UTF-16 with a byte order mark: %w", err)
+		return fmt.Errorf("the file is not text in UTF-8, or in UTF-16 with a byte order mark: %w", err)
 	}
 	for i, line := range bytes.Split(data, []byte("\n")) {
 		switch {
 		case !utf8.Valid(line):
-			return fmt.Errorf("line %d is not in UTF-8: save the file in that: %w", i+1, err)
+			return fmt.Errorf("line %d is not in UTF-8: save the file as UTF-8: %w", i+1, err)
 		case bytes.HasPrefix(bytes.TrimLeft(line, " "), []byte("\t")) && len(bytes.TrimSpace(line)) > 0:
-			return fmt.Errorf("line %d is indented with a tab, where YAML wants blanks: %w", i+1, err)
+			return fmt.Errorf("line %d is indented with a tab, but YAML needs spaces: %w", i+1, err)
 		case bytes.Contains(line, []byte("\u00a0")):
-			return fmt.Errorf("line %d has a non-breaking space, which is no blank to YAML: %w", i+1, err)
+			return fmt.Errorf("line %d has a non-breaking space, which YAML does not accept as a space: %w", i+1, err)
 		case bytes.HasPrefix(line, []byte("```")):
-			return fmt.Errorf("line %d is no YAML, but marks it on the page that it was copied from: %w", i+1, err)
+			return fmt.Errorf("line %d is not YAML, but markup from the page that it was copied from: %w", i+1, err)
 		}
 	}
 	return err
@@ -177,7 +177,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		return
 	}
 	if other := r.setBy[flag.Name]; other != "" {
-		r.complain(n, path, ": is the same as %s, which is there too", other)
+		r.complain(n, path, ": sets the same flag as %s", other)
 		return
 	}
 	r.setBy[flag.Name] = path

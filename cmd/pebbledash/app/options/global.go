@@ -14,5 +14,5 @@ func (o *GlobalOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ConfigFile, ConfigFileFlag, o.ConfigFile,
 		"Configuration file in YAML, as in etcd. All other flags and variables are then ignored.")
 	fs.BoolVar(&o.Version, "version", o.Version, "Print the version and exit.")
-	fs.BoolVarP(&o.Help, "help", "h", o.Help, "Print this and exit.")
+	fs.BoolVarP(&o.Help, "help", "h", o.Help, "Print this help and exit.")
 }

@@ -70,10 +70,10 @@ func (o *LoggingOptions) Validate() []error {
 	for output := range strings.SplitSeq(o.Outputs, ",") {
 		switch output = strings.TrimSpace(output); output {
 		case "":
-			errs = append(errs, fmt.Errorf("--log-outputs %q names an output that is empty", o.Outputs))
+			errs = append(errs, fmt.Errorf("--log-outputs %q has an empty element", o.Outputs))
 		case LogOutputJournal:
 			if o.Outputs != LogOutputJournal {
-				errs = append(errs, fmt.Errorf("--log-outputs %q: systemd/journal can't be together with others", o.Outputs))
+				errs = append(errs, fmt.Errorf("--log-outputs %q: systemd/journal cannot be combined with other outputs", o.Outputs))
 			}
 		case logOutputDefault, logOutputStderr, logOutputStdout:
 		default:
@@ -93,7 +93,7 @@ func (o *LoggingOptions) rotation() (*LogRotation, error) {
 	r := &LogRotation{}
 	err := json.Unmarshal([]byte(o.Rotation), r)
 	if err == nil && min(r.MaxMegabytes, r.MaxDays, r.MaxBackups) < 0 {
-		err = errors.New("nothing may be negative")
+		err = errors.New("the values must not be negative")
 	}
 	return r, err
 }
