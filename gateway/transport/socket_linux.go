@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pebbledash/pebbledash/pkg/invariants"
+	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
 // socket reads and writes a connection's file descriptor directly. This allows writes that do not block, and reads that
@@ -59,7 +59,7 @@ func (s *socket) receive() (int, error) {
 
 func (s *socket) tryRead(fd uintptr) bool {
 	for {
-		n, err := syscall.Read(int(fd), s.into())
+		n, err := nonblock.Read(fd, s.into())
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue
@@ -120,18 +120,7 @@ func (s *socket) send(parts [][]byte, wait bool) (left [][]byte, err error) {
 
 func (s *socket) tryWrite(fd uintptr) bool {
 	for len(s.parts) > 0 {
-		if invariants.Enabled {
-			// Tells the race detector that what clients read comes later. They use package syscall, and the
-			// detector does not pair their reads with writes of package unix.
-			_, _ = syscall.Write(-1, nil)
-		}
-		var n int
-		var err error
-		if len(s.parts) == 1 {
-			n, err = unix.Write(int(fd), s.parts[0])
-		} else {
-			n, err = unix.Writev(int(fd), s.parts[:min(len(s.parts), maxParts)])
-		}
+		n, err := nonblock.Writev(fd, s.parts[:min(len(s.parts), maxParts)])
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue

@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync/atomic"
 	"syscall"
+
+	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
 // listener returns connections that record whether their client has sent data.
@@ -20,7 +22,7 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{Conn: c}, nil
+	return &conn{Conn: nonblock.Wrap(c)}, nil
 }
 
 // conn records whether data has arrived.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
 const (
@@ -138,7 +139,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
 			return nil, err
 		}
-		m := &meter{Conn: c}
+		m := &meter{Conn: nonblock.Wrap(c)}
 		l.conn.Store(m)
 		if config == nil {
 			return m, nil

@@ -1,0 +1,106 @@
+package nonblock
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+)
+
+// Wrap returns a connection that uses this package's Read and Write, if c is a TCP connection, and
+// otherwise c. It has all methods of a [net.TCPConn].
+func Wrap(c net.Conn) net.Conn {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return c
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return c
+	}
+	w := &conn{TCPConn: tcp}
+	w.in.op, w.in.wait, w.in.try = "read", raw.Read, w.in.tryRead
+	w.out.op, w.out.wait, w.out.try = "write", raw.Write, w.out.tryWrite
+	return w
+}
+
+type conn struct {
+	*net.TCPConn
+	in, out direction
+}
+
+// direction holds the state of a read or a write, so that a call allocates nothing.
+type direction struct {
+	op string
+	// wait calls try whenever the socket is ready, until try returns true.
+	wait func(try func(fd uintptr) bool) error
+	try  func(fd uintptr) bool
+
+	mu   sync.Mutex // held during a call; guards the fields below
+	buf  []byte
+	done int
+	err  error
+}
+
+// Read implements net.Conn.
+func (c *conn) Read(b []byte) (int, error) {
+	if len(b) == 0 {
+		return c.TCPConn.Read(b)
+	}
+	n, err := c.transfer(&c.in, b)
+	if n == 0 && err == nil {
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+// Write implements net.Conn.
+func (c *conn) Write(b []byte) (int, error) { return c.transfer(&c.out, b) }
+
+// transfer makes one call. Its errors are those of package net.
+func (c *conn) transfer(d *direction, b []byte) (int, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.buf, d.done, d.err = b, 0, nil
+	err := d.wait(d.try)
+	d.buf = nil
+	if err != nil {
+		err = errors.Unwrap(err) // It is a net.OpError of a raw call.
+	} else {
+		err = os.NewSyscallError(d.op, d.err)
+	}
+	if err != nil {
+		return d.done, &net.OpError{Op: d.op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: err}
+	}
+	return d.done, nil
+}
+
+func (d *direction) tryRead(fd uintptr) bool {
+	for {
+		n, err := Read(fd, d.buf)
+		switch {
+		case errors.Is(err, syscall.EINTR):
+		case errors.Is(err, syscall.EAGAIN):
+			return false
+		default:
+			d.done, d.err = max(n, 0), err
+			return true
+		}
+	}
+}
+
+func (d *direction) tryWrite(fd uintptr) bool {
+	for d.done < len(d.buf) && d.err == nil {
+		n, err := Write(fd, d.buf[d.done:])
+		switch {
+		case errors.Is(err, syscall.EINTR):
+		case errors.Is(err, syscall.EAGAIN):
+			return false
+		default:
+			d.done, d.err = d.done+max(n, 0), err
+		}
+	}
+	return true
+}

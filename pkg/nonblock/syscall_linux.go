@@ -1,0 +1,64 @@
+package nonblock
+
+import (
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/invariants"
+)
+
+// shortBytes and shortParts bound a short call, which keeps its processor from other goroutines and
+// delays the garbage collector.
+const (
+	shortBytes = 64 << 10
+	shortParts = 16
+)
+
+func isShort(bytes int) bool { return !invariants.Enabled && bytes > 0 && bytes <= shortBytes }
+
+func result(n, _ uintptr, errno syscall.Errno) (int, error) {
+	if errno != 0 {
+		return -1, errno
+	}
+	return int(n), nil
+}
+
+// Read is read(2). REQUIRES: fd does not block.
+func Read(fd uintptr, b []byte) (int, error) {
+	if !isShort(len(b)) {
+		return syscall.Read(int(fd), b)
+	}
+	return result(syscall.RawSyscall(unix.SYS_READ, fd, uintptr(unsafe.Pointer(&b[0])), uintptr(len(b))))
+}
+
+// Write is write(2). REQUIRES: fd does not block.
+func Write(fd uintptr, b []byte) (int, error) {
+	if !isShort(len(b)) {
+		return syscall.Write(int(fd), b)
+	}
+	return result(syscall.RawSyscall(unix.SYS_WRITE, fd, uintptr(unsafe.Pointer(&b[0])), uintptr(len(b))))
+}
+
+// Writev is writev(2). REQUIRES: fd does not block.
+func Writev(fd uintptr, parts [][]byte) (int, error) {
+	if len(parts) == 1 {
+		return Write(fd, parts[0])
+	}
+	var vector [shortParts]unix.Iovec
+	bytes := 0
+	for i, p := range parts[:min(len(parts), shortParts)] {
+		vector[i].Base = unsafe.SliceData(p)
+		vector[i].SetLen(len(p))
+		bytes += len(p)
+	}
+	if len(parts) <= shortParts && isShort(bytes) {
+		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
+	}
+	if invariants.Enabled {
+		// The race detector pairs reads only with writes of package syscall.
+		_, _ = syscall.Write(-1, nil)
+	}
+	return unix.Writev(int(fd), parts)
+}
