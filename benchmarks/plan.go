@@ -170,16 +170,16 @@ func parse(args []string) (p *plan, name string, err error) {
 }
 
 func (p *plan) addFlags(flags *flag.FlagSet) {
-	flags.Func("server", "`name=program args...` to measure; repeat it, the last is what others are compared with", p.addPeer)
+	flags.Func("server", "`name=program args...` to measure; may be repeated; the others are compared with the last", p.addPeer)
 	flags.Func("loads", "`names` of loads, of "+workload.Names(workload.All()), func(s string) (err error) {
 		p.loads, err = workload.ParseLoads(s)
 		return err
 	})
-	flags.Func("shapes", "`connections/clients`,..., with @leader behind it where all are to the leader", func(s string) (err error) {
+	flags.Func("shapes", "`connections/clients`,..., followed by @leader to connect only to the leader", func(s string) (err error) {
 		p.shapes, err = workload.ParseShapes(s)
 		return err
 	})
-	flags.Func("around", "who is in the way in overload: storm, lists, or storm,lists", func(s string) error {
+	flags.Func("around", "the clients that cause the load in overload: storm, lists, or storm,lists", func(s string) error {
 		p.around = strings.Split(s, ",")
 		for _, kind := range p.around {
 			if kind != overload.Storm && kind != overload.Lists {
@@ -203,13 +203,13 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.BoolVar(&p.find, "find", p.find, "look for the most nodes that mix serves in time, from the first of -nodes on")
 	flags.BoolVar(&p.overrides, "overrides", p.overrides,
 		"measure mix with addresses of their own for events, leases and pods, too: one server's, or processes of etcd")
-	flags.IntVar(&p.members, "members", p.members, "how many members each server is")
-	flags.Int64Var(&p.fill, "fill", p.fill, "how many bytes of values a snapshot, or a backup, is of")
-	flags.Int64Var(&p.value, "value", p.value, "how many bytes each of these has")
-	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put their keys in no order, instead of about as they sort")
-	flags.IntVar(&p.keys, "keys", p.keys, "how many keys large, the longest of lists, growth, and the most of bulk have, and pods console")
+	flags.IntVar(&p.members, "members", p.members, "the number of members of each server")
+	flags.Int64Var(&p.fill, "fill", p.fill, "the total bytes of values for snapshot and backup")
+	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for snapshot and backup")
+	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for snapshot and backup in random order")
+	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in large, lists, growth and bulk, and of pods in console")
 	flags.IntVar(&p.least, "least-keys", p.least, "how many keys bulk begins with; it goes on with ten times as many")
-	flags.Func("growing", "what grows in growth, of keys, watchers, groups and values", func(s string) (err error) {
+	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
 		p.growing, err = workload.Pick("growing thing", allGrowing(), func(g growing) string { return g.name }, s)
 		return err
 	})
@@ -219,16 +219,16 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	})
 	flags.IntVar(&p.leases, "leases", p.leases, "how many leases are kept alive in leases")
 	flags.IntVar(&p.revisions, "revisions", p.revisions, "how many versions of keys compaction compacts")
-	flags.IntVar(&p.puts, "puts", p.puts, "how many puts compaction measures what is written by")
+	flags.IntVar(&p.puts, "puts", p.puts, "the number of puts with which compaction measures write amplification")
 	flags.IntVar(&p.kills, "kills", p.kills, "how often failover kills the leader")
 	flags.IntVar(&p.turns, "turns", p.turns, "how often each server gets its turn")
 	flags.DurationVar(&p.warmup, "warmup", p.warmup, "how long a load runs before it is measured")
-	flags.DurationVar(&p.measure, "measure", p.measure, "how long it is measured")
+	flags.DurationVar(&p.measure, "measure", p.measure, "how long each load is measured")
 	flags.StringVar(&p.kubeAPIServer, "kube-apiserver", "kube-apiserver", "the `program` that the mode apiserver starts")
 	flags.StringVar(&p.dir, "dir", os.TempDir(), "where data directories are made; must be on a disk")
 	flags.StringVar(&p.profiles, "profiles", "", "where to put a CPU profile of each measurement; the figures suffer")
 	flags.StringVar(&p.save, "save", "", "where to keep the results, as a file of text and one for bench-report")
-	flags.StringVar(&p.commit, "commit", "unknown", "what is measured, for the results")
+	flags.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
 }
 
 func (p *plan) addPeer(text string) error {

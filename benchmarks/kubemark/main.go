@@ -56,11 +56,11 @@ func parse(args []string) (*plan, error) {
 	f.IntVar(&p.watchers, "watchers", 50, "watchers of objects that carry the time")
 	f.Float64Var(&p.rate, "rate", 0, "pods created a second; 0 is a fiftieth of them, and 2 to 10")
 	f.DurationVar(&p.steady, "for", 0, "how long everything is done after all pods run; 0 is a second for 5 pods, and 15 to 60")
-	f.StringVar(&p.during, "during", "", "what is done with the store during everything: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
+	f.StringVar(&p.during, "during", "", "an operation to run on the store during the load: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
 	f.StringVar(&p.name, "name", "kubemark", "name of this run, and of its folder in -dir")
 	f.StringVar(&p.dir, "dir", "data/kubemark", "folder of folders of runs, on a disk")
 	f.StringVar(&p.save, "save", "", "folder to keep the results in")
-	f.StringVar(&p.commit, "commit", "unknown", "commit of what is measured")
+	f.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
 	f.BoolVar(&p.keep, "keep", false, "keep logs and data")
 	if err := f.Parse(args); err != nil {
 		return nil, err

@@ -164,7 +164,7 @@ func (l *lineage) recover(calls []*sim.Call, from, to int64) {
 	}
 	err = again.Run()
 	if errors.Is(err, mvcc.ErrCompacted) {
-		l.tb.Skip("a compaction has taken what would show who wrote a revision")
+		l.tb.Skip("a compaction has removed the events that identify a revision's writer")
 	}
 	require.NoError(l.tb, err)
 	require.Equal(l.tb, head, l.model.Revision())

@@ -154,7 +154,7 @@ func (r *Replay) sort() error {
 				c, r.bounds.last(c))
 		}
 		if c.Result.Revision > high {
-			return fmt.Errorf("sim: nobody who could have made that revision had begun before this call ended:\n%s", c)
+			return fmt.Errorf("sim: this call ended before any call that could have made its revision began:\n%s", c)
 		}
 		if !changes(c.Op, c.Result) {
 			continue

@@ -201,7 +201,7 @@ func TestMatrix(t *testing.T) {
 		return out.String()
 	})
 	for name := range calls {
-		require.True(t, called[name], "nobody calls %s", name)
+		require.True(t, called[name], "the matrix does not call %s", name)
 	}
 }
 

@@ -35,7 +35,7 @@ const (
 // shows all functions of this module that a put enters.
 func TestPut(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds the program anew")
+		t.Skip("builds an instrumented program")
 	}
 	root, err := filepath.Abs("../../..")
 	require.NoError(t, err)

@@ -305,7 +305,7 @@ func (s *session) memberLists() (lists [][]*pb.Member) {
 		})
 		errs = errors.Join(errs, err)
 	}
-	require.NotEmpty(s.t, lists, "nobody tells the members: %v", errs)
+	require.NotEmpty(s.t, lists, "no member returned the member list: %v", errs)
 	return lists
 }
 

@@ -46,17 +46,15 @@ type counts struct {
 // and a read at the revision in its header. So the order of all requests is known. The judge checks that
 // each request is correct at its place, and that the order agrees with real time.
 //
-//  1. Each revision is what one request makes of the one before: it does all
-//     that was asked, in one revision, and answers what the state before says.
-//  2. Each change that was answered is there. (So none is lost, and no two were
-//     given one revision.) Each of which the outcome is unknown is there once at
-//     most; and none that was refused.
-//  3. Each read, and each transaction that changed nothing, says what there was
-//     at the revision in its header.
-//  4. Whoever is asked after somebody was told a revision answers at that one or
-//     later; a change comes later.
-//  5. Nobody is told a revision before the requests of all revisions up to it
-//     were sent.
+//  1. Each revision is the whole effect of one request on the previous revision, and the response
+//     matches the previous state.
+//  2. Each acknowledged change exists, so none is lost and no two share a revision. A change of
+//     unknown outcome exists at most once, and a refused one not at all.
+//  3. Each read, and each transaction that changed nothing, returns the state at the revision in
+//     its header.
+//  4. A request that is sent after any client has seen a revision is answered at that revision or
+//     a later one. A change gets a later one.
+//  5. No client sees a revision before the requests of all revisions up to it were sent.
 type judge struct {
 	*verdict
 	*history

@@ -23,7 +23,7 @@ var (
 	durationFlag = flag.Duration("duration", envDuration("PEBBLEDASH_FAULTS_DURATION"), "how long each fault goes on, again and again; 0 is once")
 	membersFlag  = flag.Int("members", int(envNumber("PEBBLEDASH_FAULTS_MEMBERS", 3)), "members of a cluster: 1, 3 or 5")
 	peersFlag    = flag.Bool("peers", envNumber("PEBBLEDASH_FAULTS_PEERS", 0) != 0, "the same with etcd, beside it")
-	shortFlag    = flag.Bool("short-logs", envNumber("PEBBLEDASH_SHORT_LOGS", 0) != 0, "members keep so little of their logs that who was away for a moment is restored by a snapshot")
+	shortFlag    = flag.Bool("short-logs", envNumber("PEBBLEDASH_SHORT_LOGS", 0) != 0, "keep logs so short that a member needs a snapshot after a brief absence")
 	clocksFlag   = flag.Bool("clocks", envNumber("PEBBLEDASH_FAULTS_CLOCKS", 0) != 0, "the members' clocks are apart, and not equally fast; builds Pebbledash of this checkout for it")
 	seedFlag     = flag.Uint64("seed", 0, "of the load; 0 is the usual one")
 )

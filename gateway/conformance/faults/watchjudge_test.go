@@ -6,14 +6,14 @@ import "slices"
 //
 //   - ordered: revisions come in order, and the events of one as its request
 //     made them;
-//   - unique: what was told is not told again, nor what lies before the start;
+//   - unique: no event is repeated, and none is from before the start;
 //   - atomic: all of a revision comes in one response, or in the fragments of
 //     one, and so never before and after a broken stream;
 //   - complete: nothing in between is left out, and each event is as in the
 //     truth, with the state before if that was asked for;
 //   - resumable: all this holds over broken streams, for a watcher that goes on
 //     where it was;
-//   - progress to a revision is told only behind all events up to it.
+//   - progress to a revision arrives only after all events up to it.
 type watchJudge struct {
 	*verdict
 	*watchLog

@@ -57,7 +57,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.history(t, "apply", "deployments,configmaps", "-n", nsShop, good, "--yes")
 	c.wantShop(t)
 	if got := c.history(t, "apply", "-n", nsShop, good, "--yes"); got != "Nothing differs.\n" {
-		t.Errorf("it is not what it was:\n%s", got)
+		t.Errorf("the object was not restored:\n%s", got)
 	}
 
 	// Then everything is deleted. The undo starts before the deletion has finished.

@@ -97,7 +97,7 @@ func readManifest(t *testing.T) manifest {
 		}
 		return true
 	})
-	require.Greater(t, len(m.args), 15, "kubeadm's source is not what it was")
+	require.Greater(t, len(m.args), 15, "kubeadm's source has changed")
 	require.Equal(t, []string{"/livez", "/readyz", "/readyz"}, m.probes)
 	return m
 }

@@ -62,7 +62,7 @@ func checkContainerfile(t *testing.T, content string) error {
 			}
 			for _, flag := range c.CmdLine {
 				if strings.HasPrefix(flag, "--listen-") {
-					return fmt.Errorf("%s: whom the image serves is for who runs it to say", flag)
+					return fmt.Errorf("%s: the image must leave this flag to its user", flag)
 				}
 			}
 		}

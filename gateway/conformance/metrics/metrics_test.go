@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the files that are compared with anew")
+var rewrite = flag.Bool("rewrite", false, "rewrite the expected files")
 
 // scrape is one member's /metrics.
 type scrape struct {

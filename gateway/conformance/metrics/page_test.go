@@ -63,5 +63,5 @@ func testPage(t *testing.T, scrapes []scrape) {
 	}
 	is, err := os.ReadFile(page)
 	require.NoError(t, err)
-	require.Equal(t, b.String(), string(is), "go test ./gateway/conformance/metrics -rewrite writes the page anew")
+	require.Equal(t, b.String(), string(is), "go test ./gateway/conformance/metrics -rewrite updates the page")
 }

@@ -123,7 +123,7 @@ func (w *writer) run(ctx context.Context, i int) {
 		w.call(ctx, false, func(ctx context.Context) error {
 			r, err := w.client.Get(ctx, key)
 			if err == nil && put == nil && (len(r.Kvs) != 1 || string(r.Kvs[0].Value) != value) {
-				err = fmt.Errorf("%s is not what was put", key)
+				err = fmt.Errorf("%s differs from the value that was put", key)
 			}
 			return err
 		})

@@ -26,7 +26,7 @@
 // transactions with others inside, ranges in all forms and at old revisions,
 // compactions, leases), over keys of all groups and at the borders between
 // them, and besides: Kubernetes' transactions, RangeStream, serializable reads,
-// what a lease has left and holds, HashKV, refused requests, and watches of all
+// a lease's TTL and keys, HashKV, refused requests, and watches of all
 // kinds, opened and cancelled at any time. Requests to three members go to a
 // random one.
 //
@@ -43,7 +43,7 @@
 //     keys, and have no limit.
 //  5. RangeStream with a sort target and no order is not sent: etcd sorts each
 //     chunk for itself.
-//  6. HashKV at a compaction's own revision: etcd answers what it had before it.
+//  6. HashKV at a compaction's own revision: etcd returns its earlier hash.
 //  7. The seconds that a lease has left, and the order of leases and of a
 //     lease's keys. No lease expires.
 //  8. Pebbledash refuses a transaction in which a nested one puts a key and a
@@ -51,7 +51,7 @@
 //     not sent.
 //  9. The header of the answer that a compaction has ended a watch: etcd's is
 //     empty.
-//  10. A member may be behind in what it answers by itself (serializable reads,
+//  10. A member may lag in its local answers (serializable reads,
 //     leases, hashes, the beginning of a watch). So it is asked for a
 //     linearizable read before.
 //  11. A watch that starts in the past: etcd looks for its events ten times a
