@@ -29,7 +29,7 @@ type bench struct {
 	taken int
 	// meanwhile counts the calls of Config.Meanwhile; limit, if not 0, is Limits.Bytes.
 	meanwhile, limit int
-	// maxListed is Limits.Listed, and lease the lease that is there.
+	// maxListed is Limits.Listed, and lease the lease that exists.
 	maxListed int
 	lease     int64
 }
@@ -143,8 +143,7 @@ func TestPanicIsContained(t *testing.T) {
 	require.Zero(t, results[0].Deleted)
 }
 
-// A read at a revision that is still in flight waits for it: it needs the store
-// to be there.
+// A read at a revision that is still in flight waits until the store has applied it.
 func TestReadInFlightDrains(t *testing.T) {
 	b := newBench(t)
 	b.entry(put("a", "1"))
@@ -191,8 +190,8 @@ func TestInFlightIsSeen(t *testing.T) {
 	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, b.keys())
 }
 
-// TestValuesAreForgotten: memory that is used again does not hold the values of a request that is
-// applied, however many it had.
+// TestValuesAreForgotten: reused memory does not retain the values of an applied request, however
+// many it had.
 func TestValuesAreForgotten(t *testing.T) {
 	b := newBench(t)
 	for n := 1; n <= 1024; n *= 2 {

@@ -39,8 +39,8 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a source of randomness whose high bits, which decide, are data's
-// while there are any.
+// choices is a random source whose high bits, which decide the outcome, come from data while it
+// lasts.
 type choices struct {
 	data []byte
 	rest rand.Source
@@ -164,8 +164,8 @@ func (h *fuzzHistory) applied() *sim.Model {
 	return h.model
 }
 
-// lose loses the newest entry: the epoch has ended. As in a group nothing is evaluated
-// until the others are applied; then the evaluator, and a new epoch, begin again.
+// lose drops the newest entry, as the end of an epoch may. As in a group, nothing is evaluated
+// until the other entries are applied. Then the evaluator starts over in a new epoch.
 func (h *fuzzHistory) lose() {
 	if len(h.s.flight) == 0 {
 		return
@@ -187,7 +187,7 @@ func (h *fuzzHistory) panic() {
 	t.Failure = append(t.Failure, (*evaluate.DeleteRange)(nil))
 	_, err := h.s.eval.Do(context.Background(), t)
 	if !errors.Is(err, evaluate.ErrInternal) {
-		// It has failed before it came so far.
+		// It failed before the panic.
 		require.Error(h.t, err)
 		require.Len(h.t, h.s.panicked, before)
 	}

@@ -20,9 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestGroupsDataDriven runs the stories in testdata/groups. Each begins with three
-// empty groups: events (2) has the keys below /r/events/, pods (3) those below
-// /r/pods/, and core (1) all others.
+// TestGroupsDataDriven runs the scripts in testdata/groups. Each begins with three empty groups: events (2) has the
+// keys below /r/events/, pods (3) those below /r/pods/, and core (1) all others.
 func TestGroupsDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata/groups", func(t *testing.T, path string) {
 		s := newGroupScript(t)
@@ -145,9 +144,8 @@ func (s *groupScript) Groups(id int64) []mvcc.GroupID { return s.leases[id] }
 func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// entry group=ID evaluates the lines below into one entry of the group, and
-	// puts it in flight if it holds anything. A line is as in the stories about one
-	// group.
+	// entry group=ID evaluates the lines below into one entry of the group, and puts it in flight if it holds anything.
+	// A line is as in the scripts about one group.
 	case "entry":
 		g := s.group(t, d)
 		g.eval.Begin(nil)
@@ -285,8 +283,7 @@ func formatOutcome(g mvcc.GroupID, out *mvcc.Outcome) (lines []string) {
 	return lines
 }
 
-// The panic of one request of a batch leaves the others as they are, in all
-// groups, and takes no revision.
+// A panic in one request of a batch takes no revision and does not affect the other requests, in any group.
 func TestPanicOverGroups(t *testing.T) {
 	s := newGroupScript(t)
 	s.multi.Begin()
@@ -310,8 +307,7 @@ func TestPanicOverGroups(t *testing.T) {
 	require.Empty(t, s.multi.Seal(), "a batch is sealed once")
 }
 
-// A batch knows nothing of one before it that was not applied, whether that was
-// sealed or not.
+// A batch does not see an earlier batch that was never applied, sealed or not.
 func TestBatchIsGivenUp(t *testing.T) {
 	s := newGroupScript(t)
 	s.leases[7] = nil
@@ -362,8 +358,7 @@ func TestCanceledTakesNoRevision(t *testing.T) {
 	require.EqualValues(t, 3002, res.Revision)
 }
 
-// beside is a context that calls fn whenever it is asked, which a walk over many keys does now and
-// then.
+// beside is a context whose Err calls fn. A scan of many keys calls Err now and then.
 type beside struct {
 	context.Context
 	fn func()
@@ -441,7 +436,7 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
 	pods.eval.Begin(nil)
-	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // 2, in flight: events can't see it
+	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // 2, in flight: events cannot see it
 	require.NoError(t, err)
 	events.eval.Begin(nil)
 	of := func(r evaluate.Range) *evaluate.Range {

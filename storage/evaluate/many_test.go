@@ -23,7 +23,7 @@ func (b *bench) putMany() {
 	require.NoError(b.t, errs[0])
 }
 
-// takes runs fn, which must give others their turn again and again.
+// takes runs fn, which must yield repeatedly.
 func (b *bench) takes(what string, fn func()) {
 	b.t.Helper()
 	before := b.meanwhile
@@ -31,8 +31,8 @@ func (b *bench) takes(what string, fn func()) {
 	require.Greater(b.t, b.meanwhile-before, manyKeys/1100, what)
 }
 
-// TestOthersHaveTheirTurn: whatever goes over many keys lets the caller do other things in
-// between, also where most keys are gone, and where the end of an entry is noted.
+// TestOthersHaveTheirTurn: every loop over many keys yields to the caller, also when most keys are deleted and when an
+// entry is sealed.
 func TestOthersHaveTheirTurn(t *testing.T) {
 	b := newBench(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}

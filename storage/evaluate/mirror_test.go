@@ -130,7 +130,7 @@ func version(sub int64, key string, create, number, of int64) evaluate.MirrorCha
 	return evaluate.MirrorChange{Sub: sub, Key: []byte(key), Value: []byte("x"), Create: create, Version: number, Lease: of}
 }
 
-// TestMirrorJumps: a history that was compacted has gaps, in revisions and in them.
+// TestMirrorJumps: a compacted history has gaps between revisions and within them.
 func TestMirrorJumps(t *testing.T) {
 	s := newGroupScript(t)
 	s.mirroring = true
@@ -150,7 +150,7 @@ func TestMirrorJumps(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int64{2, 5, 4, 7}, []int64{kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease})
 
-	// A lease that has keys is not ended, and then it is, with their end.
+	// A lease that has keys is revoked only together with their deletion.
 	_, effects, err = s.mirror(&evaluate.Mirror{After: 12, Revokes: []int64{7}})
 	require.NoError(t, err)
 	require.Empty(t, effects)

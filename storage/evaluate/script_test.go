@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestDataDriven runs the stories in testdata/evaluator. Each begins with an empty
-// store, whose leases have a least TTL of 2 s.
+// TestDataDriven runs the scripts in testdata/evaluator. Each begins with an empty store, whose
+// leases have a minimum TTL of 2 s.
 func TestDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata/evaluator", func(t *testing.T, path string) {
 		s := newScript(t)

@@ -12,18 +12,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// The way of a request through a member is that of storage/member (sequencer.go,
-// kv.go, lead.go), of which each wait is a task's here. So the cluster decides for
-// how long somebody whose wait is over does not notice.
+// This file mirrors the path of a request through storage/member, with a task in place of each
+// wait. The cluster thus decides how long a caller whose wait is over stays asleep.
 
-// task is something that goes on at a member whenever what it waits for has come.
+// task stands in for a goroutine of a member. It continues when its condition holds.
 type task struct {
 	at   *member
 	life int
-	// ready says whether next is due; nil once nothing is to come.
+	// ready reports whether next is due. It is nil once the task is finished.
 	ready func() bool
 	next  func()
-	// lapsed says that a read has waited in vain until the member shows what it has shown before.
+	// lapsed is set when a read has timed out waiting for the member to reach a revision that it
+	// showed before.
 	lapsed bool
 }
 
@@ -33,10 +33,10 @@ func (m *member) newTask() *task {
 	return t
 }
 
-// wait has the task go on with next once ready says so.
+// wait schedules next to run once ready returns true.
 func (t *task) wait(ready func() bool, next func()) { t.ready, t.next = ready, next }
 
-// over says that the task will not go on.
+// over reports whether the task is finished or its member has stopped.
 func (t *task) over() bool { return t.next == nil || !t.at.up || t.at.life != t.life }
 
 func (t *task) run() {
@@ -61,8 +61,7 @@ func (m *member) do(ctx context.Context, t *task, op evaluate.Op, done func(eval
 	}, func(err error) { done(res, err) })
 }
 
-// retryAtSequencer tries, again and again, until there is another error than
-// group.ErrNotSequencer.
+// retryAtSequencer repeats try until it returns anything but group.ErrNotSequencer.
 func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done func(error)) {
 	try(func(err error) {
 		if !errors.Is(err, group.ErrNotSequencer) {
@@ -126,7 +125,7 @@ func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(e
 	t.wait(over.Load, func() { done(res, err) })
 }
 
-// doThere has the sequencer do it, and waits until this member shows it.
+// doThere forwards the request to the sequencer and waits until this member shows its result.
 func (m *member) doThere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.call(t, &remoteCall{ctx: ctx, op: op}, func(k *remoteCall) {
 		if k.err != nil {
@@ -196,7 +195,7 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 // shownRevision is member.readPath.serializableRevision, for a caller who waits for ever.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
-		// Where this member was the sequencer until now, it has what it has answered.
+		// A member that was the sequencer until now already has everything that it acknowledged.
 		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() && m.line.HasOwn(groups, rev) {
 			m.c.tally.ReadsOfOwn++
 			done(rev, nil)
@@ -248,7 +247,7 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 		m.line.Saw(p.Revision)
 		isNew := p.Compacted > m.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // which has decided the compaction
+			groups = groups.With(mvcc.CoreGroup) // the sequencer has ordered the compaction
 		}
 		t.wait(func() bool { return m.hasPoint(groups, p) }, func() {
 			if !isNew {
@@ -260,7 +259,7 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 	})
 }
 
-// gaveUp is a context that is over: with it a wait is a question.
+// gaveUp is a canceled context. It turns a wait into a poll.
 var gaveUp = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -271,8 +270,8 @@ func (m *member) hasPoint(groups mvcc.GroupSet, p revline.Point) bool {
 	return m.line.WaitPoint(gaveUp, groups, p) == nil
 }
 
-// points asks the sequencer where to read: those who come while a question is
-// under way share the next.
+// points asks the sequencer for read points. Reads that arrive while a request is in flight share
+// the next one.
 type points struct {
 	waiting []*pointWait
 	asking  bool
@@ -300,7 +299,7 @@ func (m *member) point(t *task, groups mvcc.GroupSet, done func(revline.Point, e
 	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
 }
 
-// askPoints asks until nobody waits.
+// askPoints asks until no read is waiting.
 func (m *member) askPoints(t *task) {
 	waiting := m.points.waiting
 	m.points.waiting = nil
@@ -341,14 +340,14 @@ func (m *member) pointHere(t *task, groups mvcc.GroupSet, done func(revline.Poin
 	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
 }
 
-// guide is what the keeper of the leads remembers.
+// guide is the state of the loop that gathers the groups' leaderships.
 type guide struct {
 	since   []int
 	ledCore bool
 	waiting int
 }
 
-// tick is a tick of all that goes by time at a member.
+// tick advances all timers of a member.
 func (m *member) tick() {
 	m.ticks++
 	for i, h := range m.groups {
@@ -424,7 +423,7 @@ func (m *member) another() uint64 {
 	return others[m.c.rng.IntN(len(others))]
 }
 
-// lost is told that another member's process is gone.
+// lost is called when another member's process is gone.
 func (m *member) lost(id uint64) {
 	m.connected[id] = false
 	led := m.core().Status().Leader == id

@@ -92,8 +92,7 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	return slices.DeleteFunc(seen, func(k *call) bool { return k == owner })
 }
 
-// revoker finds a revocation that may have made a revision: its answer does not
-// say whether it did.
+// revoker finds a revocation that may have created a revision. Its response does not tell.
 func (c *cluster) revoker(r *revision, seen []*call) *call {
 	for _, k := range seen {
 		op, ok := k.op.(*evaluate.LeaseRevoke)
@@ -139,8 +138,8 @@ func (c *cluster) compareChanges(main int64, events []*mvccpb.Event, owner *call
 	}
 }
 
-// ensureLeases has the model know of the leases that a request names: when they
-// came and went is not the model's to say.
+// ensureLeases adds the leases that a request names to the model, which does not check their
+// lifetimes.
 func (c *cluster) ensureLeases(op evaluate.Op) {
 	if t, ok := op.(*evaluate.Txn); ok {
 		for _, o := range append(slices.Clone(t.Success), t.Failure...) {

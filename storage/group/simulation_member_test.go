@@ -26,24 +26,24 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// member is a member as storage/member makes it, of the same parts, but without
-// goroutines, sockets and clocks: the cluster says what happens when.
+// member is built from the same parts as a member of storage/member, but has no goroutines, sockets
+// or clocks. The cluster schedules every step.
 type member struct {
 	c  *cluster
 	id uint64
-	// logFS and stateFS lose what was not synced each for itself.
+	// logFS and stateFS lose their unsynced writes independently.
 	logFS, stateFS *engine.MemFS
-	// joined says that it came to a cluster that was there.
+	// joined is set if it was added to an existing cluster.
 	joined bool
-	// up says that it runs; life counts its runs. gone says that it will not run
-	// again, because it was removed.
+	// up is set while it runs, and life counts its runs. gone is set once it was removed and will
+	// not run again.
 	up, gone bool
-	// away says that it comes back later than others.
+	// away is set if it restarts later than the others.
 	away  bool
 	life  int
 	drift int
 
-	// What follows is of this run.
+	// The remaining fields belong to the current run.
 	logs        logStore
 	state       *engine.DB
 	writer      *group.LogWriter
@@ -59,43 +59,43 @@ type member struct {
 	// firstPromise is the closed revision of the first promise that has come.
 	firstPromise int64
 	ready        bool
-	// news and changed count what member.Member tells by channels.
+	// news and changed count the signals that member.Member sends on channels.
 	news, changed int
 	ticks         int
 	points        points
 	guide         guide
-	// removed are the members that core says were removed, connected the others
-	// that this one has a connection with.
+	// removed are the members that core lists as removed. connected are those with a connection to
+	// this one.
 	removed, connected [maxMembers + 1]bool
-	// standing says for how many ticks more it stands for core, in the place of
-	// gone.
+	// standing is the number of ticks for which it still campaigns for core, in place of a lost
+	// member.
 	standing  int
 	standsFor uint64
-	// changing says that a change of the members is under way.
+	// changing is set during a membership change.
 	changing bool
 	exports  []export
 	pause    pause
 	// waits are those of its appliers that wait for their loop.
 	waits []*waitingApplier
-	// busy says which of its loops and appliers have a turn.
+	// busy records which of its loops and appliers are running.
 	busy []busy
 	// dead is closed when the run ends.
 	dead chan struct{}
 
-	// What the checkers know of it. pos is how many of each group's revisions it
-	// has applied, published up to where the sink was told.
+	// The checkers' view of the member. pos counts the revisions that it has applied, by group.
+	// published is the last revision passed to the sink.
 	pos       []int
 	published int64
-	// answered is the greatest revision that a client was answered with here. own is that from
-	// which on this member's epoch has made all of its revisions.
+	// answered is the highest revision in a response of this member. All revisions from own on were
+	// created in this member's epoch.
 	answered, own int64
-	// told is what the sink was told and was not checked.
+	// told holds the calls of the sink that are not checked yet.
 	told []told
-	// shown are revisions that were shown and not checked.
+	// shown holds the revisions that were shown and are not checked yet.
 	shown []int64
 }
 
-// pause says before which step parts of a member do nothing.
+// pause holds, for each part of a member, the step until which it is paused.
 type pause struct {
 	all, disk, tasks int
 	loops, appliers  []int
@@ -106,7 +106,7 @@ type told struct {
 	events   []*mvccpb.Event
 	revision int64
 	restored bool
-	// bulk are spans of which the revision has deleted keys whose events are missing.
+	// bulk are the spans in which the revision deleted keys without events.
 	bulk []mvcc.Span
 }
 
@@ -139,7 +139,7 @@ type logStore interface {
 	Close() error
 }
 
-// rowStore is that of a directory of older formats.
+// rowStore is the log store of older data directory formats.
 type rowStore struct {
 	group.RowLogs
 	db *engine.DB
@@ -162,8 +162,8 @@ func (c *cluster) openLogs(fs engine.FS) logStore {
 func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {
 	db, err := engine.Open(engine.Config{
 		Dir: dir, FS: fs, Log: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
-		// NB: it is flushed before it is full: when that is goes by random numbers of
-		// Pebble's.
+		// NB: it is flushed before it is full, because Pebble's own flushes depend on random
+		// numbers.
 		MemTableBytes: 1 << 20,
 	})
 	must(err)
@@ -241,7 +241,7 @@ func (m *member) evaluation() evaluate.Config {
 	}
 }
 
-// found finds the place of a group whose rows did not come through its log.
+// found updates the position of a group whose rows did not come through its log.
 func (m *member) found(g int) {
 	a := m.stores[g].Applied()
 	t := &m.c.truth
@@ -255,7 +255,7 @@ func (m *member) found(g int) {
 	}
 }
 
-// foundConf takes in the configuration that is in a group's state.
+// foundConf records the configuration in a group's state.
 func (m *member) foundConf(g int) {
 	row, err := m.stores[g].ConfState()
 	must(err)
@@ -266,7 +266,7 @@ func (m *member) foundConf(g int) {
 
 func (m *member) openGroups() {
 	var groups []*group.Group
-	var core group.Core // nil of core itself, which is the first
+	var core group.Core // nil for core itself, which is opened first
 	for i, g := range m.c.groups {
 		h, err := group.OpenByHand(group.Config{
 			ID: g, Replica: m.id, Log: m.logOf[i], Writer: m.writer, Store: m.stores[i],
@@ -332,7 +332,7 @@ func (m *member) loadMembers() {
 	m.removed = removed
 }
 
-// meetRefusal has a member that was removed stop when it talks with one that knows.
+// meetRefusal stops a removed member when it talks to one that knows of the removal.
 func (m *member) meetRefusal() {
 	for _, o := range m.c.members {
 		if o != m && o.up && o.removed[m.id] && !m.c.net.links[m.id][o.id].cut && !m.c.net.links[o.id][m.id].cut {
@@ -349,14 +349,13 @@ func (m *member) revisions() []int64 {
 	return revs
 }
 
-// close ends a run; kept says that what was not synced is kept, in the log and in
-// the state.
+// close ends a run with a crash. keptLog and keptState decide whether unsynced writes survive.
 func (m *member) close(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
-			// NB: all or nothing, by numbers that nobody else uses: what lies between
-			// goes by the order of a map.
+			// NB: keep all or nothing, with a private random source. Anything in between depends on
+			// map order.
 			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
@@ -382,7 +381,7 @@ func (m *member) end() {
 	m.logs, m.state, m.exports = nil, nil, nil
 }
 
-// stop ends a run in good order: the state is flushed.
+// stop shuts down cleanly, which flushes the state.
 func (m *member) stop() {
 	m.sequencer.End()
 	for m.writer.Waiting() > 0 {
@@ -406,8 +405,7 @@ func (m *member) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 	m.exports = append(m.exports, export{int(g - mvcc.CoreGroup), msg})
 }
 
-// sink checks what a member publishes, when the step is over: then the truth has
-// it.
+// sink records what a member publishes. It is checked after the step, when the truth has caught up.
 type sink struct{ m *member }
 
 // Publish implements revline.Sink.
@@ -425,7 +423,7 @@ func (s sink) Restored(revision int64) {
 	s.m.told = append(s.m.told, told{revision: revision, restored: true})
 }
 
-// check checks what the member has told since the last step.
+// check checks what the member has published since the last step.
 func (m *member) check() {
 	if len(m.told) > 0 {
 		all := m.told
@@ -447,8 +445,8 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn holds that a member whose epoch has ended has everything of a group up to what it shows, if
-// it says so: it answers serializable reads there.
+// checkOwn checks a member whose epoch has ended. If it claims to have all of a group up to the
+// revision that it shows, it must: it serves serializable reads there.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
@@ -461,8 +459,8 @@ func (m *member) checkOwn() {
 	}
 }
 
-// checkDense holds that no revision is missing of those that an epoch has closed: only those that
-// are outstanding when it ends may be lost.
+// checkDense checks that the revisions an epoch has closed have no gaps. Only those outstanding
+// when it ends may be lost.
 func (m *member) checkDense() {
 	if m.line.Epoch() == 0 || !m.isSequencer {
 		return
@@ -501,7 +499,7 @@ func (m *member) checkTold(t told) {
 	m.published = t.revision
 }
 
-// checkChanges holds that who watches finds in the store what was not published.
+// checkChanges checks that a watcher finds in the store the events that were not published.
 func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 	var got []*mvccpb.Event
 	from := after + 1
@@ -550,7 +548,7 @@ func (l *leases) applied(changes []mvcc.LeaseChange) {
 	}
 }
 
-// String says what is there, in order.
+// String lists the leases in order.
 func (l *leases) String() string {
 	s := fmt.Sprint(l.there)
 	for _, id := range slices.Sorted(maps.Keys(l.joined)) {
@@ -568,7 +566,7 @@ func (l *leases) Joined(id int64, g mvcc.GroupID) bool { return slices.Contains(
 // Groups implements evaluate.Leases.
 func (l *leases) Groups(id int64) []mvcc.GroupID { return l.joined[id] }
 
-// observer is the member as its group at a place sees it.
+// observer is the member's group.Observer for one group.
 type observer struct {
 	m     *member
 	place int
@@ -670,15 +668,14 @@ func (o observer) Configured() {
 
 var _ group.Observer = observer{}
 
-// waitingApplier is an applier that runs on a goroutine, because it waits for its
-// loop. What it does with what the loop tells it is another step.
+// waitingApplier is an applier that runs on a goroutine, because it waits for its loop. Handling
+// the loop's reply is a separate step.
 type waitingApplier struct {
 	atGate atomic.Bool
 	open   chan struct{}
 }
 
-// gate is the clock of a group. Its applier looks at it when it is about to
-// commit.
+// gate is the clock of a group. The applier reads it just before it commits.
 type gate struct {
 	clock.Clock
 	m     *member
@@ -699,8 +696,7 @@ func (g gate) Now() time.Time {
 	return g.Clock.Now()
 }
 
-// apply has the applier of a group do its next task: on a goroutine of its own,
-// if it will wait for the loop.
+// apply runs the next task of a group's applier, on its own goroutine if it will wait for the loop.
 func (m *member) apply(g int) {
 	h := m.groups[g]
 	if !h.ApplyWaits() {

@@ -15,8 +15,7 @@ type memberChange struct {
 	id   uint64
 }
 
-// reconfigure has the sequencer change the members, in one of the ways in which
-// it can't lose its quorum by it.
+// reconfigure makes the sequencer change the membership in a way that cannot cost it the quorum.
 func (c *cluster) reconfigure() {
 	m := c.one(func(m *member) bool { return m.up && m.isSequencer })
 	if m == nil || m.changing {
@@ -40,11 +39,12 @@ func (c *cluster) reconfigure() {
 		id := r.Voters[c.rng.IntN(len(r.Voters))]
 		for _, v := range r.Voters {
 			if v != id && !c.members[v-1].up {
-				return // who is left would not be enough
+				return // too few members would remain
 			}
 		}
 		if id == m.id {
-			// Who removes stays; the operator asks again.
+			// A member does not remove itself. It hands over the leadership, and the operator
+			// retries.
 			m.core().GiveLead(m.another())
 			return
 		}
@@ -203,7 +203,7 @@ func stepTo(from, to group.Replicas) (memberChange, bool) {
 	return memberChange{}, false
 }
 
-// forever is the tick until which a patient caller waits.
+// forever is the deadline, in ticks, of a caller that never gives up.
 const forever = math.MaxInt
 
 // until is member.reconfig.proposeUntil, for a caller who waits until a tick.
@@ -224,7 +224,7 @@ func (m *member) until(t *task, tick int, is func() bool, propose func(), done f
 	t.wait(func() bool { return m.changed != changed || m.ticks != ticks }, func() { m.until(t, tick, is, propose, done) })
 }
 
-// admit lets members that core knows be started.
+// admit allows the members that core knows to start.
 func (c *cluster) admit(r group.Replicas) {
 	for _, m := range c.members {
 		if m.life == 0 && r.Has(m.id) {

@@ -25,8 +25,7 @@ type network struct {
 
 type link struct {
 	queue []*packet
-	// promise is the newest that was not delivered: it takes the place of the one
-	// before.
+	// promise is the newest undelivered one. It replaces its predecessor.
 	promise *packet
 	// cut drops everything. Nothing arrives before the step held.
 	cut  bool
@@ -78,7 +77,7 @@ func (n *network) send(from *member, to uint64, p *packet) {
 	l.queue = append(l.queue, p)
 }
 
-// lose has a packet not arrive.
+// lose drops a packet.
 func (n *network) lose(p *packet) {
 	n.c.tally.Dropped++
 	switch p.kind {
@@ -157,7 +156,7 @@ func (n *network) drop(from, to uint64) {
 	}
 }
 
-// cutOff cuts a link, or mends it.
+// cutOff cuts or restores a link.
 func (n *network) cutOff(from, to uint64, cut bool) {
 	l := &n.links[from][to]
 	if l.cut != cut {
@@ -202,10 +201,10 @@ type remoteCall struct {
 	life   int
 	server uint64
 	ctx    context.Context
-	// op is a request; without one, the question where to read the groups.
+	// op is the request. If it is nil, the call asks for a read point in groups.
 	op     evaluate.Op
 	groups mvcc.GroupSet
-	// reply is on its way from when it is set; over says that it is known.
+	// reply is in flight once it is set. over is set when the caller has the outcome.
 	reply *reply
 	over  bool
 	err   error
@@ -288,7 +287,7 @@ func (r *rowsOnTheirWay) sent(ok bool) {
 	r.over = true
 }
 
-// export sends the next snapshot, as it is now.
+// export sends the next snapshot, of the current state.
 func (m *member) export() {
 	e := m.exports[0]
 	m.exports = slices.Delete(m.exports, 0, 1)
@@ -328,7 +327,7 @@ func (r rows) Commit() error { return r.Ingest.Commit(context.Background(), r.st
 // Floor implements group.Rows.
 func (r rows) Floor() int64 { return r.Scrubbed() }
 
-// take takes a snapshot.
+// take receives a snapshot.
 func (m *member) take(r *rowsOnTheirWay) {
 	in, err := mvcc.NewIngest(m.state, m.stateFS, "ingest", m.c.groups[r.group])
 	must(err)

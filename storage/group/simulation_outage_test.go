@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// changeStep is how far a change of a group's members has come at the sequencer.
+// changeStep is the progress of a group's membership change at the sequencer.
 type changeStep int
 
 const (
@@ -36,7 +36,7 @@ func (c *cluster) proposes(m *member, g int) {
 	c.watched = watchedChange{m: m, g: g, before: last}
 }
 
-// has reports whether the change has come so far.
+// has reports whether the change has reached step.
 func (w *watchedChange) has(step changeStep) bool {
 	h, log := w.m.groups[w.g], w.m.logOf[w.g]
 	if step == changeProposed {
@@ -65,9 +65,9 @@ func (w *watchedChange) has(step changeStep) bool {
 	return true
 }
 
-// outage has the members changed several times, and no state is flushed meanwhile. Some members
-// are away, and the others go on. Then all lose their power right after some step of a change. Those
-// that know least come back first: the ones that were away, or the voters of before the changes.
+// outage changes the membership several times while no state is flushed and some members are down.
+// Then all lose power right after some step of a change. The members that know least restart first:
+// those that were down, or the voters from before the changes.
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
@@ -153,8 +153,7 @@ func (c *cluster) failInChange() {
 	}
 }
 
-// loseOne has a member never come back, if the others can go on for good.
-// REQUIRES: c.quiet.
+// loseOne takes a member down for good, if the others can do without it. REQUIRES: c.quiet.
 func (c *cluster) loseOne() {
 	m := c.one(isUp)
 	voters := m.core().Replicas().Voters

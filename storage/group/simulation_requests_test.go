@@ -34,13 +34,13 @@ func (r *requests) key(g int) []byte {
 	return []byte(keys[r.c.rng.IntN(len(keys))])
 }
 
-// value is one of its own: it names the call.
+// value returns a unique value that identifies the call.
 func (r *requests) value() []byte {
 	r.put++
 	return fmt.Appendf(nil, "%d.%d", r.c.callCount+1, r.put)
 }
 
-// long makes a put whose entry comes in pieces, if any does.
+// long makes a put that is large enough to be split into pieces, if splitting is on.
 func (r *requests) long() *evaluate.Put {
 	r.put = 0
 	p := r.putOf(r.group())
@@ -75,7 +75,7 @@ func (r *requests) putOf(g int) *evaluate.Put {
 	return &evaluate.Put{Key: r.key(g), Value: r.value(), PrevKV: r.oneIn(3)}
 }
 
-// someLease returns a lease that there may be.
+// someLease returns a lease that may exist.
 func (r *requests) someLease() int64 {
 	newest := r.c.newestLease
 	return max(1, newest-r.c.rng.Int64N(4))
@@ -100,7 +100,7 @@ func (r *requests) compare(g int) evaluate.Compare {
 	c := evaluate.Compare{Key: r.key(g)}
 	switch r.c.rng.IntN(5) {
 	case 0:
-		c.Target, c.Result = evaluate.CompareVersion, evaluate.CompareEqual // it is not there
+		c.Target, c.Result = evaluate.CompareVersion, evaluate.CompareEqual // the key does not exist
 	case 1:
 		c.Target, c.Result, c.Number = evaluate.CompareVersion, evaluate.CompareGreater, r.c.rng.Int64N(5)
 	case 2, 3:
@@ -332,7 +332,7 @@ func leaseOf(op evaluate.Op) int64 {
 	return 0
 }
 
-// makerOf returns the call that has made a change, 0 if it does not say.
+// makerOf returns the call that made a change, or 0 if the events do not tell.
 func makerOf(events []*mvccpb.Event) int {
 	for _, e := range events {
 		if e.Type == mvccpb.Event_PUT {

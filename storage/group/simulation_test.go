@@ -61,7 +61,7 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enough clusters come to everything that is counted.
+// enough is the number of clusters after which every counted event must have occurred.
 const enough = 25
 
 // simulate runs one cluster through its schedules.
@@ -82,8 +82,8 @@ func simulate(t *testing.T, seed uint64) tally {
 			what := fmt.Sprintf("in step %d of schedule %d, %d steps after its begin:\n%v\n%s\ngo test ./storage/group -run TestSimulation -seed %d -schedules %d",
 				now, schedule, now-began, found, stack, seed, *simSchedules)
 			if _, ok := found.(violation); !ok {
-				// The product's own check: it may hold locks, and nothing can be ended
-				// in good order.
+				// An assertion in the product failed. It may hold locks, so a clean shutdown is
+				// impossible.
 				fmt.Fprintln(os.Stdout, what)
 				panic(found)
 			}
@@ -112,7 +112,7 @@ func simulate(t *testing.T, seed uint64) tally {
 	return c.tally
 }
 
-// schedule is some steps with faults, and as many as it takes to heal.
+// schedule runs some steps with faults, and then as many as the cluster needs to heal.
 func (c *cluster) schedule(thoroughly bool) {
 	c.plan()
 	c.tally.Schedules++

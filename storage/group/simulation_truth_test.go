@@ -14,15 +14,15 @@ import (
 // truth holds the groups' committed changes, as reported by the first replica that applied them. Later
 // replicas are checked against it:
 //
-//   - all replicas of a group apply the same, in the same order, with the same
-//     revisions, and nothing twice;
-//   - a revision that anybody was shown, in a header, a promise, a notice of
-//     progress or a row that a restart reads, is not greater than what some
-//     replica has applied, and what comes into being later is greater;
-//   - what was said to be closed has no holes that are filled later.
+//   - all replicas of a group apply the same entries once, in the same order, with the same
+//     revisions;
+//   - a revision that was shown (in a header, a promise, a progress notification, or a row read at
+//     a restart) is at most the highest that some replica has applied, and all later changes get
+//     higher ones;
+//   - no gap below a closed revision is filled later.
 type truth struct {
 	groups []groupTruth
-	// at has the changes of each revision, revisions are those in order.
+	// at holds the changes by revision. revisions lists its keys in order.
 	at        map[int64]*revision
 	revisions []int64
 	// shown is the greatest revision that any client has seen, and closed the greatest that was declared
@@ -34,9 +34,9 @@ type truth struct {
 type groupTruth struct {
 	// revisions are those of its changes, in the order of its log.
 	revisions []int64
-	// places says for some indexes of the log how far it is applied there.
+	// places holds the applied state at some indexes of the log.
 	places map[uint64]mvcc.Applied
-	// closed is the greatest revision up to which a member has said to have everything of the group.
+	// closed is the highest revision up to which a member has claimed to have all of the group.
 	closed    int64
 	elections elections
 }
@@ -117,7 +117,7 @@ func (g *groupTruth) revisionAt(pos int) int64 {
 	return g.revisions[pos-1]
 }
 
-// place holds that all replicas are in the same place behind the same entry.
+// place checks that all replicas have the same applied state after the same entry.
 func (t *truth) place(g int, place mvcc.Applied) {
 	places := t.groups[g].places
 	if before, ok := places[place.Index]; ok && before != place {
@@ -149,7 +149,7 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 	r.groups = append(r.groups, p)
 }
 
-// show holds that a revision may be shown.
+// show checks that a revision may be shown.
 func (t *truth) show(rev int64, what string) {
 	if rev > t.last() {
 		violated("%s shows revision %d, and nobody has applied more than %d", what, rev, t.last())
@@ -183,7 +183,7 @@ func (r *revision) events() []*mvccpb.Event {
 	return events
 }
 
-// same holds that another replica has applied the same share.
+// same checks that another replica applied the same share.
 func (r *revision) same(p groupEvents) {
 	for _, q := range r.groups {
 		if q.group == p.group {

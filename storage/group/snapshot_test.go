@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// truncate drops all of a replica's log that its state holds.
+// truncate drops the part of a replica's log that its state covers.
 func (n *node) truncate() {
 	require.NoError(n.c.t, n.files.state.Flush())
 	durable, err := n.store.DurableApplied()
@@ -122,7 +122,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	c.judge()
 }
 
-// counted are rows of a snapshot that nobody should want.
+// counted are snapshot rows that count how often they are dropped or committed.
 type counted struct{ dropped, committed int }
 
 func (r *counted) Floor() int64  { return 0 }
@@ -161,13 +161,12 @@ func TestUnwantedSnapshots(t *testing.T) {
 	require.Equal(t, counted{dropped: 2}, *rows)
 }
 
-// TestSnapshotAnswers: a sequencer that lags behind the group's log learns of its
-// own entries by a snapshot. Those who wait for them are answered, and the
-// revisions are not outstanding any more.
+// TestSnapshotAnswers: a sequencer that lags behind the group's log learns of its own entries from a snapshot. Their
+// callers get an answer, and the revisions are no longer outstanding.
 func TestSnapshotAnswers(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
-	c.cut[21], c.cut[31] = true, true // a hears nothing, and is heard
+	c.cut[21], c.cut[31] = true, true // a can send but not receive
 	p, q := a.propose(put("k", 1)), a.propose(put("k", 2))
 	c.calm(c.nodes...)
 	require.Equal(t, "k=2@3 ", contents(t, b.store))
@@ -191,8 +190,8 @@ func TestSnapshotAnswers(t *testing.T) {
 	c.judge()
 }
 
-// TestSnapshotEndsAnEpoch: a sequencer that learns by a snapshot that it is deposed
-// counts nothing of it for its epoch.
+// TestSnapshotEndsAnEpoch: a sequencer that learns from a snapshot that it is deposed credits nothing in the snapshot
+// to its epoch.
 func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -216,7 +215,7 @@ func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c.judge()
 }
 
-// TestStalled: how long the log has been written is known while it is.
+// TestStalled: the duration of a log write is visible while the write is in progress.
 func TestStalled(t *testing.T) {
 	var blocking atomic.Bool
 	entered, release := make(chan struct{}), make(chan struct{})
@@ -254,8 +253,8 @@ func TestStalled(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestAppendsAmongSnapshots: a second snapshot comes while the first is still being put
-// into the state, and appends before it and behind it. The log is given all in their order.
+// TestAppendsAmongSnapshots: a second snapshot arrives while the first is being restored, with appends before and after
+// it. The log gets them all in order.
 func TestAppendsAmongSnapshots(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -368,9 +367,9 @@ func (c *cluster) calmBut(but *node) {
 	}
 }
 
-// TestConfChangeBehindSnapshot: a learner is added and removed again. A third replica has
-// the first change committed and not applied when it is given a snapshot that has both. It
-// keeps no learner: neither in raft nor in the state, nor if it crashes in between.
+// TestConfChangeBehindSnapshot: a learner is added and removed. A third replica has committed but not applied the first
+// change when it gets a snapshot with both. The learner must not survive in raft or in the state, even after a crash in
+// between.
 func TestConfChangeBehindSnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -104,8 +104,7 @@ func TestWhatIsReadIsTheReaders(t *testing.T) {
 	require.Equal(t, "first", string(got.Value))
 	require.Equal(t, "first", string(all[0].Value))
 	require.Equal(t, "second", string(all[1].Value))
-	// Key and value lie in one piece of memory; appending to the key must not
-	// write into the value.
+	// Key and value share one allocation. Appending to the key must not overwrite the value.
 	for _, kv := range append(all, got) {
 		value := string(kv.Value)
 		_ = append(kv.Key, "xxxx"...)

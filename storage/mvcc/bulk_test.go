@@ -153,7 +153,7 @@ func (tw *twins) compact() {
 	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
 }
 
-// all is everything that a store says, at a revision and between two.
+// all returns everything that can be read from a store at a revision and between two.
 func (tw *twins) all(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
@@ -187,8 +187,8 @@ func (tw *twins) all(s *mvcc.Store, from, to int64, one string) (out []string) {
 	return append(out, fmt.Sprintf("%x %d %+v %+v", hash, compacted, n, m))
 }
 
-// TestBulkDeletes: a store in which keys are deleted in bulk tells the same as one in which each
-// is named, at every revision, however many of the tombstones are written, also after crashes.
+// TestBulkDeletes: a store that deletes in bulk reads the same as one that deletes key by key, at every revision,
+// however many tombstones are written, and after crashes.
 func TestBulkDeletes(t *testing.T) {
 	missing, seeds := 0, 30
 	if testing.Short() {
@@ -357,8 +357,8 @@ func TestBackupAmidTombstones(t *testing.T) {
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest: the rows of another replica may lack tombstones that those before them had.
-// A read that has begun before they came finds none of the keys, either.
+// TestReadsAmidAnIngest: ingested rows may lack tombstones that the old rows had. A read that began before the ingest
+// must not find the deleted keys either.
 func TestReadsAmidAnIngest(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)
@@ -460,8 +460,8 @@ func (c whenAsked) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest: the rows of another replica, which lack tombstones, come to a store while a
-// backup waits for those of the next one. It has them all the same.
+// TestViewAmidAnIngest: one store ingests rows that lack tombstones while a backup waits for the tombstones of the next
+// store. The backup still has them all.
 func TestViewAmidAnIngest(t *testing.T) {
 	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)

@@ -120,7 +120,7 @@ func render(kvs map[string]string) string {
 	return strings.Join(parts, " ")
 }
 
-// revision picks one that was there a moment ago.
+// revision picks a recent revision.
 func (r *readers) revision(rng *rand.Rand) int64 {
 	head := r.store.Revision()
 	return max(1, head-rng.Int64N(60))

@@ -20,7 +20,7 @@ func rawVersion(key string, main, sub int64) []byte {
 	return engine.AppendVersion(append([]byte{0, 1, 'k'}, key...), main, sub)
 }
 
-// TestDamagedMeta opens stores whose own records make no sense.
+// TestDamagedMeta opens stores with corrupt metadata.
 func TestDamagedMeta(t *testing.T) {
 	for _, c := range []struct{ name, row, value, want string }{
 		{"short applied index", "applied", "short", "bad row of the applied index"},

@@ -154,8 +154,7 @@ func FuzzAdd(f *testing.F) {
 	})
 }
 
-// readAll reads everything that a store has in every way. Unless out is empty
-// its events must be those of the store.
+// readAll reads a whole store in every way. Unless out is empty, its events must match the store's.
 func readAll(t *testing.T, store *mvcc.Store, out mvcc.Outcome) {
 	t.Helper()
 	ctx := context.Background()

@@ -66,7 +66,7 @@ func compareHashes(t *testing.T, etcd *etcdScript, s *script, rng *rand.Rand) {
 	s.checkLayout(t)
 }
 
-// randomTxn changes some keys, each at most once, and tells live.
+// randomTxn changes some keys, each at most once, and updates live.
 func randomTxn(rng *rand.Rand, live map[string]bool) string {
 	keys := []string{"a", "aa", `"a\x00"`, "b", `"\xff"`, "c"}
 	rng.Shuffle(len(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
@@ -106,8 +106,7 @@ func newEtcdScript(tb testing.TB) *etcdScript {
 	return &etcdScript{server: srv, client: client}
 }
 
-// TestHashesAreEtcds holds the hashes that testdata/hash.txt expects to a real
-// etcd.
+// TestHashesAreEtcds checks the hashes that testdata/hash.txt expects against a real etcd.
 func TestHashesAreEtcds(t *testing.T) {
 	s := newEtcdScript(t)
 	datadriven.RunTest(t, filepath.Join("testdata", "hash.txt"), func(t *testing.T, d *datadriven.TestData) string {

@@ -56,19 +56,17 @@ type ingestCrash struct {
 	mem *engine.MemFS
 	db  *engine.DB
 	fs  engine.FS
-	// applied is how far each group has been applied, durable how far it was
-	// ingested, as far as was told.
+	// applied and durable are the indexes up to which each group was reported applied and ingested.
 	applied, durable [crashGroups]atomic.Uint64
 	committing       atomic.Int32
-	linking          sync.RWMutex // see linkFS; nothing is taken after it
+	linking          sync.RWMutex // see linkFS; a leaf lock
 
 	mu      sync.Mutex // guards the fields below; linking may be taken after it
 	rng     *rand.Rand
 	crashes []crash
 }
 
-// linkFS keeps links and CrashClone apart: within one Link a MemFS takes twice
-// what CrashClone waits for.
+// linkFS keeps Link and CrashClone apart. MemFS.Link takes twice the lock that CrashClone waits for.
 type linkFS struct {
 	engine.FS
 	linking *sync.RWMutex
@@ -131,8 +129,7 @@ func (c *ingestCrash) maybeCrash() {
 	c.crashes = append(c.crashes, now)
 }
 
-// closedAt is the greatest revision up to which the groups have it all, if they
-// have been applied that far.
+// closedAt returns the highest revision up to which all groups are complete, given their applied indexes.
 func (c *ingestCrash) closedAt(applied func(g int) uint64) int64 {
 	closed := int64(crashEntries)
 	for g := range crashGroups {

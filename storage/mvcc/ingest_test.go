@@ -31,7 +31,7 @@ import (
 // A rawRow is a row as it is stored.
 type rawRow struct{ key, value string }
 
-// dump returns the rows of a group, but for those that are the member's.
+// dump returns the rows of a group, except those that are local to the member.
 func dump(t *testing.T, db *engine.DB, g mvcc.GroupID) (rows []rawRow) {
 	t.Helper()
 	it, err := db.NewIter(&engine.IterOptions{
@@ -86,8 +86,8 @@ func ingest(t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.Gro
 	ingestAnd(t, db, fs, s, g, tableBytes, chunks, nil)
 }
 
-// ingestAnd is ingest with a call when the new rows can be read and the store knows
-// nothing of them.
+// ingestAnd is ingest with a callback that runs when the new rows are readable but the store has
+// not loaded them.
 func ingestAnd(
 	t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.GroupID, tableBytes uint64, chunks [][]byte, replaced func(),
 ) {
@@ -193,9 +193,8 @@ func openMem(t *testing.T) (*engine.DB, *engine.MemFS) {
 	return db, fs
 }
 
-// TestExportAndIngest sends stores at random to others that have something
-// already: nothing of that is left, all else is there, byte for byte, and other
-// groups are as they were.
+// TestExportAndIngest sends random stores to others that are not empty. The rows are replaced byte
+// for byte, and other groups are untouched.
 func TestExportAndIngest(t *testing.T) {
 	tables := map[byte]bool{}
 	for seed := range uint64(8) {
@@ -235,7 +234,7 @@ func TestExportAndIngest(t *testing.T) {
 				for _, r := range want[g] {
 					tables[r.key[2]] = true
 				}
-				// The store knows what it would if it was opened now.
+				// The store's cached state equals that of a freshly opened one.
 				for _, s := range []*mvcc.Store{s, openStore(t, to, g)} {
 					require.Contains(t, []int64{compacted, source.Compacted()}, s.Compacted())
 					require.Equal(t, source.Applied(), s.Applied())
@@ -253,8 +252,8 @@ func TestExportAndIngest(t *testing.T) {
 				hash, _, _, err := openStore(t, to, g).HashKV(t.Context(), 0)
 				require.NoError(t, err)
 				require.Equal(t, wantHash, hash)
-				// Both go on alike. Here the two have nothing in common, so that what was
-				// compacted before may be more.
+				// Both continue alike. They share no history here, so the old compacted revision
+				// may be the higher one.
 				if s.Compacted() > source.Compacted() {
 					s = openStore(t, to, g)
 				}
@@ -266,12 +265,12 @@ func TestExportAndIngest(t *testing.T) {
 			}
 		})
 	}
-	// All but that of deletions in bulk, which bulk_test.go sends.
+	// All tables except that of bulk deletes, which bulk_test.go covers.
 	require.Len(t, tables, 10, "not every table was filled: %v", tables)
 }
 
-// TestExportKeepsItsView: what is applied and scrubbed meanwhile does not show,
-// nor that the exporting member's own state is replaced.
+// TestExportKeepsItsView: an export is unaffected by later applies and scrubs, and by an ingest
+// into the exporting store.
 func TestExportKeepsItsView(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
 	db, fs := openMem(t)
@@ -310,8 +309,8 @@ func TestExportKeepsItsView(t *testing.T) {
 	sameRows(t, want, dump(t, to, 1))
 }
 
-// TestIteratorsOutliveIngest: who reads while the state is replaced goes on with
-// what there was.
+// TestIteratorsOutliveIngest: a read that is in progress during an ingest continues on the old
+// rows.
 func TestIteratorsOutliveIngest(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1", "put b 1", "put c 1", "put d 1"})
@@ -344,7 +343,7 @@ func TestIteratorsOutliveIngest(t *testing.T) {
 	require.NoError(t, sc.Close())
 	require.Equal(t, []string{"a", "b", "c", "d"}, keys)
 
-	// Who begins now is refused where the new rows have nothing.
+	// A new read is refused at a revision that the new rows do not cover.
 	_, err = s.store.Scan(t.Context(), mvcc.Span{}, 5)
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 	kv, err := s.store.Get([]byte("b"), 8)
@@ -375,8 +374,7 @@ func rowsChunk(rows ...rawRow) []byte {
 
 func endChunk(rows uint64) []byte { return binary.BigEndian.AppendUint64([]byte{2}, rows) }
 
-// TestChunksAreAsAgreed: members of different versions talk to each other, so
-// that the chunks can't change.
+// TestChunksAreAsAgreed pins the chunk format, which members of different versions exchange.
 func TestChunksAreAsAgreed(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"grant 7 60", "put a 1 lease=7"})
@@ -407,17 +405,17 @@ func TestChunksAreAsAgreed(t *testing.T) {
 	}
 	require.Equal(t, want, chunks(t, s.store, 1<<20))
 
-	// As few rows to a chunk as may be.
+	// The fewest rows per chunk.
 	small := chunks(t, s.store, 1)
 	require.Len(t, small, 7)
-	// As many as go in.
+	// As many as fit.
 	for _, c := range chunks(t, s.store, 150) {
 		require.LessOrEqual(t, len(c), 150)
 	}
 	require.Len(t, chunks(t, s.store, 150), 3)
 }
 
-// TestIngestRefuses gives an ingest what no export makes.
+// TestIngestRefuses feeds an ingest chunks that no export produces.
 func TestIngestRefuses(t *testing.T) {
 	row := func(key, value string) rawRow { return rawRow{key, value} }
 	applied := row("\x00\x01mapplied\x00", strings.Repeat("\x00\x00\x00\x00\x00\x00\x00\x05", 7))
@@ -497,8 +495,8 @@ func TestIngestRefuses(t *testing.T) {
 	}
 }
 
-// TestIngestNeedsTheEnd: without its last chunk, or with none, it is refused, as
-// is one of a state that is older.
+// TestIngestNeedsTheEnd: an ingest is refused if it lacks its last chunk, has no chunks, or holds
+// an older state.
 func TestIngestNeedsTheEnd(t *testing.T) {
 	from := newScript(t)
 	from.apply([]string{"put a 1", "put a 2"})
@@ -537,9 +535,8 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 	in.Drop()
 }
 
-// TestIngestNoticesDamage changes every byte of every chunk, cuts each short,
-// leaves one out, has one come twice, two in the wrong order, and one of another
-// export.
+// TestIngestNoticesDamage flips every byte of every chunk, and truncates, omits, repeats and
+// reorders chunks, and mixes in one from another export.
 func TestIngestNoticesDamage(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 12)
@@ -584,9 +581,8 @@ func TestIngestNoticesDamage(t *testing.T) {
 	sameRows(t, want, dump(t, s.db, 1))
 }
 
-// TestReadersBesideAnIngest reads at the moment at which the new rows are there
-// and the store does not know of them: no read is answered by rows that do not
-// have it all.
+// TestReadersBesideAnIngest reads when the new rows are in place but the store has not loaded them.
+// No read may be served from incomplete rows.
 func TestReadersBesideAnIngest(t *testing.T) {
 	for _, deferred := range []bool{true, false} {
 		t.Run(fmt.Sprintf("deferred=%t", deferred), func(t *testing.T) {
@@ -673,8 +669,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 	}
 }
 
-// TestScrubBesideAnIngest: a scrub that is under way does not go on with what it
-// knows of the old rows.
+// TestScrubBesideAnIngest: a running scrub does not continue with its state from the old rows.
 func TestScrubBesideAnIngest(t *testing.T) {
 	s, from := newScript(t), newScript(t)
 	var lines []string
@@ -697,8 +692,8 @@ func TestScrubBesideAnIngest(t *testing.T) {
 	require.Equal(t, 3, steps)
 }
 
-// TestOldIngestsAreRemoved: what a crash leaves is removed, and two ingests of a
-// group do not get into each other's way.
+// TestOldIngestsAreRemoved: files left by a crash are removed, and two ingests of a group do not
+// interfere.
 func TestOldIngestsAreRemoved(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 25)
@@ -731,8 +726,8 @@ func TestOldIngestsAreRemoved(t *testing.T) {
 	ins[2].Drop()
 }
 
-// TestIngestFailsWithItsDisk: each file operation fails once. Either the state
-// is as it was, or as it should be.
+// TestIngestFailsWithItsDisk fails each file operation once. The state is then either the old or
+// the new one.
 func TestIngestFailsWithItsDisk(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 25)
@@ -872,8 +867,8 @@ func TestBigIngest(t *testing.T) {
 
 var residentLine = regexp.MustCompile(`(?m)^VmRSS:\s+(\d+) kB$`)
 
-// residentBytes returns what memory the process has, that outside of Go's heap
-// included. Garbage does not count.
+// residentBytes returns the resident memory of the process, including that outside the Go heap, but
+// not garbage.
 func residentBytes(t *testing.T) int {
 	t.Helper()
 	if runtime.GOOS != "linux" {

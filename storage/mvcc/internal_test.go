@@ -3,8 +3,8 @@ package mvcc
 // SetTableBytes has an ingest write tables of about n bytes.
 func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
-// WhenReplaced has fn called in Commit, when the new rows can be read and the store knows
-// nothing of them.
+// WhenReplaced makes Commit call fn when the new rows are readable but the store has not loaded
+// them.
 func (in *Ingest) WhenReplaced(fn func()) { in.replaced = fn }
 
 // Scrubbing reports whether a step of Scrub is running or blocked.
@@ -16,8 +16,8 @@ func (s *Store) Scrubbing() bool {
 	return true
 }
 
-// WhenListed has fn called between the two steps of each read that follows: when it knows which
-// tombstones are missing, and has no view yet.
+// WhenListed makes each later read call fn after it has listed the missing tombstones and before it
+// takes its view.
 func (s *Store) WhenListed(fn func()) { s.listed = fn }
 
 // IsCut reports whether Scrub has done a part of a revision.

@@ -166,8 +166,7 @@ func TestKeeper(t *testing.T) {
 	}
 }
 
-// TestKeeperReplaced has other rows come between two steps: those that were prepared for
-// the old ones are not done.
+// TestKeeperReplaced ingests between two steps. Steps that were prepared for the old rows are dropped.
 func TestKeeperReplaced(t *testing.T) {
 	s, other := newScript(t), newScript(t)
 	for _, s := range []*script{s, other} {

@@ -21,8 +21,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestDataDriven runs the stories in testdata. Each begins with a fresh store.
-// After every command the layout's invariants are checked (doc.go).
+// TestDataDriven runs the scripts in testdata. Each begins with a fresh store. After every command the layout's
+// invariants are checked (doc.go).
 func TestDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := newScript(t)
@@ -127,7 +127,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		d.MaybeScanArgs(t, "steps", &steps)
 		return s.scrub(rows, steps)
 
-	// restart closes the store in good order and opens it again.
+	// restart closes the store cleanly and opens it again.
 	case "restart":
 		require.NoError(t, s.db.Flush())
 		require.NoError(t, s.db.Close())

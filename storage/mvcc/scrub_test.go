@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A store that was scrubbed in part, and has its rows read by another process
-// before the compaction is effective there, is as if it had been compacted at
-// the revision that Scrub has come to: a deletion there is delivered.
+// If another process opens a partly scrubbed store before the compaction is effective, the store
+// looks compacted at the revision that Scrub has reached. A deletion at that revision is delivered.
 func TestPartScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -30,7 +29,7 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// All after it, and it if it is a deletion or its key's newest.
+			// All later revisions, and this one if it is a deletion or its key's newest version.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -60,8 +59,8 @@ func TestStepEndsWithRevision(t *testing.T) {
 	}
 }
 
-// TestScrubOfManyKeys: a revision that has deleted very many keys is scrubbed in parts. Whatever ends the
-// scrub, all that may be read is there, and nothing is left in the end.
+// TestScrubOfManyKeys: a revision that deleted very many keys is scrubbed in parts. However the
+// scrub is interrupted, all readable versions remain, and in the end no garbage is left.
 func TestScrubOfManyKeys(t *testing.T) {
 	const keys = 80
 	parts, seeds := 0, uint64(6)
@@ -124,7 +123,7 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// Before the compaction is effective again others may be told the revision here.
+					// Until the compaction is effective again, clients may be given this revision.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

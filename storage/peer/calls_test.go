@@ -14,8 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// waiting is a handler's Call that says that it has begun, and waits for its ctx or
-// for release.
+// waiting is a handler's Call that signals its start and waits for its ctx or for release.
 type waiting struct {
 	begun   chan string
 	ended   chan error
@@ -126,8 +125,7 @@ func TestSizes(t *testing.T) {
 	require.Zero(t, from.gathered(t, "etcd_network_disconnected_peers_total"))
 }
 
-// TestTooManyCalls has the bound stand at the caller, and then only at the other
-// side.
+// TestTooManyCalls hits the limit at the caller, and then only at the other side.
 func TestTooManyCalls(t *testing.T) {
 	for name, bound := range map[string]func(*peer.Config){
 		"both":   func(c *peer.Config) { c.MaxCalls = 3 },
@@ -185,7 +183,7 @@ func TestManyBusyAnswersAtOnce(t *testing.T) {
 	}
 }
 
-// TestTooManyBytesOfReplies holds the way back.
+// TestTooManyBytesOfReplies blocks the return path.
 func TestTooManyBytesOfReplies(t *testing.T) {
 	reply := make([]byte, 5<<20)
 	handled := make(chan struct{}, 100)
@@ -302,7 +300,7 @@ func TestAsk(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestAskOfABusyMember has the next one asked.
+// TestAskOfABusyMember checks that the next member is asked.
 func TestAskOfABusyMember(t *testing.T) {
 	w := newWaiting()
 	b := start(t, 2, &handler{call: w.call}, func(c *peer.Config) { c.MaxAsks = 1 })

@@ -17,10 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// TestCutAnywhere breaks the connection again and again after random numbers of
-// bytes, while messages and calls go over it. Messages may be lost, but not come
-// twice or out of order; a call is handled once at most, once if it was answered, and
-// never if it is said not to have been sent.
+// TestCutAnywhere breaks the connection repeatedly, after random numbers of bytes, under messages
+// and calls. Messages may be lost but not duplicated or reordered. A call is handled at most once:
+// exactly once if it was answered, and never if it was reported as not sent.
 func TestCutAnywhere(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { cutAnywhere(t, rand.New(rand.NewPCG(seed, 0))) })

@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// patience is how long a test waits for what must happen.
+// patience is how long a test waits for an expected event.
 const patience = 20 * time.Second
 
 // handler is a Handler of functions. A nil function does nothing.
@@ -197,13 +197,13 @@ type proxy struct {
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
-	// heldThere is closed when nothing is held that comes from the dialing side,
-	// heldBack that goes there.
+	// heldThere is closed while traffic from the dialing side flows, and heldBack while traffic to
+	// it does.
 	heldThere, heldBack chan struct{}
 	// cutAfter cuts all connections after this many bytes from the dialing side; 0 is never.
 	cutAfter int64
 	refusing bool
-	refused  chan struct{} // Has room for one, and gets one for each refusal.
+	refused  chan struct{} // Buffer of one. Signaled on each refusal.
 }
 
 func newProxy(tb testing.TB, to *node) *proxy {

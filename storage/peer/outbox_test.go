@@ -170,7 +170,7 @@ func TestWithdrawnCallIsNotSent(t *testing.T) {
 	require.Zero(t, o.messages.Load())
 }
 
-// TestLazyRecordsWait looks when the writer wakes.
+// TestLazyRecordsWait checks when the writer wakes.
 func TestLazyRecordsWait(t *testing.T) {
 	o, c := testOutbox()
 	woken := make(chan string)

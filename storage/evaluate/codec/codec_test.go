@@ -180,8 +180,7 @@ func TestEmptyIsNil(t *testing.T) {
 	require.Equal(t, evaluate.Result{}, r)
 }
 
-// TestDecodedBytesAreTheInputs also looks that no byte string can grow into the
-// next.
+// TestDecodedBytesAreTheInputs also checks that no byte string can grow into the next.
 func TestDecodedBytesAreTheInputs(t *testing.T) {
 	b := codec.AppendOp(nil, &evaluate.Put{Key: []byte("key"), Value: []byte("value")})
 	op, err := codec.DecodeOp(b)
@@ -248,8 +247,8 @@ func TestUnknownIsRefused(t *testing.T) {
 	require.Panics(t, func() { codec.AppendOp(nil, nil) })
 }
 
-// TestAnnouncedCountsAllocateLittle gives counts that the rest could hold by its
-// length, and does not.
+// TestAnnouncedCountsAllocateLittle announces counts that the length of the input allows but its
+// content does not.
 func TestAnnouncedCountsAllocateLittle(t *testing.T) {
 	const size = 16 << 20
 	junk := bytes.Repeat([]byte{0xff}, size)
