@@ -84,8 +84,8 @@ func costs() []cost {
 	}
 }
 
-// TestCosts: whatever clients send, or do not take, a connection costs no more than it may, and
-// others are answered in time.
+// TestCosts: whatever a client sends or leaves unread, its connection stays within its limits, and other
+// clients are answered in time.
 func TestCosts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestDirect has calls answered together and later, some of which are given up meanwhile, and
-// some handed to their service.
+// TestDirect answers calls together and later. Some are cancelled meanwhile, and some are handed to their
+// service.
 func TestDirect(t *testing.T) {
 	type asked struct {
 		call  *Call

@@ -207,8 +207,8 @@ func TestUnfinishedMessages(t *testing.T) {
 	requireServed(t, srv)
 }
 
-// TestUntakenAnswers: a client whose windows are shut gets no more calls served than fit
-// the bound; it is served again once it has taken them.
+// TestUntakenAnswers: a client with closed windows is served only up to the bound, and again once it has
+// read its answers.
 func TestUntakenAnswers(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -245,8 +245,8 @@ func (c *conn) queuedNow() int {
 	return c.queued
 }
 
-// TestStalledAnswers: an answer of which nothing is taken for long is reset, but one that has
-// only just begun to wait is not, however long the server has run.
+// TestStalledAnswers: an answer that stays unread for long is reset. One that has only just begun to wait
+// is not, however long the server has run.
 func TestStalledAnswers(t *testing.T) {
 	time := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: time})

@@ -37,8 +37,8 @@ func TestReceiverEndsWithHandler(t *testing.T) {
 	}
 }
 
-// TestCallGivenUpBeforeItBegan: gRPC's core in C numbers a call before it sends that, and resets it also
-// when it never will. The client's other calls go on, and so may those with smaller numbers begin.
+// TestCallGivenUpBeforeItBegan: gRPC's C core numbers a call before it sends it, and resets it even if it
+// never does. The client's other calls continue, and calls with smaller numbers may still begin.
 func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)

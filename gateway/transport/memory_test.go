@@ -89,8 +89,8 @@ func TestMessageIsKept(t *testing.T) {
 	}
 }
 
-// usedAgain has every answer be a megabyte of the letter a, and writes others over the memory that
-// is given back, as the next answer does.
+// usedAgain makes every answer a megabyte of the letter a, and overwrites freed memory as the next answer
+// would.
 type usedAgain struct{ encoding.CodecV2 }
 
 const usedBytes = 1 << 20
@@ -111,8 +111,7 @@ func (usedAgain) Put(b *[]byte) {
 	}
 }
 
-// TestResetWhileWritten: of an answer that is given up while a part of it waits to be written, that
-// part is sent as it was.
+// TestResetWhileWritten: if an answer is cancelled while part of it is queued, that part is sent intact.
 func TestResetWhileWritten(t *testing.T) {
 	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)

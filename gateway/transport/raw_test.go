@@ -102,8 +102,8 @@ func data(id uint32, flags byte, b []byte) []byte {
 	return append(appendFrame(nil, len(b), frameData, flags, id), b...)
 }
 
-// awhile is for how long a server takes nothing that does not read any more. A busy machine may make
-// one that reads look so, which a test must be able to bear.
+// awhile is how long a write must block to show that the server has stopped reading. A busy machine can
+// cause the same delay, and tests must tolerate that.
 const awhile = 500 * time.Millisecond
 
 // push writes the results of next until a write blocks for wait, the connection ends, or most bytes are

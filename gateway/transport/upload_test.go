@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestUploadsGivenUp: of messages that have to wait until others have come, nothing is left when
-// their calls are given up.
+// TestUploadsGivenUp: messages that wait for their turn leave nothing behind when their calls are
+// cancelled.
 func TestUploadsGivenUp(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)

@@ -196,8 +196,8 @@ func TestReaderWaitsForOrphans(t *testing.T) {
 	p.requireOK(p.ask(1, askWrite, 1)...)
 }
 
-// TestReaderWaitsForWriter: a client that is not read from because it does not read goes on when it
-// reads, and else loses its connection.
+// TestReaderWaitsForWriter: the server stops reading from a client that does not read. It resumes when the
+// client reads, and otherwise closes the connection.
 func TestReaderWaitsForWriter(t *testing.T) {
 	for _, reads := range []bool{true, false} {
 		srv, _ := run(t, Config{Clock: clock.NewManual(now())})

@@ -34,8 +34,8 @@ var (
 	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestEquality makes")
 )
 
-// both has a member that tells its changes to two hubs: one with everything in
-// memory that there is room for, and one that has next to nothing.
+// both is a member that publishes to two hubs: one that keeps as much in memory as fits, and one that
+// keeps almost nothing.
 type both struct {
 	t             *testing.T
 	rng           *rand.Rand

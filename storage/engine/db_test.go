@@ -19,9 +19,8 @@ import (
 // replaceRows is how many rows the spans of the tests below have.
 const replaceRows = 50
 
-// replaced replaces the rows of span b again and again, until enough says so, each time
-// by others of one value, and then writes one more of that value. Each of beside is called
-// again and again meanwhile.
+// replaced keeps replacing the rows of span b by rows of one value, and then writes one more row of that
+// value, until enough returns true. Meanwhile it keeps calling each of beside.
 func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) error) {
 	t.Helper()
 	fs := engine.NewMem()

@@ -28,8 +28,8 @@ func (v version) key() []byte {
 	return engine.AppendVersion([]byte(v.prefix), v.main, v.sub)
 }
 
-// compare is the order that keys are to have: by prefix, the one without a
-// version first, then from the newest version to the oldest.
+// compare is the required order of keys: by prefix, then the key without a version, then from the newest
+// version to the oldest.
 func compare(a, b version) int {
 	if c := cmp.Compare(a.prefix, b.prefix); c != 0 {
 		return c

@@ -125,8 +125,8 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestReplaceKeepsWhatCameBefore: a crash does not lose a batch that came before
-// the tables and keep these, whatever spans they are of.
+// TestReplaceKeepsWhatCameBefore: a crash never keeps the tables and loses an earlier batch, whatever
+// their spans.
 func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	db, err := engine.Open(config(fs, false))

@@ -302,7 +302,7 @@ func (n *node) tick() {
 	n.group.handleReady()
 }
 
-// write writes some of what the log was asked for, in one batch.
+// write writes some of the log's pending requests in one batch.
 func (n *node) write() {
 	k := 1 + n.c.rng.IntN(len(n.writer.queue))
 	work := slices.Clone(n.writer.queue[:k])
@@ -598,7 +598,7 @@ func (c *cluster) quiet() bool {
 	return sequencers == 1
 }
 
-// state is what all keys are at one revision.
+// state is the values of all keys at one revision.
 type state map[string]string
 
 func (s state) clone() state { return maps.Clone(s) }

@@ -564,7 +564,7 @@ func TestDrain(t *testing.T) {
 	require.Equal(t, "a=1@2 b=1@3 c=1@4 d=1@5 ", contents(t, r.store))
 }
 
-// TestPanic has one of several requests of an entry panic.
+// TestPanic makes one of several requests of an entry panic.
 func TestPanic(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

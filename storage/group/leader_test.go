@@ -470,8 +470,8 @@ func TestOutOfPlace(t *testing.T) {
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
 }
 
-// TestFailedApplyInLoop is the same where the loop applies by itself: what comes
-// after it is not applied either.
+// TestFailedApplyInLoop is the same where the loop applies by itself: later entries are not applied
+// either.
 func TestFailedApplyInLoop(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	r.do(t, put("before", 1))

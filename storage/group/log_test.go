@@ -91,7 +91,7 @@ func (l *logs) reopen(t *testing.T) *logs {
 	return l.on(t, l.fs)
 }
 
-// on opens what another file system has.
+// on opens the logs on another file system.
 func (l *logs) on(t *testing.T, fs *engine.MemFS) *logs {
 	t.Helper()
 	if l.db != nil {
@@ -140,8 +140,8 @@ func TestLogBegins(t *testing.T) {
 	l.close(t)
 }
 
-// TestLogOverwritten has a new leader's entries replace those of the one before,
-// whether they were written before or are written in the same batch.
+// TestLogOverwritten lets a new leader's entries replace those of the one before, whether they were
+// written before or are written in the same batch.
 func TestLogOverwritten(t *testing.T) {
 	for _, oneBatch := range []bool{false, true} {
 		t.Run(fmt.Sprintf("one batch=%t", oneBatch), func(t *testing.T) {

@@ -140,8 +140,8 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	c.judge()
 }
 
-// TestLeaderOfTheGroupLost deposes a leader that has appended what was forwarded
-// to it, and that nobody else has. The sequencer proposes it to the next, at once.
+// TestLeaderOfTheGroupLost deposes a leader that is the only one to have a forwarded entry. The sequencer
+// proposes the entry to the next leader at once.
 func TestLeaderOfTheGroupLost(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

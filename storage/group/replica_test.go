@@ -25,7 +25,7 @@ type files struct {
 	state *engine.DB
 }
 
-// closingLogs are Logs that are to be closed.
+// closingLogs are Logs that must be closed.
 type closingLogs interface {
 	Logs
 	Close() error
@@ -69,8 +69,8 @@ func (f files) close(tb testing.TB) {
 	require.NoError(tb, f.state.Close())
 }
 
-// idleWriter is a LogWriter without a goroutine: a test writes what is queued, and the
-// loop nothing.
+// idleWriter is a LogWriter without a goroutine. The test writes the queued requests; the loop writes
+// none.
 func idleWriter(logs Logs) *LogWriter {
 	w := &LogWriter{logs: logs, wake: make(chan struct{}, 1)}
 	w.writing.Lock()

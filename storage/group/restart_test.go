@@ -155,7 +155,7 @@ func TestTruncationsRaceRestarts(t *testing.T) {
 	l.close(t)
 }
 
-// TestBeginEmpty: a log before its first entry is what raft expects of one.
+// TestBeginEmpty: a log without entries behaves as raft expects.
 func TestBeginEmpty(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.False(t, l.log.Bootstrapped())

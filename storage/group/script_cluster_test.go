@@ -119,7 +119,7 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	}
 }
 
-// givenUp is the context of a request for which nobody waits.
+// givenUp is the context of a request whose caller has given up.
 type givenUp struct {
 	context.Context
 	asked func()

@@ -46,7 +46,7 @@ func (w *scriptTeller) take() string {
 	return w.out.String()
 }
 
-// forget forgets what a member knew.
+// forget drops a member's printed state.
 func (w *scriptTeller) forget(member uint64) {
 	for r := range w.known {
 		if r.member == member {
@@ -56,7 +56,7 @@ func (w *scriptTeller) forget(member uint64) {
 	delete(w.sequencers, member)
 }
 
-// tell prints what has changed since the last time.
+// tell prints the changes since the last call.
 func (s *script) tell() {
 	w := &s.tells
 	if w.known == nil {
@@ -103,7 +103,7 @@ func (s *script) tell() {
 	})
 }
 
-// look finds what a replica knows.
+// look returns the state of a replica.
 func (s *script) look(m *member, g int) known {
 	h, log := m.groups[g], m.logOf[g]
 	status, applied, replicas := h.Status(), m.stores[g].Applied(), h.Replicas()

@@ -62,7 +62,7 @@ type scriptCall struct {
 	name string
 }
 
-// end ends what runs, also after a failure.
+// end stops all members, also after a failure.
 func (s *script) end() {
 	if found := recover(); found != nil {
 		if _, ok := found.(violation); !ok {
@@ -125,8 +125,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		groups := s.places(args)
 		s.act(members, func(a action) bool { return a.kind == applies && slices.Contains(groups, a.i) })
 
-	// put MEMBER KEY... [bytes=N]: a client has the member put a key, with a value of N bytes, or
-	// several keys in one transaction. With busy=MEMBER, what is on its way to that member arrives
+	// put MEMBER KEY... [bytes=N]: a client asks the member to put a key, with a value of N bytes, or
+	// several keys in one transaction. With busy=MEMBER, the messages in flight to that member arrive
 	// between the evaluation of the request and its proposal.
 	case "put":
 		s.put(d, members[0], args)
@@ -144,7 +144,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	default:
 		s.fault(d, members, args)
 	}
-	s.act(s.c.members, func(a action) bool { return a.kind == goesOn }) // those who wait for a group
+	s.act(s.c.members, func(a action) bool { return a.kind == goesOn }) // the requests that wait for a group
 	s.c.after()
 	s.tell()
 }
@@ -233,7 +233,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act has members do what they can and may do.
+// act lets members perform all possible actions that may allows.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

@@ -21,8 +21,8 @@ import (
 // maxMembers limits the members over the life of a cluster.
 const maxMembers = 14
 
-// cluster is a cluster of several members and groups in which one source of
-// random numbers decides what happens next. So a seed replays exactly.
+// cluster is a cluster of several members and groups in which one source of random numbers chooses each
+// action. So a seed replays exactly.
 type cluster struct {
 	seed  uint64
 	rng   *rand.Rand
@@ -64,8 +64,8 @@ type cluster struct {
 	// newsWaits is set if messages to deposed are delayed rather than lost. It continues as before,
 	// and may receive them in the middle of a turn.
 	newsWaits bool
-	// apart says that a deposed member gets no requests of several groups. The first of them would
-	// wait for a confirmation and hold the groups meanwhile, so that no other request is evaluated.
+	// apart is set if a deposed member gets no requests of several groups. The first of them would wait
+	// for a confirmation and hold the groups meanwhile, so that no other request is evaluated.
 	apart bool
 	// overtaken is a sequencer whose loop of core stands still.
 	overtaken *member
@@ -126,7 +126,7 @@ type tally struct {
 	Overthrown, Overtaken int
 	// LateNews counts the leaders that heard in the middle of a turn that there is another.
 	LateNews int
-	// Between counts what has happened in the middle of a turn.
+	// Between counts the actions in the middle of a turn.
 	Between     int
 	LongestHeal int
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// plan decides what goes wrong in the next schedule, and how often.
+// plan chooses the faults of the next schedule, and their rates.
 func (c *cluster) plan() {
 	r := c.rng
 	c.faults = faults{

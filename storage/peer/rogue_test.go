@@ -175,8 +175,8 @@ func TestFramesThatEndTheConnection(t *testing.T) {
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 }
 
-// TestMoreCallsThanReplies makes calls beyond the bound and takes no answers: the
-// answers that they are too many must not pile up without a bound.
+// TestMoreCallsThanReplies makes calls beyond the bound and reads no answers. The refusals must not pile
+// up without a bound.
 func TestMoreCallsThanReplies(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	st := r.stream(t, talkMethod)

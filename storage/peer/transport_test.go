@@ -339,7 +339,7 @@ func TestAdmit(t *testing.T) {
 	admitted.Store(true)
 	a.await(t, "connected 2")
 
-	// Who is removed while it is connected is cut off, and learns why.
+	// A member that is removed while it is connected is cut off, and learns why.
 	admitted.Store(false)
 	b.RemovePeer(1)
 	a.await(t, "refused by 2: member 1 was removed (code 42)")
@@ -361,7 +361,7 @@ func TestLost(t *testing.T) {
 	require.Empty(t, a.h.events, "a loss is told once")
 }
 
-// TestBrokenConnectionIsNotLost breaks connections, and somebody listens all the time.
+// TestBrokenConnectionIsNotLost breaks connections, while the member keeps listening.
 func TestBrokenConnectionIsNotLost(t *testing.T) {
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
 	p := newProxy(t, b)
@@ -399,7 +399,7 @@ func TestOtherURLs(t *testing.T) {
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, "ftp://x:1", "https://127.0.0.1:1", "http://nothing", silent(t), b.url})
 	a.expect(t, "connected 2")
-	// It stays connected, and what is under way comes about.
+	// It stays connected, and the work in flight completes.
 	p := newProxy(t, b)
 	moved <- p.url
 	_, err := a.Call(t.Context(), 2, 1, nil)
@@ -414,8 +414,7 @@ func TestOtherURLs(t *testing.T) {
 	require.Empty(t, a.h.events)
 }
 
-// silent returns a URL where somebody listens and never says anything, as a process
-// that is stopped.
+// silent returns a URL whose listener accepts and never answers, like a stopped process.
 func silent(tb testing.TB) string {
 	tb.Helper()
 	l, err := ports.Listen()
@@ -447,8 +446,8 @@ func TestServeFailsWithItsListener(t *testing.T) {
 	require.ErrorIs(t, n.Serve(), net.ErrClosed)
 }
 
-// TestNewConnectionTakesThePlaceOfTheOld has two processes that think that they are
-// the same member. What comes from the first has ended when the second begins.
+// TestNewConnectionTakesThePlaceOfTheOld runs two processes that claim to be the same member. The first
+// one's messages end before the second one's begin.
 func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 	s := newSequence()
 	var reading atomic.Int32
@@ -467,7 +466,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 			return nil, ctx.Err()
 		},
 	})
-	// They do not fight: who was replaced pauses before it connects again.
+	// They do not fight: the replaced one pauses before it connects again.
 	slow := func(c *peer.Config) { c.RedialMin, c.RedialMax = time.Hour, time.Hour }
 	var (
 		n     atomic.Uint64
@@ -559,8 +558,8 @@ func TestStrangersAreLeftOut(t *testing.T) {
 	connect(t, a, b)
 }
 
-// TestSilentStrangersKeepNobodyOut: whoever takes all connections and says nothing loses
-// them to members that come.
+// TestSilentStrangersKeepNobodyOut: silent clients that hold all connections lose them to arriving
+// members.
 func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	const most = 4
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.DialTimeout, c.MaxConnections = time.Hour, most })
