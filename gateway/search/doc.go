@@ -1,0 +1,27 @@
+// Package search finds current objects by kind, namespace, name, labels and text. It serves the
+// console, the operators' API and "pebbledash find". There is no index: a search reads the keys in
+// order, and a value only if the key does not decide.
+//
+// # Queries
+//
+// A query is a list of terms, all of which must match. Double quotes keep blanks in a term.
+//
+//	kind:deploy,sts   resources, named as for kubectl
+//	namespace:shop    also ns:shop
+//	name:web          a part of the name
+//	label:tier!=db    a label selector; app=web needs no "label:"
+//	deployments/web   short for kind:deployments name:web; also deployments/shop/web
+//	nginx             text in the key or in the value; "a=b" in quotes is text, too
+//
+// Names and texts match whatever the case of their ASCII letters.
+//
+// # Invariants
+//
+//  1. The caller's filter decides for each key before its value is read. Hidden keys affect neither
+//     results nor counts nor errors.
+//  2. Text is never matched against the value of a Secret, and nothing of that value is returned.
+//  3. A search takes at most maxDuration, and its memory does not grow with the store.
+//  4. Searches use at most half of the processors, or one, and yield to other requests.
+//
+// A [Searcher] may be used concurrently.
+package search

@@ -1,0 +1,211 @@
+package search
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/selection"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// word is a text to look for, in lower case.
+type word struct {
+	text []byte
+	// escaped is the text as JSON has it, or nil if that is the same.
+	escaped []byte
+}
+
+// matcher tests keys and values against a query. It is for one goroutine.
+type matcher struct {
+	// paths are those of the query's resources, sorted; nil for all.
+	paths     []string
+	namespace string
+	name      []byte
+	selector  labels.Selector
+	// required are texts that any object with the selected labels contains.
+	required [][]byte
+	words    []word
+
+	// missing are the words that the current key does not contain.
+	missing []word
+	folded  []byte
+}
+
+func newMatcher(q Query, paths []string) (*matcher, error) {
+	selector, err := labels.Parse(q.Labels)
+	if err != nil {
+		return nil, err
+	}
+	m := &matcher{paths: paths, namespace: q.Namespace, name: lower(nil, []byte(q.Name)), selector: selector}
+	requirements, _ := selector.Requirements()
+	for _, r := range requirements {
+		if op := r.Operator(); op == selection.Equals || op == selection.DoubleEquals {
+			m.required = append(m.required, []byte(r.ValuesUnsorted()[0]), []byte(r.Key()))
+		}
+	}
+	for _, text := range q.Words {
+		w := word{text: lower(nil, []byte(text))}
+		if quoted, err := json.Marshal(string(w.text)); err == nil && len(quoted) != len(text)+2 {
+			w.escaped = quoted[1 : len(quoted)-1]
+		}
+		m.words = append(m.words, w)
+	}
+	return m, nil
+}
+
+// wants reports whether an object is of the query's resources, namespace and name.
+func (m *matcher) wants(at Place) bool {
+	if m.namespace != "" && string(at.Namespace) != m.namespace {
+		return false
+	}
+	if m.paths != nil && !slices.ContainsFunc(m.paths, func(path string) bool { return path == string(at.Path) }) {
+		return false
+	}
+	if len(m.name) == 0 {
+		return true
+	}
+	m.folded = lower(m.folded, at.Name)
+	return bytes.Contains(m.folded, m.name)
+}
+
+// needsValue makes key the current one, and reports whether its value decides if it matches.
+func (m *matcher) needsValue(key []byte) bool {
+	m.folded, m.missing = lower(m.folded, key), m.missing[:0]
+	for _, w := range m.words {
+		if !bytes.Contains(m.folded, w.text) {
+			m.missing = append(m.missing, w)
+		}
+	}
+	return len(m.missing) > 0 || !m.selector.Empty()
+}
+
+// matches reports whether the current key's value, a result of objects.Plain, has the labels and the
+// missing words.
+func (m *matcher) matches(plain []byte) bool {
+	if !m.selector.Empty() {
+		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {
+			return false
+		}
+		if metadata, ok := objects.MetadataOf(plain); !ok || !m.selector.Matches(labels.Set(metadata.Labels)) {
+			return false
+		}
+	}
+	if len(m.missing) == 0 {
+		return true
+	}
+	m.folded = lower(m.folded, plain)
+	for _, w := range m.missing {
+		if !bytes.Contains(m.folded, w.text) && (w.escaped == nil || !bytes.Contains(m.folded, w.escaped)) {
+			return false
+		}
+	}
+	return !isSecret(plain)
+}
+
+// isSecretKey reports whether Secrets are stored at a key, also by a kube-apiserver with another prefix.
+func isSecretKey(key []byte, at Place) bool {
+	return string(at.Path) == "secrets" || at.Path == nil && bytes.Contains(key, []byte("/secrets/"))
+}
+
+// isSecret reports whether a value is a Secret, wherever it is stored.
+func isSecret(plain []byte) bool {
+	if !bytes.Contains(plain, []byte("Secret")) {
+		return false
+	}
+	metadata, _ := objects.MetadataOf(plain)
+	return metadata.Kind == "Secret"
+}
+
+// lower returns text with its ASCII letters in lower case, in the memory of buf. It converts eight bytes at
+// a time, because a search passes every value through it.
+func lower(buf, text []byte) []byte {
+	const ones, high = 0x0101010101010101, 0x8080808080808080
+	buf = slices.Grow(buf[:0], len(text))[:len(text)]
+	i := 0
+	for ; i+8 <= len(text); i += 8 {
+		x := binary.LittleEndian.Uint64(text[i:])
+		low := x &^ high
+		// The high bit of a byte is set in the first sum from 'A' on, and in the second after 'Z'.
+		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
+		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
+	}
+	for ; i < len(text); i++ {
+		if buf[i] = text[i]; 'A' <= text[i] && text[i] <= 'Z' {
+			buf[i] += 'a' - 'A'
+		}
+	}
+	return buf
+}
+
+// explain returns where a value has a word: the field and a part of its text. It returns nothing if the
+// word is only in the encoding.
+func explain(plain, word []byte) string {
+	obj, err := objects.Decode(plain)
+	if err != nil {
+		return excerpt(string(plain), word)
+	}
+	// Other fields say more.
+	metadata := obj.Object["metadata"]
+	delete(obj.Object, "metadata")
+	found := explainField("", obj.Object, word)
+	if found == "" {
+		found = explainField(".metadata", metadata, word)
+	}
+	return strings.TrimPrefix(found, ".")
+}
+
+// maxPathBytes bounds the path of a field, and with it the depth to which explainField descends.
+const maxPathBytes = 200
+
+func explainField(path string, value any, word []byte) string {
+	if len(path) > maxPathBytes {
+		return ""
+	}
+	switch value := value.(type) {
+	case string:
+		if text := excerpt(value, word); text != "" {
+			return path + ": " + text
+		}
+	case []any:
+		for i, item := range value {
+			if found := explainField(fmt.Sprintf("%s[%d]", path, i), item, word); found != "" {
+				return found
+			}
+		}
+	case map[string]any:
+		for _, name := range slices.Sorted(maps.Keys(value)) {
+			if found := explainField(path+"."+name, value[name], word); found != "" {
+				return found
+			}
+			if len(name) <= maxPathBytes && excerpt(name, word) != "" {
+				return path + "." + name
+			}
+		}
+	}
+	return ""
+}
+
+// excerpt returns a word with the text around it on one line, or nothing if text does not have the word.
+func excerpt(text string, word []byte) string {
+	const around = 30
+	i := bytes.Index(lower(nil, []byte(text)), word)
+	if i < 0 {
+		return ""
+	}
+	from, to := max(0, i-around), min(len(text), i+len(word)+around)
+	part := strings.Join(strings.Fields(strings.ToValidUTF8(text[from:to], "")), " ")
+	if from > 0 {
+		part = "…" + part
+	}
+	if to < len(text) {
+		part += "…"
+	}
+	return part
+}

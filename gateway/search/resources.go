@@ -1,0 +1,186 @@
+package search
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// definitionsPath is where the definitions of custom resources are.
+const definitionsPath = "apiextensions.k8s.io/customresourcedefinitions"
+
+// errStop ends a scan early.
+var errStop = errors.New("search: stop")
+
+// Visible reports whether the caller may read a key. It must not keep the key.
+type Visible = func(key []byte) (bool, error)
+
+// Place is what a key says about its object.
+type Place struct {
+	// Path is that of the resource below kube-apiserver's --etcd-prefix. It is empty if the key is not that
+	// of an object, and Name is then the key.
+	Path, Namespace, Name []byte
+}
+
+// PlaceOf returns parts of key.
+func PlaceOf(prefix route.Prefix, key []byte) Place {
+	folder := prefix.ResourcePath(key)
+	if folder == nil {
+		return Place{Name: key}
+	}
+	p := Place{Path: folder[len(strings.TrimSuffix(string(prefix), "/"))+1 : len(folder)-1], Name: key[len(folder):]}
+	if namespace, name, ok := bytes.Cut(p.Name, []byte("/")); ok {
+		p.Namespace, p.Name = namespace, name
+	}
+	return p
+}
+
+// ownPath returns the path of one of Kubernetes' own resources, and reports whether name is one.
+func ownPath(name string) (string, bool) {
+	path, err := route.PathOf(objects.Resource(name))
+	return path, err == nil && objects.IsOwn(path)
+}
+
+// ResourceName returns the resource at a path below the prefix as kubectl names it.
+func ResourceName(prefix route.Prefix, path string) string {
+	name := prefix.ResourceName(strings.TrimSuffix(string(prefix), "/") + "/" + path)
+	if group, resource, ok := strings.Cut(name, "/"); ok {
+		return resource + "." + group
+	}
+	return name
+}
+
+func (s *Searcher) nameOf(path string) string { return ResourceName(s.prefix, path) }
+
+// folder returns the beginning of the keys below a path; of all objects if that is empty.
+func (s *Searcher) folder(path string) string {
+	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
+}
+
+// endOf returns the first key after those in a folder, which ends with a slash.
+func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
+
+// Resources returns the paths of the resources that kubectl's users may call name. Several API groups
+// may have a resource of that name. The error has the code NotFound if there is none that the caller may
+// know of.
+func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
+	if path, ok := ownPath(name); ok {
+		return []string{path}, nil
+	}
+	var paths []string
+	err := s.inTurn(ctx, func(ctx context.Context) (err error) {
+		paths, err = s.resources(ctx, name, visible)
+		return err
+	})
+	return paths, err
+}
+
+// resources is Resources for a caller that has a turn.
+func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
+	if path, ok := ownPath(name); ok {
+		return []string{path}, nil
+	}
+	paths, err := s.storedAs(ctx, name, visible)
+	if err == nil && len(paths) == 0 {
+		paths, err = s.definedAs(ctx, name, visible)
+	}
+	if err == nil && len(paths) == 0 {
+		err = status.Errorf(codes.NotFound, "no such resource: %q", name)
+	}
+	return paths, err
+}
+
+// storedAs returns the paths of the stored resources that have a name, with or without their API group.
+// It reads one key of each resource.
+func (s *Searcher) storedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
+	from, end := []byte(s.folder("")), endOf(s.folder(""))
+	for err = errStop; errors.Is(err, errStop); {
+		err = s.scan(ctx, from, end, visible, func(c mvcc.Cursor) error {
+			path := string(PlaceOf(s.prefix, c.Key()).Path)
+			if path == "" {
+				return nil
+			}
+			full := s.nameOf(path)
+			if plural, _, _ := strings.Cut(full, "."); strings.EqualFold(name, full) || strings.EqualFold(name, plural) {
+				paths = append(paths, path)
+			}
+			from = endOf(s.folder(path))
+			return errStop
+		})
+	}
+	return paths, err
+}
+
+// definedAs returns the paths of the custom resources whose definitions allow a name.
+func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
+	short, _, _ := strings.Cut(name, ".")
+	needle := lower(nil, []byte(short))
+	var kv mvccpb.KeyValue
+	var folded []byte
+	folder := s.folder(definitionsPath)
+	err = s.scan(ctx, []byte(folder), endOf(folder), visible, func(c mvcc.Cursor) error {
+		if err := c.Look(&kv, false); err != nil {
+			return err
+		}
+		// Definitions are large, and most need not be decoded.
+		plain, _ := objects.Plain(kv.Value)
+		if folded = lower(folded, plain); !bytes.Contains(folded, needle) {
+			return nil
+		}
+		if definition, err := objects.Decode(plain); err == nil {
+			if custom, ok := objects.CustomOf(definition, name); ok {
+				paths = append(paths, custom.Group+"/"+custom.Plural)
+			}
+		}
+		return nil
+	})
+	slices.Sort(paths)
+	return slices.Compact(paths), err
+}
+
+// checkNamespace fails with the code NotFound if the caller sees neither a namespace nor an object in it.
+func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visible) error {
+	inside := func(key []byte) (bool, error) {
+		at := PlaceOf(s.prefix, key)
+		if string(at.Namespace) != name && (string(at.Path) != "namespaces" || string(at.Name) != name) {
+			return false, nil
+		}
+		return visible(key)
+	}
+	switch err := s.scan(ctx, []byte(s.folder("")), endOf(s.folder("")), inside, func(mvcc.Cursor) error { return errStop }); {
+	case errors.Is(err, errStop):
+		return nil
+	case err != nil:
+		return err
+	}
+	return status.Errorf(codes.NotFound, "no such namespace, or you may read nothing in it: %q", name)
+}
+
+// scan calls fn for the visible keys of a range, as this member has them.
+func (s *Searcher) scan(ctx context.Context, key, end []byte, visible Visible, fn func(mvcc.Cursor) error) error {
+	_, err := s.source.Scan(ctx, key, end, true, only(ctx, visible, fn))
+	return err
+}
+
+// only returns a function for Source.Scan that calls fn for the visible keys, until ctx ends.
+func only(ctx context.Context, visible Visible, fn func(mvcc.Cursor) error) func(mvcc.Cursor) error {
+	return func(c mvcc.Cursor) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if ok, err := visible(c.Key()); !ok || err != nil {
+			return err
+		}
+		return fn(c)
+	}
+}

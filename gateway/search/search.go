@@ -1,0 +1,271 @@
+package search
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+const (
+	// DefaultLimit is the number of objects in a response unless the request says otherwise, and MaxLimit
+	// the most that it may ask for.
+	DefaultLimit = 500
+	MaxLimit     = 10_000
+	// maxResponseBytes ends the objects of a response earlier. gRPC's clients take 4 MiB.
+	maxResponseBytes = 2 << 20
+	// maxExplainedBytes bounds the values that one search decodes to name the matching field.
+	maxExplainedBytes = 2 << 20
+	// maxDuration is how long a search may run, and maxWait how long it may wait for its turn.
+	maxDuration = 10 * time.Second
+	maxWait     = 15 * time.Second
+	// maxSearches bounds the searches that run at a time, however many processors there are.
+	maxSearches = 4
+	// maxShares is the number of resources, and of namespaces, whose counts a response has.
+	maxShares = 10
+	// maxTallyBytes bounds the memory for counting the matches of each resource, and of each namespace.
+	maxTallyBytes = 4 << 20
+)
+
+// errTooLong is the cause with which the context of a search ends after maxDuration.
+var errTooLong = status.Errorf(codes.DeadlineExceeded, "the search was stopped after %v", maxDuration)
+
+// Source is the part of *member.Member that a search uses.
+type Source interface {
+	Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (revision int64, err error)
+}
+
+// Searcher searches one member.
+type Searcher struct {
+	source Source
+	prefix route.Prefix
+	clock  clock.Clock
+	// running has a token for each search that runs.
+	running chan struct{}
+}
+
+// New returns a Searcher. prefix is kube-apiserver's --etcd-prefix.
+func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
+	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, min(max(1, runtime.GOMAXPROCS(0)/2), maxSearches))}
+}
+
+// inTurn waits until another search may run, and calls fn with a context that ends after maxDuration.
+func (s *Searcher) inTurn(ctx context.Context, fn func(context.Context) error) error {
+	wait := s.clock.NewTimer(maxWait)
+	defer wait.Stop()
+	select {
+	case s.running <- struct{}{}:
+		defer func() { <-s.running }()
+	case <-wait.C():
+		return status.Error(codes.ResourceExhausted, "too many searches are running; try again")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	wait.Stop()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	limit := s.clock.NewTimer(maxDuration)
+	defer limit.Stop()
+	go func() {
+		select {
+		case <-limit.C():
+			cancel(errTooLong)
+		case <-ctx.Done():
+		}
+	}()
+	err := fn(ctx)
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// Find searches the keys that visible allows. Errors in the request have the codes InvalidArgument and
+// NotFound of gRPC.
+func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Visible) (*searchpb.FindResponse, error) {
+	q, err := Parse(r.Query)
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	if r.Limit < 0 || r.Limit > MaxLimit {
+		return nil, status.Errorf(codes.InvalidArgument, "the limit must be between 1 and %d", MaxLimit)
+	}
+	f := &finder{Searcher: s, request: r, found: &searchpb.FindResponse{}}
+	err = s.inTurn(ctx, func(ctx context.Context) error { return f.run(ctx, q, visible) })
+	if f.found.Incomplete = errors.Is(err, errTooLong); err != nil && !f.found.Incomplete {
+		return nil, err
+	}
+	f.found.Resources, f.found.Namespaces = f.resources.largest(s.nameOf), f.namespaces.largest(strings.Clone)
+	return f.found, nil
+}
+
+// finder is one search.
+type finder struct {
+	*Searcher
+	request *searchpb.FindRequest
+	matcher *matcher
+	found   *searchpb.FindResponse
+
+	resources, namespaces tally
+	// responseBytes and explainedBytes count towards their bounds.
+	responseBytes, explainedBytes int
+	// at is the place of the current key, and kv its value if that has been read.
+	at Place
+	kv mvccpb.KeyValue
+}
+
+func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) {
+	var paths []string
+	for kind := range strings.FieldsFuncSeq(q.Kinds, func(r rune) bool { return r == ',' || r == ' ' }) {
+		some, err := f.Searcher.resources(ctx, kind, visible)
+		if err != nil {
+			return err
+		}
+		paths = append(paths, some...)
+	}
+	if f.matcher, err = newMatcher(q, paths); err != nil {
+		return err
+	}
+	wanted := func(key []byte) (bool, error) {
+		if f.at = PlaceOf(f.prefix, key); !f.matcher.wants(f.at) {
+			return false, nil
+		}
+		return visible(key)
+	}
+	key, end := f.span(paths, q.Namespace)
+	f.found.Revision, err = f.source.Scan(ctx, key, end, f.request.Serializable, only(ctx, wanted, f.consider))
+	if err == nil && f.found.Count == 0 && q.Namespace != "" {
+		return f.checkNamespace(ctx, q.Namespace, visible)
+	}
+	return err
+}
+
+// span returns one range that contains the objects of all paths, so that they are read at one revision.
+func (f *finder) span(paths []string, namespace string) (key, end []byte) {
+	if len(paths) == 0 {
+		return []byte{0}, []byte{0}
+	}
+	var folders []string
+	for _, path := range paths {
+		folders = append(folders, f.folder(path+"/"+namespace))
+	}
+	return []byte(slices.Min(folders)), endOf(slices.Max(folders))
+}
+
+// consider adds the cursor's key to the response if it matches.
+func (f *finder) consider(c mvcc.Cursor) error {
+	key := c.Key()
+	below := key
+	if f.at.Path != nil {
+		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Every key has the prefix.
+	}
+	decides := f.matcher.needsValue(below)
+	if len(f.matcher.missing) > 0 && isSecretKey(key, f.at) {
+		return nil
+	}
+	isAfter := bytes.Compare(key, f.request.After) > 0
+	isListed := isAfter && int64(len(f.found.Objects)) < cmp.Or(f.request.Limit, DefaultLimit) && f.responseBytes < maxResponseBytes
+	size := Size(c)
+	var plain []byte
+	if decides || isListed {
+		err := c.Look(&f.kv, false)
+		if err != nil {
+			return err
+		}
+		size = int64(len(f.kv.Value))
+		if plain, err = objects.Plain(f.kv.Value); err != nil && decides {
+			f.found.Unreadable++
+			return nil
+		}
+		if decides && !f.matcher.matches(plain) {
+			return nil
+		}
+	}
+	f.found.Count++
+	f.found.Bytes += size
+	f.resources.add(f.at.Path)
+	f.namespaces.add(f.at.Namespace)
+	if isListed {
+		f.list(plain)
+	} else if isAfter {
+		f.found.More = true
+	}
+	return nil
+}
+
+// Size returns the size of the cursor's value, or a few bytes more, without reading it.
+func Size(c mvcc.Cursor) int64 {
+	const leastOverhead = 12 // tags, lengths and revisions
+	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
+}
+
+// list adds the current object to the response.
+func (f *finder) list(plain []byte) {
+	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // as protobuf requires
+	o := &searchpb.Object{
+		Key: bytes.Clone(f.kv.Key), Resource: text([]byte(f.nameOf(string(f.at.Path)))), Namespace: text(f.at.Namespace),
+		Bytes: int64(len(f.kv.Value)), Revision: f.kv.ModRevision,
+	}
+	if f.at.Path != nil {
+		o.Name = text(f.at.Name)
+	}
+	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
+		o.Created = metadata.Created.UnixMilli()
+	}
+	// A Secret does not get here with missing words.
+	if missing := f.matcher.missing; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
+		f.explainedBytes += len(plain)
+		o.Match = text([]byte(explain(plain, missing[0].text)))
+	}
+	f.responseBytes += 40 + len(o.Key) + len(o.Resource) + len(o.Namespace) + len(o.Name) + len(o.Match)
+	f.found.Objects = append(f.found.Objects, o)
+}
+
+// tally counts matches by a name.
+type tally struct {
+	counts map[string]*int64
+	bytes  int
+}
+
+func (t *tally) add(name []byte) {
+	if n := t.counts[string(name)]; n != nil {
+		*n++
+		return
+	}
+	if len(name) == 0 || t.bytes > maxTallyBytes {
+		return
+	}
+	if t.counts == nil {
+		t.counts = map[string]*int64{}
+	}
+	t.bytes += len(name) + 64
+	t.counts[string(name)] = new(int64(1))
+}
+
+// largest returns the greatest counts, or nothing if there were too many names to count.
+func (t *tally) largest(display func(string) string) (all []*searchpb.Share) {
+	if t.bytes > maxTallyBytes {
+		return nil
+	}
+	for name, n := range t.counts {
+		all = append(all, &searchpb.Share{Name: strings.ToValidUTF8(display(name), "\ufffd"), Count: *n})
+	}
+	slices.SortFunc(all, func(a, b *searchpb.Share) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), strings.Compare(a.Name, b.Name))
+	})
+	return all[:min(len(all), maxShares)]
+}
