@@ -1,0 +1,67 @@
+package checkup
+
+import (
+	"slices"
+	"time"
+)
+
+// daily is the age at which a backup is late if backups have no regular interval.
+const daily = 25 * time.Hour
+
+// backups fills in the last backup, and returns a finding if the next one is late.
+//
+// Members forget their backups when they restart. So a backup counts as late only if every member has
+// reported, and has run all the time in which there was none.
+func (c *Cluster) backups(now time.Time) []Finding {
+	var times []time.Time
+	var known time.Time // since when no backup can be missing from times
+	for _, m := range c.Members {
+		if m.Report == nil {
+			known = now
+			continue
+		}
+		c.Followed = c.Followed || m.Report.Followed
+		for _, t := range m.Report.Backups {
+			times = append(times, t.Add(-m.Offset))
+		}
+		if started := m.Report.Started.Add(-m.Offset); started.After(known) {
+			known = started
+		}
+	}
+	slices.SortFunc(times, time.Time.Compare)
+	if len(times) > 0 {
+		c.LastBackup = times[len(times)-1]
+	}
+	if c.LastBackup.After(known) {
+		known = c.LastBackup
+	}
+	f, due := Finding{Level: Warn, Advice: `Check the job that takes them, or set one up with "pebbledash backup".`}, daily
+	f.What = "No member has served a backup or a snapshot for " + Span(now.Sub(known)) + "."
+	if interval := regularInterval(times); interval > 0 {
+		due = 2*interval + sampleInterval
+		f.What += " Before that, there was one every " + Span(interval) + "."
+	}
+	if c.Followed || now.Sub(known) <= due {
+		return nil
+	}
+	return []Finding{f}
+}
+
+// regularInterval returns the interval of the last maxBackups times, or 0 if they look like backups
+// taken by hand.
+func regularInterval(times []time.Time) time.Duration {
+	if len(times) < maxBackups {
+		return 0
+	}
+	var gaps []time.Duration
+	for i := len(times) - maxBackups + 1; i < len(times); i++ {
+		gaps = append(gaps, times[i].Sub(times[i-1]))
+	}
+	slices.Sort(gaps)
+	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
+	// A member notices a backup up to sampleInterval late.
+	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
+		return 0
+	}
+	return median.Round(time.Minute)
+}

@@ -1,0 +1,238 @@
+package checkup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// fake is a member whose condition a test sets.
+type fake struct {
+	*Monitor
+	id      uint64
+	all     *cluster
+	clock   *clock.Manual
+	metrics promauto.Factory
+
+	left, leader      uint64
+	closed, bytes     int64
+	isDown            bool
+	askErr, readErr   error
+	groupErr, diskErr error
+	rows              map[string][]byte
+}
+
+type cluster [3]*fake
+
+func (f *fake) Status() member.Status      { return member.Status{MemberID: f.id, Leader: f.leader} }
+func (f *fake) IsConnected(id uint64) bool { return !f.all[id-1].isDown }
+func (f *fake) Closed() int64              { return f.closed }
+func (f *fake) Bytes() int64               { return f.bytes }
+func (*fake) Alive([]byte) error           { return nil }
+
+func (f *fake) ReadIndex(context.Context) (int64, error)         { return 0, f.readErr }
+func (f *fake) Records(string) (int64, map[string][]byte, error) { return 1, f.rows, nil }
+
+func (*fake) Members() []member.Info {
+	return []member.Info{{ID: 1, Name: "m1"}, {ID: 2, Name: "m2"}, {ID: 3, Name: "m3"}}
+}
+
+func (f *fake) Checks() []member.Check {
+	return []member.Check{
+		{Name: "group_pods", Run: func(context.Context) error { return f.groupErr }},
+		{Name: "disk", Run: func(context.Context) error { return f.diskErr }},
+	}
+}
+
+func (f *fake) AskReport(ctx context.Context, id uint64) ([]byte, error) {
+	return f.all[id-1].Encoded(ctx), f.all[id-1].askErr
+}
+
+func newCluster() *cluster {
+	c := &cluster{}
+	for i := range c {
+		registry := prometheus.NewRegistry()
+		f := &fake{id: uint64(i + 1), all: c, clock: clock.NewManual(time.Unix(1e9, 0)), metrics: promauto.With(registry), left: 50 << 30, leader: 1}
+		f.Monitor = New(Config{
+			Source: f, Space: func() (uint64, uint64, error) { return f.left, 100 << 30, nil }, QuotaBytes: 100,
+			Gatherer: registry, Logger: slog.New(slog.DiscardHandler), Clock: f.clock,
+		})
+		c[i] = f
+	}
+	return c
+}
+
+// pass lets time pass, with samples as Run takes them, though fewer.
+func (c *cluster) pass(d time.Duration) {
+	for _, f := range c {
+		for range 4 {
+			f.measure(&Report{})
+			f.clock.Advance(d / 4)
+		}
+	}
+}
+
+// findings returns what the first member finds.
+func (c *cluster) findings(t *testing.T) string {
+	t.Helper()
+	c.pass(freshFor)
+	var all []string
+	for _, f := range c[0].Cluster(t.Context()).Findings {
+		require.NotEmpty(t, f.Advice, f.What)
+		all = append(all, fmt.Sprint(f.Level, " ", f.Members, " ", f.What))
+	}
+	return strings.Join(all, "\n")
+}
+
+func (f *fake) expireIn(d time.Duration) {
+	f.metrics.NewGauge(prometheus.GaugeOpts{Name: certificateMetric, ConstLabels: prometheus.Labels{"side": "members"}}).Set(float64(f.clock.Now().Add(d).Unix()))
+}
+
+func (f *fake) sync(slow int) {
+	h := f.metrics.NewHistogram(prometheus.HistogramOpts{Name: syncMetric, Buckets: prometheus.ExponentialBuckets(0.001, 2, 14)})
+	for i := range 100 {
+		h.Observe(map[bool]float64{true: 0.7, false: 0.003}[i < slow])
+	}
+}
+
+func (f *fake) calls(metric, method string) prometheus.Counter {
+	return f.metrics.NewCounter(prometheus.CounterOpts{Name: metric, ConstLabels: prometheus.Labels{
+		"grpc_service": "pebbledash.backup.v1.Backup", "grpc_method": method, "grpc_code": "OK",
+	}})
+}
+
+func TestFindings(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, c := range []struct {
+		change func(*cluster)
+		want   string
+	}{
+		{func(*cluster) {}, ""},
+		{func(c *cluster) { c[1].left = 14 << 30 }, "warn [m2] The disk is filling up: 14 GiB of 100 GiB are left."},
+		{
+			func(c *cluster) { c[2].left, c[0].bytes = 10<<20, 80 },
+			"bad [m3] The disk is nearly full: 10 MiB of 100 GiB are left.\nwarn [] 80% of the quota is used.",
+		},
+		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
+		{func(c *cluster) { c[1].sync(fewOutliers) }, ""},
+		{func(c *cluster) { c[1].sync(5) }, "warn [m2] The disk is slow: more than 1% of the log's syncs take over half a second."},
+		{func(c *cluster) { c[1].sync(5); c.pass(2 * short) }, ""},
+		{func(c *cluster) { c[0].expireIn(29 * day) }, ""},
+		{func(c *cluster) { c[0].expireIn(6 * day); c[2].expireIn(6 * day) }, "warn [m1 m3] The certificate for members expires in 5 days."},
+		{func(c *cluster) { c[1].expireIn(-day) }, "bad [m2] The certificate for members has expired."},
+		{func(c *cluster) { c[1].clock.Advance(maxOffset) }, ""},
+		{func(c *cluster) { c[1].clock.Advance(5 * time.Minute) }, "warn [m2] The clock is 5 minutes ahead of this member's."},
+		{func(c *cluster) { c[0].clock.Advance(3 * time.Second) }, "warn [m2 m3] The clock is 3 seconds behind this member's."},
+		{func(c *cluster) { c[0].closed, c[1].closed = 5000, 4500 }, "warn [m3] The member is more than 1000 revisions behind."},
+		{func(c *cluster) { c[1].closed, c[2].closed = 5000, 5000 }, "warn [m1] The member is more than 1000 revisions behind."},
+		{func(c *cluster) { c[2].isDown = true }, "warn [m3] The member is down, or cannot be reached from this one."},
+		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member is connected, but has not reported its condition."},
+		{
+			func(c *cluster) { c[2].askErr = member.ErrNoReports },
+			"warn [m3] The member runs an older version, which does not report its disk, certificates and clock.",
+		},
+		{func(c *cluster) { c[1].groupErr = errors.New("no leader is known") }, "bad [m2] Raft group pods is not ready: no leader is known."},
+		{func(c *cluster) { c[0].leader, c[0].groupErr = 0, errors.New("none") }, "bad [m1] No leader is known, so nothing can be written."},
+		{func(c *cluster) { c[1].readErr = errors.New("late") }, "bad [m2] A linearizable read was not answered within a second."},
+		{
+			func(c *cluster) {
+				c[0].rows = map[string][]byte{
+					alarm.Alarm{Kind: alarm.NoSpace, Member: 1}.Row(): nil, alarm.Alarm{Kind: alarm.NoSpace, Member: 2}.Row(): nil,
+					alarm.Alarm{Kind: alarm.Corrupt, Member: 3}.Row(): nil,
+				}
+			},
+			"bad [] The data of member m3 differs from that of the others.\nbad [] The quota of the store is reached: it takes no new data.",
+		},
+	} {
+		all := newCluster()
+		c.change(all)
+		require.Equal(t, c.want, all.findings(t))
+	}
+}
+
+// Each rule holds above its limit, and a counter's ends with its window.
+func TestRules(t *testing.T) {
+	documented, err := os.ReadFile("../../manifests/monitoring/rules.yaml")
+	require.NoError(t, err)
+	page, err := os.ReadFile("../../docs/metrics.md")
+	require.NoError(t, err)
+	for _, r := range rules {
+		require.True(t, bytes.Contains(append(documented, page...), []byte(r.metric)), "there is no metric %s", r.metric)
+		c := newCluster()
+		metric := c[1].metrics.NewGauge(prometheus.GaugeOpts{Name: r.metric})
+		metric.Set(r.limit)
+		require.Empty(t, c.findings(t))
+		metric.Inc()
+		require.Equal(t, fmt.Sprint(r.Level, " [m2] ", r.What), c.findings(t))
+		c.pass(2 * long)
+		require.Equal(t, r.window == 0, c.findings(t) != "", r.metric)
+		require.LessOrEqual(t, len(c[1].samples), 4)
+	}
+}
+
+func TestLateBackups(t *testing.T) {
+	c := newCluster()
+	c.pass(24 * time.Hour)
+	require.Empty(t, c.findings(t))
+	c.pass(2 * time.Hour)
+	require.Equal(t, "warn [] No member has served a backup or a snapshot for 26 hours.", c.findings(t))
+	c[2].isDown = true
+	require.NotContains(t, c.findings(t), "backup", "the absent member may have served one")
+	c[2].isDown = false
+
+	served := []prometheus.Counter{c[1].calls(handledMetric, "Create"), c[2].calls(handledMetric, "Create")}
+	for i := range 5 {
+		served[i%2].Inc()
+		c.pass(time.Hour)
+		require.Empty(t, c.findings(t))
+	}
+	c.pass(2 * time.Hour)
+	require.Equal(t, "warn [] No member has served a backup or a snapshot for 3 hours. Before that, there was one every 60 minutes.", c.findings(t))
+	c[1].calls(startedMetric, "Follow").Inc()
+	require.Empty(t, c.findings(t))
+	c[1].calls(handledMetric, "Follow").Inc()
+	require.NotEmpty(t, c.findings(t))
+}
+
+func TestDiskLog(t *testing.T) {
+	var out bytes.Buffer
+	d, now := diskLog{logger: slog.New(slog.NewTextHandler(&out, nil))}, time.Unix(1e9, 0)
+	for i, step := range []struct {
+		after   time.Duration
+		leftMiB uint64
+		want    string
+	}{
+		{0, 2000, ""},
+		{0, 1400, "WARN"},
+		{time.Minute, 1550, ""},
+		{time.Minute, 1400, ""},
+		{time.Hour, 1400, "WARN"},
+		{0, 690, "WARN"},
+		{0, 400, ""},
+		{0, 290, "ERROR"},
+		{0, 280, ""},
+		{0, 5000, "INFO"},
+		{0, 5000, ""},
+	} {
+		out.Reset()
+		now = now.Add(step.after)
+		d.note(t.Context(), now, step.leftMiB<<20, 10_000<<20)
+		_, line, _ := strings.Cut(out.String(), "level=")
+		level, _, _ := strings.Cut(line, " ")
+		require.Equal(t, step.want, level, "step %d", i)
+	}
+}

@@ -1,0 +1,226 @@
+package checkup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+const (
+	// freshFor is how long collected reports are reused.
+	freshFor = time.Second
+	// askTimeout is how long another member may take to report.
+	askTimeout = readTimeout + 2*time.Second
+	// maxOffset is by how much clocks may differ, as in etcd.
+	maxOffset = time.Second
+	// maxBehind is by how many revisions a member may lag.
+	maxBehind = 1000
+	// fullPercent is how much of the quota may be used without a finding.
+	fullPercent = 80
+)
+
+// Cluster is the condition of all members. It must not be changed.
+type Cluster struct {
+	// Findings are the urgent ones first. Members that have the same finding share one.
+	Findings []Finding
+	Members  []Member
+	// LastBackup is when a member has last served a backup or a snapshot, zero if none remembers one.
+	LastBackup time.Time
+	// Followed is set while a backup follows the cluster's changes.
+	Followed bool
+}
+
+// Member is the condition of one member.
+type Member struct {
+	ID   uint64
+	Name string
+	// Report is nil if there is none, and Absence then says why in a few words.
+	Report  *Report
+	Absence string
+	// Offset is by how much the member's clock is at least ahead of this one's, or behind if it is negative.
+	Offset time.Duration
+	// Behind is by how many revisions the member lags at least.
+	Behind   int64
+	Findings []Finding
+}
+
+// Level returns the worst level of the member's findings on a topic; on any if that is empty.
+func (m *Member) Level(topic string) Level {
+	level := Good
+	for _, f := range m.Findings {
+		if (topic == "" || f.Topic == topic) && level != Bad {
+			level = f.Level
+		}
+	}
+	return level
+}
+
+// Cluster returns the condition of all members.
+func (m *Monitor) Cluster(ctx context.Context) *Cluster {
+	m.collecting.Lock()
+	defer m.collecting.Unlock()
+	if m.cluster == nil || m.cfg.Clock.Since(m.collected) >= freshFor {
+		// Other callers share the result, so this one must not cut it short.
+		m.cluster = m.collect(context.WithoutCancel(ctx))
+		m.collected = m.cfg.Clock.Now()
+	}
+	return m.cluster
+}
+
+func (m *Monitor) collect(ctx context.Context) *Cluster {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	source := m.cfg.Source
+	infos, self := source.Members(), source.Status().MemberID
+	infos = slices.SortedStableFunc(slices.Values(infos), func(a, b member.Info) int { return cmp.Compare(a.Name, b.Name) })
+	c := &Cluster{Members: make([]Member, len(infos))}
+	var asking sync.WaitGroup
+	for i, info := range infos {
+		one := &c.Members[i]
+		one.ID, one.Name = info.ID, cmp.Or(info.Name, member.FormatID(info.ID))
+		if info.ID == self {
+			asking.Go(func() { one.Report = m.report(ctx) })
+		} else {
+			asking.Go(func() { m.ask(ctx, one) })
+		}
+	}
+	asking.Wait()
+	// This member has had as long as the others to reach their revisions.
+	closed, newest := source.Closed(), int64(0)
+	for _, one := range c.Members {
+		if one.Report != nil {
+			newest = max(newest, one.Report.Revision)
+		}
+	}
+	c.Findings = slices.Concat(m.alarms(c), m.quota(), c.backups(m.cfg.Clock.Now()))
+	for i := range c.Members {
+		one := &c.Members[i]
+		if one.ID == self {
+			one.Behind = max(0, newest-closed)
+		}
+		one.judge()
+		c.add(one)
+	}
+	slices.SortStableFunc(c.Findings, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" < "warn"
+	return c
+}
+
+// ask fills in another member's report, or a finding that there is none.
+func (m *Monitor) ask(ctx context.Context, other *Member) {
+	absent := func(absence, what, advice string) {
+		other.Absence, other.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
+	}
+	if !m.cfg.Source.IsConnected(other.ID) {
+		absent("not connected", "The member is down, or cannot be reached from this one.",
+			"The cluster works only while more than half of its members do. Start the member, or check the network. "+
+				"If its data is lost, remove it and add it again.")
+		return
+	}
+	closed, asked := m.cfg.Source.Closed(), m.cfg.Clock.Now()
+	reply, err := m.cfg.Source.AskReport(ctx, other.ID)
+	answered := m.cfg.Clock.Now()
+	var r Report
+	switch {
+	case errors.Is(err, member.ErrNoReports):
+		absent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
+			"Upgrade it. Until then, use its own /readyz and metrics.")
+	case err != nil || json.Unmarshal(reply, &r) != nil:
+		absent("no answer", "The member is connected, but has not reported its condition.",
+			"It may be starting or overloaded, or its disk may hang. Check its log and its /readyz.")
+	default:
+		other.Report, other.Behind = &r, max(0, closed-r.Revision)
+		// The report was made between the two moments.
+		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
+	}
+}
+
+// judge fills in the findings of a member that has reported.
+func (m *Member) judge() {
+	if m.Report == nil {
+		return
+	}
+	m.Findings = slices.Clone(m.Report.Findings)
+	if m.Behind > maxBehind {
+		m.Findings = append(m.Findings, Finding{
+			Level: Warn, Topic: TopicLag, What: fmt.Sprintf("The member is more than %d revisions behind.", maxBehind),
+			Advice: "Reads from it wait, and its watches are late. Unless it has just started, check its disk, CPU and network.",
+		})
+	}
+	if m.Offset.Abs() > maxOffset {
+		direction := "ahead of"
+		if m.Offset < 0 {
+			direction = "behind"
+		}
+		m.Findings = append(m.Findings, Finding{
+			Level: Warn, Topic: TopicClock, What: fmt.Sprintf("The clock is %s %s this member's.", Span(m.Offset.Abs().Round(time.Second)), direction),
+			Advice: "Times in the history and in the logs will be wrong. Synchronize the clocks of all machines with NTP.",
+		})
+	}
+}
+
+// add adds the findings of a member.
+func (c *Cluster) add(m *Member) {
+	for _, f := range m.Findings {
+		i := slices.IndexFunc(c.Findings, func(other Finding) bool { return other.What == f.What })
+		if i < 0 {
+			i, f.Members = len(c.Findings), nil
+			c.Findings = append(c.Findings, f)
+		}
+		c.Findings[i].Members = append(c.Findings[i].Members, m.Name)
+	}
+}
+
+func (m *Monitor) quota() []Finding {
+	if m.cfg.QuotaBytes <= 0 {
+		return nil
+	}
+	used := min(100, m.cfg.Source.Bytes()*100/m.cfg.QuotaBytes)
+	if used < fullPercent {
+		return nil
+	}
+	return []Finding{{
+		Level: Warn, What: fmt.Sprintf("%d%% of the quota is used.", used),
+		Advice: "At 100% the store takes no new data. See what fills it, or raise --quota-backend-bytes.",
+	}}
+}
+
+func (m *Monitor) alarms(c *Cluster) (all []Finding) {
+	_, rows, err := m.cfg.Source.Records(alarm.Table)
+	if err != nil {
+		return []Finding{{Level: Bad, What: "The alarms cannot be read: " + err.Error() + ".", Advice: "Check this member's log."}}
+	}
+	for _, row := range slices.Sorted(maps.Keys(rows)) {
+		a, ok := alarm.Parse(row)
+		if !ok {
+			continue
+		}
+		f := Finding{
+			Level: Bad, What: "The quota of the store is reached: it takes no new data.",
+			Advice: "Delete keys or raise the quota, compact, and run etcdctl alarm disarm.",
+		}
+		switch {
+		case a.Kind == alarm.Corrupt:
+			name := member.FormatID(a.Member)
+			if i := slices.IndexFunc(c.Members, func(m Member) bool { return m.ID == a.Member }); i >= 0 {
+				name = c.Members[i].Name
+			}
+			f.What = "The data of member " + name + " differs from that of the others."
+			f.Advice = "Remove the member, add it again with an empty data directory, and run etcdctl alarm disarm."
+		case a.Group != "":
+			f.What = "The quota of group " + a.Group + " is reached: it takes no new data."
+		}
+		if !slices.ContainsFunc(all, func(other Finding) bool { return other.What == f.What }) {
+			all = append(all, f)
+		}
+	}
+	return all
+}

@@ -1,0 +1,79 @@
+package checkup
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/dustin/go-humanize"
+)
+
+const (
+	// diskInterval is how often Run looks at the free space.
+	diskInterval = time.Second
+	// repeatInterval is how often the log repeats a warning while nothing gets worse.
+	repeatInterval = time.Hour
+)
+
+// diskLevel judges the free space. 15% is the threshold of the alerts. The bounds keep the warning
+// early on a small volume, and away from a large shared one that still has room for several stores.
+func diskLevel(left, total uint64) Level {
+	switch {
+	case total == 0:
+		return Good
+	case left < min(max(total/100*3, 96<<20), 1<<30):
+		return Bad
+	case left < min(max(total/100*15, 256<<20), 16<<30):
+		return Warn
+	}
+	return Good
+}
+
+func diskFindings(left, total uint64) []Finding {
+	level, state := diskLevel(left, total), "filling up"
+	if level == Good {
+		return nil
+	}
+	if level == Bad {
+		state = "nearly full"
+	}
+	return []Finding{{
+		Level: level, Topic: TopicDisk,
+		What: fmt.Sprintf("The disk is %s: %s of %s are left.", state, humanize.IBytes(left), humanize.IBytes(total)),
+		Advice: "The member stops when it cannot write. Enlarge the volume of --data-dir, delete other files on it, " +
+			"or lower --history-max-bytes. Do not delete files in the data directory.",
+	}}
+}
+
+// diskLog warns in the log when the free space gets low, each time it halves, and once an hour.
+type diskLog struct {
+	logger *slog.Logger
+	// level, left and at are those of the last warning. level is Good if none is in force.
+	level Level
+	left  uint64
+	at    time.Time
+}
+
+func (d *diskLog) note(ctx context.Context, now time.Time, left, total uint64) {
+	level := diskLevel(left, total)
+	if level == Good {
+		// Free space that wavers around the threshold does not end the warning.
+		if d.level != Good && total > 0 && diskLevel(left-left/10, total) == Good {
+			d.logger.InfoContext(ctx, "the disk has enough free space again", "free_bytes", left, "total_bytes", total)
+			d.level = Good
+		}
+		return
+	}
+	isWorse := d.level == Good || d.level == Warn && level == Bad || left < d.left/2
+	if !isWorse && now.Sub(d.at) < repeatInterval {
+		return
+	}
+	d.level, d.left, d.at = level, left, now
+	severity := slog.LevelWarn
+	if level == Bad {
+		severity = slog.LevelError
+	}
+	d.logger.Log(ctx, severity, "the disk of --data-dir is filling up, and the member stops when it is full; enlarge it or free space",
+		"free_bytes", left, "total_bytes", total, "free_percent", left*100/total)
+}

@@ -1,0 +1,228 @@
+package checkup
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	dto "github.com/prometheus/client_model/go"
+)
+
+// Metrics that are read besides those of the rules.
+const (
+	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
+	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
+	certificateMetric = "pebbledash_serving_certificate_expiration_timestamp_seconds"
+	startedMetric     = "grpc_server_started_total"
+	handledMetric     = "grpc_server_handled_total"
+)
+
+const (
+	// short and long are the windows of the alerts.
+	short = 5 * time.Minute
+	long  = 15 * time.Minute
+	// slowSync and slowWait are the bounds for 99% of the syncs, and of the waits for a seat, in seconds.
+	slowSync = 0.512
+	slowWait = 1.0
+	// fewOutliers are not enough for a finding, however idle the member is.
+	fewOutliers = 2
+	// A certificate is a warning from expiresSoon before its end on, and urgent from expiresNow on.
+	expiresSoon = 28 * 24 * time.Hour
+	expiresNow  = 48 * time.Hour
+)
+
+// rule is a finding that holds if a series of a counter has grown by more than limit in a window. Without a
+// window, the metric is a gauge.
+type rule struct {
+	metric string
+	window time.Duration
+	limit  float64
+	Finding
+}
+
+const fasterDisk = "Give the member a faster disk, or one of its own, and check what else uses it."
+
+// rules follow the alerts in manifests/monitoring/rules.yaml.
+var rules = []rule{
+	{"pebbledash_engine_failed_compactions_total", long, 0, Finding{
+		Level: Bad, What: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
+	}},
+	{"pebbledash_engine_slow_disk_operations_total", long, 0, Finding{
+		Level: Warn, Topic: TopicSync, What: "Writes to the disk have taken more than 5 seconds in the last 15 minutes.", Advice: fasterDisk,
+	}},
+	{"pebbledash_engine_write_stall_seconds_total", short, 3, Finding{
+		Level: Warn, Topic: TopicSync, What: "Writes have waited for the disk in the last 5 minutes.", Advice: fasterDisk,
+	}},
+	{"pebbledash_archive_failures_total", long, 0, Finding{
+		Level: Warn, What: "Old versions could not be added to the history in the last 15 minutes.", Advice: "The history has a gap. The member's log has the cause.",
+	}},
+	{"pebbledash_group_leader_changes_total", long, 4, Finding{
+		Level: Warn, What: "A raft group has changed its leader more than 4 times in 15 minutes.",
+		Advice: "Unless members were restarted, look for a slow disk or a slow network, or raise --election-timeout.",
+	}},
+	{"etcd_server_proposals_failed_total", long, 90, Finding{
+		Level: Warn, What: "Many writes have failed in the last 15 minutes.", Advice: "Look for changes of the leader and for members that cannot reach each other.",
+	}},
+	{"pebbledash_group_apply_lag_entries", 0, 1000, Finding{
+		Level: Warn, Topic: TopicLag, What: "More than 1000 committed entries are not applied yet.", Advice: "Reads from this member wait. Check its disk and its CPU.",
+	}},
+	{"pebbledash_watchcache_lag_revisions", 0, 1000, Finding{
+		Level: Warn, What: "Watchers are more than 1000 revisions behind.", Advice: "Give the member more CPU, or spread the watches over the members.",
+	}},
+	{"pebbledash_watchcache_overruns_total", long, 0, Finding{
+		Level: Warn, What: "All watchers have had to catch up in the last 15 minutes.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
+	}},
+	{"pebbledash_flowcontrol_rejected_requests_total", short, 0, Finding{
+		Level: Warn, What: "Requests have been rejected for overload in the last 5 minutes.", Advice: whoseRequests,
+	}},
+	{"pebbledash_gateway_refused_connections_total", short, 0, Finding{
+		Level: Warn, What: "Client connections have been refused in the last 5 minutes: there are too many.",
+		Advice: "Look for a client that leaks connections, or raise the process's limit of open files.",
+	}},
+}
+
+const whoseRequests = "/debug/flowcontrol/ on --listen-metrics-urls shows whose they are. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
+
+// sample has the metrics of one moment.
+type sample struct {
+	at time.Time
+	// series has the values of the rules' metrics, by metric and labels.
+	series map[string]map[string]float64
+	// syncs and waits are histograms: the counts of observations up to each bound.
+	syncs, waits map[float64]float64
+	// expires has the ends of the certificates, by side.
+	expires map[string]time.Time
+	// backups counts the complete backups and snapshots, and followers the backups that follow now.
+	backups, followers float64
+}
+
+func newSample(at time.Time, families []*dto.MetricFamily) *sample {
+	s := &sample{
+		at: at, series: map[string]map[string]float64{}, syncs: map[float64]float64{}, waits: map[float64]float64{}, expires: map[string]time.Time{},
+	}
+	for _, r := range rules {
+		s.series[r.metric] = map[string]float64{}
+	}
+	for _, f := range families {
+		for _, m := range f.GetMetric() {
+			s.add(f.GetName(), m)
+		}
+	}
+	return s
+}
+
+func (s *sample) add(name string, m *dto.Metric) {
+	value := m.GetCounter().GetValue() + m.GetGauge().GetValue() + m.GetUntyped().GetValue()
+	switch name {
+	case syncMetric:
+		addHistogram(s.syncs, m.GetHistogram())
+	case waitMetric:
+		addHistogram(s.waits, m.GetHistogram())
+	case certificateMetric:
+		if !math.IsInf(value, 0) {
+			s.expires[label(m, "side")] = time.Unix(int64(value), 0)
+		}
+	case startedMetric, handledMetric:
+		switch method := label(m, "grpc_service") + "/" + label(m, "grpc_method"); {
+		case method == "pebbledash.backup.v1.Backup/Follow" && name == startedMetric:
+			s.followers += value
+		case method == "pebbledash.backup.v1.Backup/Follow":
+			s.followers -= value
+		case label(m, "grpc_code") == "OK" && (method == "pebbledash.backup.v1.Backup/Create" || method == "etcdserverpb.Maintenance/Snapshot"):
+			s.backups += value
+		}
+	default:
+		if series := s.series[name]; series != nil {
+			labels := ""
+			for _, l := range m.GetLabel() {
+				labels += l.GetValue() + ","
+			}
+			series[labels] = value
+		}
+	}
+}
+
+func label(m *dto.Metric, name string) string {
+	for _, l := range m.GetLabel() {
+		if l.GetName() == name {
+			return l.GetValue()
+		}
+	}
+	return ""
+}
+
+func addHistogram(to map[float64]float64, h *dto.Histogram) {
+	for _, b := range h.GetBucket() {
+		to[b.GetUpperBound()] += float64(b.GetCumulativeCount())
+	}
+	to[math.Inf(1)] += float64(h.GetSampleCount())
+}
+
+// p99 returns the least bound of a histogram that all but 1% of the observations since before meet, or
+// all but ignored if these are more. It returns the last finite bound if none does, and 0 if there were no
+// observations.
+func p99(now, before map[float64]float64, ignored float64) (bound float64) {
+	total := now[math.Inf(1)] - before[math.Inf(1)]
+	if total == 0 {
+		return 0
+	}
+	bounds := slices.Sorted(maps.Keys(now))
+	for _, bound = range bounds[:len(bounds)-1] {
+		if total-(now[bound]-before[bound]) <= max(total/100, ignored) {
+			break
+		}
+	}
+	return bound
+}
+
+// judge adds what the metrics say to a report. ago returns the sample from a time before now.
+func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
+	r.Followed = s.followers > 0
+	r.Sync = time.Duration(p99(s.syncs, ago(short).syncs, 0) * float64(time.Second))
+	if p99(s.syncs, ago(short).syncs, fewOutliers) > slowSync {
+		r.Findings = append(r.Findings, Finding{
+			Level: Warn, Topic: TopicSync, What: "The disk is slow: more than 1% of the log's syncs take over half a second.",
+			Advice: "Every write waits for a sync. " + fasterDisk,
+		})
+	}
+	if p99(s.waits, ago(short).waits, fewOutliers) > slowWait {
+		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests wait more than a second for their turn.", Advice: whoseRequests})
+	}
+	for _, rule := range rules {
+		for labels, value := range s.series[rule.metric] {
+			if rule.window > 0 {
+				value -= ago(rule.window).series[rule.metric][labels]
+			}
+			if value > rule.limit {
+				r.Findings = append(r.Findings, rule.Finding)
+				break
+			}
+		}
+	}
+	for _, c := range [...]struct{ side, flag string }{{"clients", "--cert-file"}, {"members", "--peer-cert-file"}} {
+		end, ok := s.expires[c.side]
+		if !ok {
+			continue
+		}
+		if r.Expires.IsZero() || end.Before(r.Expires) {
+			r.Expires = end
+		}
+		left := end.Sub(s.at)
+		f := Finding{
+			Level: Bad, Topic: TopicCertificate, What: fmt.Sprintf("The certificate for %s expires in %s.", c.side, Span(left)),
+			Advice: fmt.Sprintf("Then %s cannot connect. Replace the file of %s; the member loads it without a restart.", c.side, c.flag),
+		}
+		switch {
+		case left >= expiresSoon:
+			continue
+		case left >= expiresNow:
+			f.Level = Warn
+		case left <= 0:
+			f.What = fmt.Sprintf("The certificate for %s has expired.", c.side)
+			f.Advice = fmt.Sprintf("New connections fail. Replace the file of %s; the member loads it without a restart.", c.flag)
+		}
+		r.Findings = append(r.Findings, f)
+	}
+}

@@ -1,0 +1,184 @@
+package checkup
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+const (
+	// sampleInterval is how often the metrics are remembered.
+	sampleInterval = time.Minute
+	// readTimeout is how long the linearizable read of a report may take.
+	readTimeout = time.Second
+	// maxBackups is how many backups a member remembers.
+	maxBackups = 4
+)
+
+// Source is the part of *member.Member that a Monitor uses.
+type Source interface {
+	Status() member.Status
+	Members() []member.Info
+	IsConnected(id uint64) bool
+	Closed() int64
+	Bytes() int64
+	Records(table string) (version int64, rows map[string][]byte, err error)
+	Alive(key []byte) error
+	ReadIndex(ctx context.Context) (int64, error)
+	Checks() []member.Check
+	AskReport(ctx context.Context, id uint64) ([]byte, error)
+}
+
+// Config of a Monitor. All fields are required.
+type Config struct {
+	Source Source
+	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
+	// unknown.
+	Space func() (left, total uint64, err error)
+	// QuotaBytes bounds Source.Bytes, if it is positive.
+	QuotaBytes int64
+	Version    string
+	Gatherer   prometheus.Gatherer
+	Logger     *slog.Logger
+	Clock      clock.Clock
+}
+
+// Monitor watches one member.
+type Monitor struct {
+	cfg     Config
+	started time.Time
+
+	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
+	// samples cover the last 15 minutes, oldest first. The first of all is empty, as counters begin at 0.
+	samples []*sample
+	// backups is Report.Backups, and served the counter that it has followed.
+	backups []time.Time
+	served  float64
+
+	collecting sync.Mutex // guards the fields below, and is held while reports are collected; mu may be taken after it
+	cluster    *Cluster
+	collected  time.Time
+}
+
+// New returns a Monitor.
+func New(cfg Config) *Monitor {
+	now := cfg.Clock.Now()
+	return &Monitor{cfg: cfg, started: now, samples: []*sample{{at: now}}}
+}
+
+// Run remembers the metrics and watches the free space until ctx ends.
+func (m *Monitor) Run(ctx context.Context) {
+	ticker := m.cfg.Clock.NewTicker(diskInterval)
+	defer ticker.Stop()
+	disk := diskLog{logger: m.cfg.Logger}
+	for sampled := m.started; ; {
+		now := m.cfg.Clock.Now()
+		if left, total, err := m.cfg.Space(); err == nil { // The check "disk" reports a failure.
+			disk.note(ctx, now, left, total)
+		}
+		if now.Sub(sampled) >= sampleInterval {
+			sampled = now
+			m.measure(&Report{})
+		}
+		select {
+		case <-ticker.C():
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// measure samples the metrics, and adds what they say to a report.
+func (m *Monitor) measure(r *Report) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	families, _ := m.cfg.Gatherer.Gather() // It returns all that it could gather.
+	s := newSample(m.cfg.Clock.Now(), families)
+	if s.backups > m.served {
+		m.served, m.backups = s.backups, append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
+	}
+	// ago returns the newest sample that is at least d old, or else the oldest.
+	ago := func(d time.Duration) *sample {
+		for _, old := range slices.Backward(m.samples) {
+			if s.at.Sub(old.at) >= d {
+				return old
+			}
+		}
+		return m.samples[0]
+	}
+	s.judge(r, ago)
+	r.Backups = slices.Clone(m.backups)
+	if s.at.Sub(m.samples[len(m.samples)-1].at) >= sampleInterval {
+		m.samples = append(slices.Clone(m.samples[slices.Index(m.samples, ago(long)):]), s)
+	}
+}
+
+// Encoded returns the member's Report for member.Config.Report.
+func (m *Monitor) Encoded(ctx context.Context) []byte {
+	text, _ := json.Marshal(m.report(ctx)) // The asking member treats an empty answer as none.
+	return text
+}
+
+func (m *Monitor) report(ctx context.Context) *Report {
+	r := &Report{Version: m.cfg.Version, Started: m.started}
+	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space() // The check "disk" reports a failure.
+	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
+	m.check(ctx, r)
+	m.measure(r)
+	r.Revision, r.Time = m.cfg.Source.Closed(), m.cfg.Clock.Now()
+	return r
+}
+
+// check adds what /livez and /readyz would report.
+func (m *Monitor) check(ctx context.Context, r *Report) {
+	const connections = "Check that more than half of the members run and reach each other."
+	source := m.cfg.Source
+	add := func(level Level, what, advice string) {
+		r.Findings = append(r.Findings, Finding{Level: level, What: what, Advice: advice})
+	}
+	if err := source.Alive([]byte("health")); err != nil {
+		add(Bad, "The member cannot read its data: "+err.Error()+".", "Restart it. If that does not help, replace it.")
+	}
+	status := source.Status()
+	if status.IsLearner {
+		add(Warn, "The member is a learner: it does not vote, and serves no kube-apiserver.", "Run etcdctl member promote once it has caught up.")
+	}
+	// Without a leader every group fails its check, and one finding says it all.
+	isLed := status.Leader != 0
+	if !isLed {
+		add(Bad, "No leader is known, so nothing can be written.", connections)
+	}
+	for _, c := range source.Checks() {
+		switch err := c.Run(ctx); {
+		case err == nil:
+		case c.Name == "disk":
+			if !strings.Contains(err.Error(), "is full") { // diskFindings has that.
+				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
+			}
+		case status.Leader != 0:
+			isLed = false
+			what := "Watches and reads wait"
+			if group, ok := strings.CutPrefix(c.Name, "group_"); ok {
+				what = "Raft group " + group + " is not ready"
+			}
+			add(Bad, what+": "+err.Error()+".", connections+" Then look for a slow disk.")
+		}
+	}
+	if !isLed {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	if _, err := source.ReadIndex(ctx); err != nil {
+		add(Bad, "A linearizable read was not answered within a second.", connections+" Then look for a slow disk or a lack of CPU.")
+	}
+}

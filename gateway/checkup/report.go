@@ -1,0 +1,74 @@
+package checkup
+
+import (
+	"fmt"
+	"time"
+)
+
+// Level says how urgent a finding is.
+type Level string
+
+// Levels. Good is the absence of findings.
+const (
+	Good Level = ""
+	Warn Level = "warn"
+	Bad  Level = "bad"
+)
+
+// Topics of the findings that concern a field of a Report.
+const (
+	TopicDisk        = "disk"
+	TopicSync        = "sync"
+	TopicCertificate = "certificate"
+	TopicLag         = "lag"
+	TopicClock       = "clock"
+)
+
+// Finding is one thing that is wrong.
+type Finding struct {
+	Level Level `json:"level"`
+	// Topic may be empty.
+	Topic string `json:"topic,omitempty"`
+	// Members are the names of the members that have this finding; none if it concerns the cluster.
+	Members []string `json:"members,omitempty"`
+	What    string   `json:"what"`
+	// Advice says what follows from it, and what to do.
+	Advice string `json:"advice"`
+}
+
+// Report is a member's condition. Its JSON is part of the protocol between members: only add to it.
+type Report struct {
+	Version string    `json:"version"`
+	Started time.Time `json:"started"`
+	// Time is the member's clock when the report was complete, and Revision its closed revision.
+	Time     time.Time `json:"time"`
+	Revision int64     `json:"revision"`
+	// DiskLeft and DiskTotal are bytes of the data directory's file system. Both are 0 if they are unknown.
+	DiskLeft  uint64 `json:"diskLeft"`
+	DiskTotal uint64 `json:"diskTotal"`
+	// Sync is an upper bound for 99% of the recent syncs of the log, 0 if there were none.
+	Sync time.Duration `json:"sync"`
+	// Expires is when the member's first certificate expires, zero if it has none.
+	Expires time.Time `json:"expires,omitzero"`
+	// Backups are the times of the latest backups and snapshots that the member has served, oldest first.
+	Backups []time.Time `json:"backups,omitempty"`
+	// Followed is set while a backup follows the member's changes.
+	Followed bool      `json:"followed,omitempty"`
+	Findings []Finding `json:"findings,omitempty"`
+}
+
+// Span writes a duration for people, rounded down.
+func Span(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d >= 2*day:
+		return fmt.Sprintf("%d days", d/day)
+	case d >= 2*time.Hour:
+		return fmt.Sprintf("%d hours", d/time.Hour)
+	case d >= 2*time.Minute:
+		return fmt.Sprintf("%d minutes", d/time.Minute)
+	case d >= 2*time.Second:
+		return fmt.Sprintf("%d seconds", d/time.Second)
+	}
+	return "a second"
+}
