@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
@@ -35,7 +37,9 @@ const (
 )
 
 type changesPage struct {
-	// Of is a namespace, or the beginning of keys; empty for all.
+	problem
+	scope scope
+	// Of names the scope; empty for all objects.
 	Of, From, To string
 	Status       bool
 	Changes      []told // the newest first
@@ -50,17 +54,29 @@ type changesPage struct {
 	BringBack string
 }
 
-// about says which keys a page is asked for, and how the command names them.
-func (c *console) about(of string) (r *member.VersionsRequest, args []string) {
-	if strings.HasPrefix(of, "/") {
-		return &member.VersionsRequest{Key: []byte(of), End: endOf(of)}, []string{of}
+// maxNamed is how many objects a command on the page may name.
+const maxNamed = 5
+
+// arguments returns how "pebbledash history" names the scope of a page, or nil if it cannot.
+func (p *changesPage) arguments() (args []string) {
+	switch s := p.scope; {
+	case p.Of == "":
+		return []string{"--all-namespaces"}
+	case s.Namespace != "":
+		return []string{"-n", s.Namespace}
+	case !strings.HasPrefix(s.Prefix, "/"):
+		return nil
+	case s.Name == "" && strings.HasSuffix(s.Prefix, "/"):
+		return []string{s.Prefix}
 	}
-	all := c.root()
-	r = &member.VersionsRequest{Key: []byte(all), End: endOf(all), Namespace: of}
-	if of == "" {
-		return r, []string{"--all-namespaces"}
+	for _, change := range p.Changes {
+		args = append(args, change.Key)
 	}
-	return r, []string{"-n", of}
+	slices.Sort(args)
+	if args = slices.Compact(args); len(args) > maxNamed || p.Older > 0 || p.Partly {
+		return nil
+	}
+	return args
 }
 
 // root begins the keys of Kubernetes.
@@ -69,50 +85,70 @@ func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/
 // changed shows what has changed between two moments.
 func (c *console) changed(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
-	p := changesPage{Of: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), Status: q.Get("status") == "yes"}
-	ask, args := c.about(p.Of)
+	p := &changesPage{Of: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), Status: q.Get("status") == "yes"}
+	err := c.fillChanges(r, p)
+	if err != nil {
+		err = p.take(err)
+	}
+	return "What changed", p, err
+}
+
+func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
+	if p.scope, err = c.scopeOf(r, cmp.Or(p.Of, c.root())); err != nil {
+		return err
+	}
+	ask := c.request(p.scope)
 	var errs [2]error
 	ask.From, errs[0] = c.beginOf(p.From)
 	ask.To, errs[1] = c.momentOf(p.To)
 	if err := errors.Join(errs[:]...); err != nil {
-		return "", nil, err
+		return err
 	}
 	by := callerOf(r)
-	err := c.History(r.Context(), by, ask, func(h *historypb.Head) error {
+	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
 		return errEnough // This is about the revisions alone.
 	}, nil)
 	if !errors.Is(err, errEnough) {
-		return "", nil, err
+		return err
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
 	// To look at the versions of all keys takes as long as there are keys, to look at the last changes
 	// as long as there are changes, of others too.
-	isNamespace := ask.Namespace != ""
+	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
-	if !isNamespace {
-		all, err = c.recent(r.Context(), ask, &p)
+	if !isNarrow {
+		all, err = c.recent(r.Context(), ask, p)
 	}
-	if isNamespace || errors.Is(err, mvcc.ErrCompacted) {
-		all, err = c.older(r.Context(), by, ask, &p)
+	if isNarrow || errors.Is(err, mvcc.ErrCompacted) {
+		all, err = c.older(r.Context(), by, ask, p)
 	}
-	if isNamespace && err == nil && p.Partly {
-		if last, lerr := c.recent(r.Context(), ask, &p); !errors.Is(lerr, mvcc.ErrCompacted) {
+	if isNarrow && err == nil && p.Partly {
+		if last, lerr := c.recent(r.Context(), ask, p); !errors.Is(lerr, mvcc.ErrCompacted) {
 			all, err, p.Partly = last, lerr, false
 		}
 	}
 	if err != nil {
-		return "", nil, err
+		return err
 	}
-	if err := c.tell(r.Context(), &p, &all); err != nil {
-		return "", nil, err
+	if err := c.tell(r.Context(), p, &all); err != nil {
+		return err
+	}
+	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
+		if ok, err := c.existed(r, p.scope, ask.From); !ok && err == nil {
+			return status.Errorf(codes.NotFound, "no such object or key, now or since that moment: %q", p.Of)
+		}
+	}
+	args := p.arguments()
+	if args == nil {
+		return nil
 	}
 	// The revisions stay what they are when the page is shown to others.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
 	p.Command = command("changes", slices.Concat(args, bounds)...)
 	p.BringBack = command("apply", append(args, at(p.Head.From))...)
-	return "What changed", p, nil
+	return nil
 }
 
 // pair is a version, and the one before it, if there was one.
@@ -151,14 +187,8 @@ func (p *pairs) newest() {
 
 // isWanted says whether a key is one that a page is about, whose range it is in.
 func (c *console) isWanted(p *changesPage, key []byte) bool {
-	if strings.HasPrefix(p.Of, "/") {
-		return true
-	}
-	if historyclient.IsHeartbeat(c.root(), string(key)) {
-		return false
-	}
-	path := c.Prefix.ResourcePath(key)
-	return p.Of == "" || strings.HasPrefix(string(key[len(path):]), p.Of+"/") || string(key) == c.Prefix.Join("namespaces/"+p.Of)
+	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
+	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
 }
 
 // recent reads changes that no compaction has freed, the last first.

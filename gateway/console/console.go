@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"embed"
 	"errors"
@@ -15,14 +16,20 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/httpaccess"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -34,11 +41,10 @@ var files embed.FS
 
 // Source is what the pages read: the part of *member.Member that they use.
 type Source interface {
-	Status() member.Status
 	Closed() int64
 	Compacted() int64
 	Bytes() int64
-	Records(table string) (version int64, rows map[string][]byte, err error)
+	Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (revision int64, err error)
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
@@ -64,6 +70,13 @@ type Config struct {
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
+	// Find searches, as gateway.Server's does, and Resources resolves a name, as search.Searcher's does.
+	Find      func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
+	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
+	// Shares returns the largest namespaces and the busiest field managers, as operators.Server's does.
+	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
+	// Checkup returns the condition of all members, as checkup.Monitor's Cluster does.
+	Checkup func(context.Context) *checkup.Cluster
 	Logger  *slog.Logger
 	Clock   clock.Clock
 }
@@ -76,7 +89,7 @@ func New(cfg Config) (http.Handler, error) {
 		var handler http.Handler
 		switch {
 		case r.fill != nil:
-			t, err := parse(r.page)
+			t, err := c.parse(r.page)
 			if err != nil {
 				return nil, err
 			}
@@ -94,12 +107,13 @@ func New(cfg Config) (http.Handler, error) {
 		mux.Handle("GET "+path, handler)
 	}
 	var err error
-	c.pages["error"], err = parse("error")
+	c.pages["error"], err = c.parse("error")
 	return c.guard(c.zoned(mux)), err
 }
 
-func parse(page string) (*template.Template, error) {
-	return template.New("layout.html").Funcs(template.FuncMap{"size": size, "count": count, "iso": iso, "utc": utc, "parts": parts}).
+func (c *console) parse(page string) (*template.Template, error) {
+	funcs := template.FuncMap{"size": size, "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented}
+	return template.New("layout.html").Funcs(funcs).
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }
 
@@ -113,6 +127,7 @@ type served struct {
 var routes = []served{
 	{path: "", page: "overview", fill: (*console).overview},
 	{path: "store", page: "store", fill: (*console).fillers},
+	{path: "find", page: "find", fill: (*console).find},
 	{path: "keys", page: "keys", fill: (*console).keys},
 	{path: "object", page: "object", fill: (*console).object},
 	{path: "versions", page: "versions", fill: (*console).versions},
@@ -231,6 +246,8 @@ func codeOf(err error) int {
 		return http.StatusForbidden
 	case codes.InvalidArgument, codes.OutOfRange, codes.FailedPrecondition:
 		return http.StatusBadRequest
+	case codes.NotFound:
+		return http.StatusNotFound
 	case codes.ResourceExhausted:
 		return http.StatusTooManyRequests
 	default:
@@ -260,6 +277,28 @@ func failureOf(err error) failure {
 	return f
 }
 
+// problem is a mistake in a form. Its page shows it below the form, so that the user can correct it.
+type problem struct {
+	Problem string
+	code    int
+}
+
+// take keeps an error that the user can correct, and returns any other.
+func (p *problem) take(err error) error {
+	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
+		p.Problem, p.code = failureOf(err).Text, code
+		return nil
+	}
+	return err
+}
+
+func (p *problem) status() int { return cmp.Or(p.code, http.StatusOK) }
+
+// age writes how long ago a time in milliseconds since 1970 was, as kubectl does.
+func (c *console) age(ms int64) string {
+	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
+}
+
 // iso and utc write a time in milliseconds since 1970: for programs, and for people. The script
 // of the pages has it in the zone of who looks.
 func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
@@ -281,6 +320,8 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 		title, data, err := fill(c, r)
 		if err != nil {
 			shown, code, title, data = "error", codeOf(err), "This can't be shown", failureOf(err)
+		} else if form, ok := data.(interface{ status() int }); ok {
+			code = form.status()
 		}
 		var out bytes.Buffer
 		if err := c.pages[shown].Execute(&out, view{title, name, callerOf(r).User(), c.Name, data}); err != nil {

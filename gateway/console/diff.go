@@ -215,3 +215,9 @@ func (p *diffPage) differ(a, b []string, i, j int) {
 		p.Lines = append(p.Lines, l)
 	}
 }
+
+// indented splits a line into its indentation and the rest, so that the rest wraps below itself.
+func indented(line string) [2]string {
+	text := strings.TrimLeft(line, " ")
+	return [2]string{line[:len(line)-len(text)], text}
+}

@@ -139,11 +139,13 @@ func at(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10
 // plainWord is what no shell takes for anything else.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
 
-// command returns a command of "pebbledash history", to be copied into a shell. It has printable
+// command returns a command of "pebbledash history" for a shell.
+func command(name string, args ...string) string { return shell("pebbledash history "+name, args...) }
+
+// shell appends arguments to a command, to be copied into a shell. It has printable
 // characters only, because a terminal obeys pasted control characters even between quotes. It is
 // empty if an argument can't be written so.
-func command(name string, args ...string) string {
-	text := "pebbledash history " + name
+func shell(text string, args ...string) string {
 	for _, arg := range args {
 		switch {
 		case plainWord.MatchString(arg):

@@ -6,9 +6,15 @@ import (
 	"errors"
 	"net/http"
 	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // pageLength is how many entries a page of keys has at most.
@@ -18,6 +24,14 @@ const pageLength = 200
 type entry struct {
 	Name, Key string
 	IsFolder  bool
+	// Count is the number of keys in a folder, 0 if they were not counted. If IsPartly is set, there are
+	// more than Count and Bytes say.
+	Count, Bytes int64
+	IsPartly     bool
+	// Created and Changed are in milliseconds since 1970, or 0 if they are not known.
+	Created, Changed int64
+	// create and mod are the revisions of a key.
+	create, mod int64
 }
 
 type keysPage struct {
@@ -27,6 +41,12 @@ type keysPage struct {
 	More    string // the name behind which the next page begins
 	After   string
 	Then    then
+	// Filters has the kind and the namespace of the prefix.
+	Filters search.Query
+	// Total adds up the entries.
+	Total entry
+	// HasKeys is set unless all entries are folders.
+	HasKeys bool
 }
 
 // endOf returns the first key behind all that begin with prefix, as etcd's API has it.
@@ -72,8 +92,44 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	} else {
 		err = c.listThen(r, &p.Then, &l)
 	}
+	if err != nil {
+		return "", nil, err
+	}
 	p.Entries, p.More = l.all, l.more
-	return "Keys", p, err
+	for i := range p.Entries {
+		e := &p.Entries[i]
+		if err := c.date(r.Context(), e); err != nil {
+			return "", nil, err
+		}
+		p.HasKeys = p.HasKeys || !e.IsFolder
+		p.Total.Count += e.Count
+		p.Total.Bytes += e.Bytes
+		p.Total.IsPartly = p.Total.IsPartly || e.IsPartly
+	}
+	if at := search.PlaceOf(c.Prefix, []byte(p.Prefix)); at.Path != nil {
+		p.Filters = search.Query{Kinds: search.ResourceName(c.Prefix, string(at.Path)), Namespace: string(at.Namespace)}
+	}
+	return "Keys", p, nil
+}
+
+// describe fills in what the version of a key says about it.
+func (e *entry) describe(value []byte, create, mod int64) {
+	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
+	plain, _ := objects.Plain(value) // Without it, the revision gives the age.
+	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
+		e.Created = metadata.Created.UnixMilli()
+	}
+}
+
+// date fills in the times of a key from its revisions.
+func (c *console) date(ctx context.Context, e *entry) (err error) {
+	if e.mod > 0 {
+		e.Changed, err = c.madeAt(ctx, e.mod)
+	}
+	if err == nil && e.create > 0 && e.Created == 0 {
+		e.Created, err = c.madeAt(ctx, e.create)
+	}
+	return err
 }
 
 // behind returns the first key after an entry of a prefix.
@@ -115,16 +171,49 @@ func (l *lister) add(key []byte) bool {
 	return true
 }
 
-// listNow looks at one key of each folder only.
+const (
+	// countTime is how long a page counts the keys in its folders. After that, it counts at most
+	// fewKeys more in each.
+	countTime = 500 * time.Millisecond
+	fewKeys   = 250
+)
+
+// listNow lists the current keys. It reads no value in a folder.
 func (c *console) listNow(ctx context.Context, l *lister) error {
-	for l.at != nil {
-		res, err := c.read(ctx, l.at, l.end, 1, true)
-		if err != nil || len(res.KVs) == 0 {
+	began := c.Clock.Now()
+	var kv mvccpb.KeyValue
+	next := func(cursor mvcc.Cursor) error {
+		if key := cursor.Key(); !l.isInLast(key) && (l.at == nil || !l.add(key)) {
+			return errEnough
+		}
+		e := &l.all[len(l.all)-1]
+		if !e.IsFolder {
+			err := cursor.Look(&kv, false)
+			e.describe(kv.Value, kv.CreateRevision, kv.ModRevision)
 			return err
 		}
-		l.add(res.KVs[0].Key)
+		if e.IsPartly = e.Count > 0 && e.Count%fewKeys == 0 && c.Clock.Since(began) > countTime; e.IsPartly {
+			return errEnough
+		}
+		e.Count++
+		e.Bytes += search.Size(cursor)
+		return nil
+	}
+	for l.at != nil {
+		if err := c.scan(ctx, l.at, l.end, next); !errors.Is(err, errEnough) {
+			return err
+		}
 	}
 	return nil
+}
+
+// isInLast reports whether the last entry is a folder that contains key.
+func (l *lister) isInLast(key []byte) bool {
+	if len(l.all) == 0 {
+		return false
+	}
+	last := &l.all[len(l.all)-1]
+	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
 // maxSkipped is how many keys of a folder are read to get behind it, before it is quicker to
@@ -144,6 +233,9 @@ func (c *console) listThen(r *http.Request, t *then, l *lister) error {
 			}
 			if l.at == nil || !l.add(v.Key) {
 				return errEnough
+			}
+			if e := &l.all[len(l.all)-1]; !e.IsFolder {
+				e.describe(v.Value, v.CreateRevision, v.Revision)
 			}
 			skipped = 0
 			return nil

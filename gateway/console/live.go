@@ -1,11 +1,13 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -24,7 +26,10 @@ const (
 )
 
 type livePage struct {
-	Prefix string
+	problem
+	// Of names the scope; empty for all keys.
+	Of    string
+	Scope scope
 	changes
 	// All says that heartbeats are shown, too.
 	All bool
@@ -35,10 +40,19 @@ type livePage struct {
 // live shows the last changes, the newest first. The script of the page adds those that follow.
 func (c *console) live(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
-	p := livePage{Prefix: q.Get("prefix"), All: q.Get("all") == "yes"}
+	p := &livePage{Of: cmp.Or(strings.TrimSpace(q.Get("of")), q.Get("prefix")), Scope: scope{Prefix: q.Get("prefix")}, All: q.Get("all") == "yes"}
 	var err error
-	if p.changes, err = c.since(r, 0); errors.Is(err, errForbidden) {
-		p.Denied, err = true, nil
+	if q.Get("of") != "" {
+		p.Scope, err = c.scopeOf(r, p.Of)
+	}
+	if err == nil {
+		p.changes, err = c.since(r, p.Scope, 0)
+	}
+	if err != nil {
+		if p.Denied = codeOf(err) == http.StatusForbidden; p.Denied {
+			return "Live", p, nil
+		}
+		err = p.take(err)
 	}
 	slices.Reverse(p.Changes)
 	return "Live", p, err
@@ -68,22 +82,19 @@ var errEnough = errors.New("there are more")
 // changes returns what has changed below a prefix from a revision on; if it is 0, what has
 // changed just now.
 func (c *console) changes(r *http.Request) (any, error) {
-	from, _ := strconv.ParseInt(r.URL.Query().Get("from"), 10, 64)
-	return c.since(r, from)
+	q := r.URL.Query()
+	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)
+	return c.since(r, scope{Prefix: q.Get("prefix"), Namespace: q.Get("namespace"), Name: q.Get("name")}, from)
 }
 
-func (c *console) since(r *http.Request, from int64) (answer changes, err error) {
-	q := r.URL.Query()
-	prefix := q.Get("prefix")
-	s := stretch{start: []byte(prefix), end: endOf(prefix)}
-	if len(s.start) == 0 {
-		s.start = []byte{0}
-	}
+func (c *console) since(r *http.Request, of scope, from int64) (answer changes, err error) {
+	s := stretch{scope: of}
+	s.start, s.end = of.keys()
 	if err := checkRange(r.Context(), s.start, s.end); err != nil {
 		return answer, err
 	}
 	// In a large cluster there would be nothing else to see.
-	s.hidesHeartbeats = q.Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), prefix)
+	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), of.Prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
@@ -129,6 +140,7 @@ func (c *console) since(r *http.Request, from int64) (answer changes, err error)
 
 // stretch is a part of the revisions, of a range of keys.
 type stretch struct {
+	scope           scope
 	start, end      []byte
 	from, to        int64
 	hidesHeartbeats bool
@@ -137,7 +149,7 @@ type stretch struct {
 // changesIn adds the changes of a stretch, and says where to go on if there are more than fit.
 func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
-		if s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {
+		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {
 			return nil
 		}
 		if n := len(to.Changes); n == maxChanges {

@@ -48,14 +48,13 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	var value []byte
 	var lease int64
 	if p.Then.isNow() {
-		res, err := c.read(r.Context(), []byte(key), nil, 0, false)
+		kv, err := c.get(r.Context(), []byte(key))
 		if err != nil {
 			return "", nil, err
 		}
-		if len(res.KVs) == 0 {
+		if kv == nil {
 			return "", nil, notFound{errNotFound, key}
 		}
-		kv := res.KVs[0]
 		value, lease, p.Create, p.Mod, p.Version = kv.Value, kv.Lease, kv.CreateRevision, kv.ModRevision, kv.Version
 	} else {
 		v, err := c.versionAt(r, []byte(key), &p.Then)

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -11,9 +10,8 @@ import (
 	"github.com/dustin/go-humanize"
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
-	"github.com/pebbledash/pebbledash/storage/alarm"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // data serves what a script asks for, as JSON.
@@ -82,8 +80,16 @@ type overview struct {
 // Percent is how much of the quota is used.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// NameOf returns the name of a member.
-func (o overview) NameOf(id string) string { return memberName(o.Members, id) }
+// placedCell is a cell with its path in the state.
+type placedCell struct {
+	cell
+	Path string
+}
+
+// Cell returns a cell of the table of members.
+func (o overview) Cell(id, column string) placedCell {
+	return placedCell{o.Now.Members[id][column], "members." + id + "." + column}
+}
 
 func memberName(members []v1alpha1.ClusterMember, id string) string {
 	for _, m := range members {
@@ -91,7 +97,7 @@ func memberName(members []v1alpha1.ClusterMember, id string) string {
 			return m.Status.MemberName
 		}
 	}
-	return cmp.Or(id, "none")
+	return id
 }
 
 // share is a part of something, in percent.
@@ -135,84 +141,27 @@ func (c *console) look(r *http.Request, o *overview) error {
 		return err
 	}
 	o.Members, o.Groups = members.Items, groups.Items
+	slices.SortStableFunc(o.Members, func(a, b v1alpha1.ClusterMember) int {
+		return strings.Compare(a.Status.MemberName, b.Status.MemberName)
+	})
 	o.Now = state{Revision: c.Source.Closed(), Bytes: c.Source.Bytes(), Groups: map[string]groupState{}}
 	for _, g := range o.Groups {
-		o.Now.Groups[g.Name] = groupState{Entries: g.Status.CommitIndex, Behind: max(0, g.Status.CommitIndex-g.Status.AppliedIndex), Bytes: g.Status.Bytes}
-	}
-	o.Now.Health = c.health(o)
-	return c.measure(&o.Now)
-}
-
-// finding is what there is to say of how the cluster is.
-type finding struct {
-	// Level is good, warn or bad.
-	Level string `json:"level"`
-	What  string `json:"what"`
-	// Advice says more, or what to do.
-	Advice string `json:"advice"`
-}
-
-const (
-	good = "good"
-	warn = "warn"
-	bad  = "bad"
-)
-
-// fullPercent is how much of the quota may be used before somebody should know.
-const fullPercent = 80
-
-// health says what is wrong, the worst first, or that nothing is.
-func (c *console) health(o *overview) []finding {
-	var all []finding
-	hasLeader := c.Source.Status().Leader != 0
-	if !hasLeader {
-		all = append(all, finding{bad, "No leader is known.", "Nothing can be written. Look at the members and at their network."})
-	}
-	for _, g := range o.Groups {
-		if hasLeader && g.Status.Leader == "" {
-			all = append(all, finding{bad, "Group " + g.Name + " has no leader.", "Its keys can't be written. Look at the members and at their network."})
+		leader := cell{Text: "none", Level: checkup.Bad}
+		if g.Status.Leader != "" {
+			leader = cell{Text: memberName(o.Members, g.Status.Leader)}
+		}
+		o.Now.Groups[g.Name] = groupState{
+			Leader: leader, Entries: g.Status.CommitIndex, Behind: max(0, g.Status.CommitIndex-g.Status.AppliedIndex), Bytes: g.Status.Bytes,
 		}
 	}
-	all = append(all, c.alarms()...)
+	cluster := c.Checkup(r.Context())
+	o.Now.Health, o.Now.Members, o.Now.Backup = findings(cluster), conditions(cluster), lastBackup(cluster, c.Clock.Now())
 	for _, m := range o.Members {
-		if !m.Status.Connected {
-			all = append(all, finding{warn, "Member " + memberName(o.Members, m.Name) + " is not connected to this one.", "Look at whether it runs, and at the network between them."})
+		if cells := o.Now.Members[m.Name]; cells != nil {
+			cells["role"] = cell{Text: string(m.Status.Role)}
 		}
 	}
-	if used := percent(c.Source.Bytes(), c.QuotaBytes); used >= fullPercent {
-		all = append(all, finding{warn, used.String() + " of the quota is used.", "When it is reached, the store takes no new data. See what fills it, or raise the quota."})
-	}
-	if len(all) == 0 {
-		return []finding{{good, "All is well.", "All members are connected, all groups have a leader, and there is no alarm."}}
-	}
-	return all
-}
-
-// alarms says what is wrong, and what to do.
-func (c *console) alarms() (all []finding) {
-	_, rows, err := c.Source.Records(alarm.Table)
-	if err != nil {
-		return []finding{{bad, "The alarms can't be read.", err.Error()}}
-	}
-	for row := range rows {
-		a, ok := alarm.Parse(row)
-		if !ok {
-			continue
-		}
-		f := finding{bad, "What member " + member.FormatID(a.Member) + " has differs from what the others have.", "Remove it, and add it again with an empty data directory."}
-		if a.Kind == alarm.NoSpace {
-			what := "the store"
-			if a.Group != "" {
-				what = "group " + a.Group
-			}
-			f = finding{bad, "The quota of " + what + " is reached: it takes no new data.", "Delete keys or raise the quota, compact, and run etcdctl alarm disarm."}
-		}
-		if !slices.Contains(all, f) {
-			all = append(all, f)
-		}
-	}
-	slices.SortFunc(all, func(a, b finding) int { return strings.Compare(a.What, b.What) })
-	return all
+	return c.measure(&o.Now)
 }
 
 // state is what the plots of the overview are made of.
@@ -226,12 +175,16 @@ type state struct {
 	SyncSeconds float64 `json:"syncSeconds"`
 	Waiting     float64 `json:"waiting"` // requests
 	Watches     float64 `json:"watches"`
+	// Members has the cells of the table of members, by id and column.
+	Members map[string]map[string]cell `json:"members"`
+	Backup  string                     `json:"backup"`
 	// Levels are the priority levels of requests, by their names.
 	Levels map[string]*level `json:"levels"`
 }
 
 // groupState is a raft group's.
 type groupState struct {
+	Leader  cell  `json:"leader"`
 	Entries int64 `json:"entries"` // that are committed
 	Behind  int64 `json:"behind"`  // that this member has not applied yet
 	Bytes   int64 `json:"bytes"`

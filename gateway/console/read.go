@@ -8,9 +8,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Pages find keys only through this file and Config.History. Both check the range that they read.
+// Pages find keys only through this file, Config.History and Config.Find. All check what they read.
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {
@@ -20,13 +21,25 @@ func checkRange(ctx context.Context, key, end []byte) error {
 	return nil
 }
 
-// read answers a serializable read of this member.
-func (c *console) read(ctx context.Context, key, end []byte, limit int64, keysOnly bool) (evaluate.Result, error) {
-	if err := checkRange(ctx, key, end); err != nil {
-		return evaluate.Result{}, err
+// get returns a key as this member has it, or nil.
+func (c *console) get(ctx context.Context, key []byte) (*mvccpb.KeyValue, error) {
+	if err := checkRange(ctx, key, nil); err != nil {
+		return nil, err
 	}
-	op := &evaluate.Range{Key: key, End: end, Limit: limit, KeysOnly: keysOnly}
-	return c.Source.Read(ctx, op, true, member.TableVersion{})
+	res, err := c.Source.Read(ctx, &evaluate.Range{Key: key}, true, member.TableVersion{})
+	if err != nil || len(res.KVs) == 0 {
+		return nil, err
+	}
+	return res.KVs[0], nil
+}
+
+// scan calls fn for the keys of a range, as this member has them.
+func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor) error) error {
+	if err := checkRange(ctx, key, end); err != nil {
+		return err
+	}
+	_, err := c.Source.Scan(ctx, key, end, true, fn)
+	return err
 }
 
 // eachChange calls fn for the changes of a range between two revisions.

@@ -41,42 +41,16 @@ type storePage struct {
 	HasPlots bool
 	Rows     []filler
 	Total    v1alpha1.StoredResourceStatus
-	// Namespaces and Managers are the largest and the busiest of all resources together, as far as
-	// they are among the first of a resource.
+	// Namespaces and Managers are the largest and the busiest of all rows together.
 	Namespaces, Managers []v1alpha1.Share
 }
 
-// Under leads to the objects of a resource in a namespace; or, of all resources, to what has changed there.
+// Under returns the link to the page's objects in a namespace.
 func (p storePage) Under(namespace string) string {
 	if p.Of == "" {
-		return Path + "changed?" + url.Values{"of": {namespace}}.Encode()
+		return Path + "find?" + url.Values{"namespace": {namespace}}.Encode()
 	}
 	return Path + "keys?" + url.Values{"prefix": {p.Rows[0].Prefix + namespace + "/"}}.Encode()
-}
-
-// maxShares is how many namespaces, and field managers, there are of all resources together.
-const maxShares = 10
-
-// sum adds up the shares of resources, and returns those with the greatest numbers.
-func sum(rows []filler, of func(*v1alpha1.StoredResourceStatus) []v1alpha1.Share, number func(*v1alpha1.Share) int64) (all []v1alpha1.Share) {
-	place := map[string]int{}
-	for i := range rows {
-		for _, s := range of(&rows[i].Status) {
-			at, ok := place[s.Name]
-			if !ok {
-				at = len(all)
-				place[s.Name] = at
-				all = append(all, v1alpha1.Share{Name: s.Name})
-			}
-			all[at].Keys += s.Keys
-			all[at].Bytes += s.Bytes
-			all[at].Writes += s.Writes
-		}
-	}
-	slices.SortFunc(all, func(a, b v1alpha1.Share) int {
-		return cmp.Or(cmp.Compare(number(&b), number(&a)), strings.Compare(a.Name, b.Name))
-	})
-	return all[:min(len(all), maxShares)]
 }
 
 // column is one that rows can be sorted by.
@@ -207,8 +181,12 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	p.Namespaces = sum(p.Rows, func(s *v1alpha1.StoredResourceStatus) []v1alpha1.Share { return s.Namespaces }, func(s *v1alpha1.Share) int64 { return s.Bytes })
-	p.Managers = sum(p.Rows, func(s *v1alpha1.StoredResourceStatus) []v1alpha1.Share { return s.FieldManagers }, func(s *v1alpha1.Share) int64 { return s.Writes })
+	// The API has listed only the resources that the caller may read.
+	var names []string
+	for i := range p.Rows {
+		names = append(names, p.Rows[i].Name)
+	}
+	p.Namespaces, p.Managers = c.Shares(names)
 	return title, p, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -37,6 +38,8 @@ type counter struct {
 	clock  clock.Clock
 	// paths has where the keys of each resource are, by its name.
 	paths sync.Map
+	// shares has those of the last count, by the name of the resource.
+	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
 	mu    sync.Mutex
@@ -65,6 +68,7 @@ func (c *counter) look(ctx context.Context) ([]object, error) {
 	}
 	now := c.clock.Now()
 	c.last = nil
+	all := map[string]shares{}
 	for path, t := range tallies {
 		r := &v1alpha1.StoredResource{Status: t.status}
 		r.Name = c.nameOf(path)
@@ -73,7 +77,9 @@ func (c *counter) look(ctx context.Context) ([]object, error) {
 		r.Status.Namespaces = largest(t.namespaces, func(s *v1alpha1.Share) int64 { return s.Bytes })
 		r.Status.FieldManagers = largest(t.managers, func(s *v1alpha1.Share) int64 { return s.Writes })
 		c.last = append(c.last, r)
+		all[r.Name] = shares{flatten(t.namespaces), flatten(t.managers)}
 	}
+	c.shares.Store(&all)
 	c.again = now.Add(max(minRest, restFactor*now.Sub(began)))
 	return copies(c.last), nil
 }
@@ -194,10 +200,7 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 
 // largest returns the shares with the greatest numbers, the greatest first.
 func largest(shares map[string]*v1alpha1.Share, number func(*v1alpha1.Share) int64) []v1alpha1.Share {
-	all := make([]v1alpha1.Share, 0, len(shares))
-	for _, s := range shares {
-		all = append(all, *s)
-	}
+	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {
 		return cmp.Or(cmp.Compare(number(&b), number(&a)), strings.Compare(a.Name, b.Name))
 	})

@@ -48,6 +48,8 @@ type Config struct {
 	HistoryTurn func(context.Context) (done func(), err error)
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
+	// Search finds current objects; search.Searcher's Find does.
+	Search gateway.SearchFunc
 	// Caller says who asks; gateway.Server's does.
 	Caller func(*http.Request) (gateway.Caller, error)
 	// Verify judges the certificate of who asks directly.
@@ -69,6 +71,7 @@ type Server struct {
 	http        *http.Server
 	api         *genericapiserver.GenericAPIServer
 	pages       *http.ServeMux
+	counter     *counter
 	// ctx ends with the server.
 	ctx  context.Context //nolint:containedctx // The server's life.
 	stop context.CancelFunc
@@ -144,7 +147,8 @@ func (s *Server) build(cfg *Config) error {
 		return err
 	}
 	group := genericapiserver.NewDefaultAPIGroupInfo(v1alpha1.GroupVersion.Group, scheme, metav1.ParameterCodec, codecs)
-	group.VersionedResourcesStorageMap[v1alpha1.GroupVersion.Version] = storages(cfg, g, mayRead)
+	s.counter = &counter{source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
+	group.VersionedResourcesStorageMap[v1alpha1.GroupVersion.Version] = storages(cfg, g, mayRead, s.counter)
 	if err := api.InstallAPIGroup(&group); err != nil {
 		return err
 	}
@@ -154,10 +158,9 @@ func (s *Server) build(cfg *Config) error {
 	return nil
 }
 
-func storages(cfg *Config, g *gate, mayRead *rights) map[string]rest.Storage {
+func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]rest.Storage {
 	// A process starts later than the one before it has made its last version.
 	first := uint64(cfg.Clock.Now().UnixMilli())
-	count := &counter{source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{
 		{kind: clusterMembers(), collection: newCollection(first, lookAtMembers(cfg.Source))},

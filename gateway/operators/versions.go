@@ -22,6 +22,7 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/registry/rest"
 
+	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -77,6 +78,7 @@ type versions struct {
 	// turn is Config.HistoryTurn.
 	turn    func(context.Context) (done func(), err error)
 	authors historyclient.AuthorsFunc
+	search  gateway.SearchFunc
 }
 
 var _ interface {
@@ -91,7 +93,7 @@ var _ interface {
 func newVersions(cfg *Config, r *rights) *versions {
 	return &versions{
 		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: r,
-		turn: cfg.HistoryTurn, authors: cfg.Authors,
+		turn: cfg.HistoryTurn, authors: cfg.Authors, search: cfg.Search,
 	}
 }
 
@@ -131,6 +133,9 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 
 // List implements rest.Lister.
 func (s *versions) List(ctx context.Context, options *internalversion.ListOptions) (runtime.Object, error) {
+	if text, ok := searchOf(options); ok {
+		return s.find(ctx, text, options)
+	}
 	q := query{namespace: request.NamespaceValue(ctx), limit: pageVersions}
 	if options != nil {
 		if err := q.parse(options, s.clock.Now()); err != nil {

@@ -176,6 +176,7 @@ ETCD_DATA_DIR. A flag wins over its variable.`,
 		addSkipExisting(restore)
 	}
 	cmd.AddCommand(newInspectCommands(environ)...)
+	cmd.AddCommand(newFind(environ))
 	cmd.AddCommand(newFrontCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)

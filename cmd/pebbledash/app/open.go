@@ -18,8 +18,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/autocompact"
+	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/console"
 	"github.com/pebbledash/pebbledash/gateway/operators"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -42,6 +44,9 @@ type joined struct {
 	traces    *traces
 	// serving holds gateway for callbacks that may run before it exists.
 	serving atomic.Pointer[gateway.Server]
+	search  *search.Searcher
+	// checkup is nil until the member is open.
+	checkup atomic.Pointer[checkup.Monitor]
 	// ready is closed once clients are served.
 	ready chan struct{}
 	// failed receives the member's fatal error.
@@ -109,6 +114,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
 	j.hub.Start(j.member, j.member.Closed())
+	j.search = search.New(j.member, prefix, env.Clock)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
 	// The gateway has missed the changes before this point.
@@ -116,6 +122,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.compact()
 	}
+	j.monitor(ver)
 	if len(env.OperatorListeners) > 0 {
 		if err := j.openOperators(prefix); err != nil {
 			return nil, errors.Join(err, j.Stop(context.Background()))
@@ -133,7 +140,7 @@ func (j *joined) openOperators(prefix route.Prefix) (err error) {
 	env, c := j.env, j.env.Config
 	j.operators, err = operators.New(operators.Config{
 		Source: j.member, HistoryTurn: j.gateway.HistoryTurn, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
-		Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
+		Search: j.search.Find, Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil || !c.Console {
 		return err
@@ -141,6 +148,7 @@ func (j *joined) openOperators(prefix route.Prefix) (err error) {
 	pages, err := console.New(console.Config{
 		Source: j.member, API: j.operators.API(), Caller: j.operators.Caller, Prefix: prefix, Name: c.Name,
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
+		Find: j.gateway.Find, Resources: j.search.Resources, Shares: j.operators.Shares, Checkup: j.checkup.Load().Cluster,
 		History: j.gateway.History, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {
@@ -192,6 +200,7 @@ func (j *joined) memberConfig(ver string) member.Config {
 		Through:         j.hub.Through,
 		RecordsChanged:  j.recordsChanged,
 		ProgressWanted:  j.progressWanted,
+		Report:          j.report,
 		Fatal:           func(err error) { j.failed <- err },
 	}
 }
@@ -220,6 +229,7 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 		Serving:               j.ready,
 		Hub:                   j.hub,
 		Prefix:                prefix,
+		Search:                j.search.Find,
 		Admission:             limits,
 		Tokens:                tokens,
 		BcryptCost:            c.BcryptCost,

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -93,6 +94,13 @@ func (b *browser) note(trouble string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.troubles = append(b.troubles, trouble)
+}
+
+// forgive forgets the troubles so far that contain a text.
+func (b *browser) forgive(text string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.troubles = slices.DeleteFunc(b.troubles, func(trouble string) bool { return strings.Contains(trouble, text) })
 }
 
 func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
@@ -193,6 +201,7 @@ func (b *browser) look(name string) {
 	// What does not fit makes the reader scroll sideways.
 	b.do(chromedp.EmulateViewport(narrow, height))
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`document.documentElement.scrollWidth - document.documentElement.clientWidth`)), name)
+	require.Zero(b.t, get(b, chromedp.Evaluate[int](`[...document.querySelectorAll(".diff td")].filter((e) => e.getBoundingClientRect().right > innerWidth).length`)), name)
 	b.do(chromedp.EmulateViewport(wide, height))
 	if *pictures == "" {
 		return

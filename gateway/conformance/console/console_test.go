@@ -34,6 +34,8 @@ func TestConsole(t *testing.T) {
 	k.create(t, in+"/secrets", `{"metadata":{"name":"password"},"stringData":{"p":"hunter2"}}`)
 	k.create(t, apps, `{"metadata":{"name":"web"},"spec":{"replicas":2,"selector":{"matchLabels":{"app":"web"}},
 		"template":{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"name":"web","image":"web:1"}]}}}}`)
+	k.change(t, apps+"/web", `{"metadata":{"labels":{"team":"checkout"}}}`)
+	k.change(t, apps+"/web", `{"spec":{"template":{"spec":{"containers":[{"name":"web","image":"web:1.1"}]}}}}`)
 	k.change(t, apps+"/web", `{"spec":{"replicas":5}}`)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"green"}}`)
 	k.change(t, in+"/secrets/password", `{"stringData":{"p":"hunter3"}}`)
@@ -42,7 +44,7 @@ func TestConsole(t *testing.T) {
 	put(t, store.Endpoint(), "/registry/example.com/"+plantedName+"/"+plantedName+"/a", planted)
 
 	b := open(t, chromium, urls[0])
-	b.see("All is well.")
+	b.see("Last backup")
 	b.see("events")                                                           // a group
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // two points
 	b.look("overview")
@@ -80,6 +82,7 @@ func TestConsole(t *testing.T) {
 
 	// An object, what it was, and what changed.
 	b.click("Keys", "configmaps/")
+	b.look("folders")
 	b.click("configmaps/", "shop/")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: green")
@@ -117,6 +120,25 @@ func TestConsole(t *testing.T) {
 	b.hides("hunter", "endpointslices/default/kubernetes")
 	b.look("changed")
 
+	b.fill(`no such resource: "deploymnets"`, "of", "deploymnets/web")
+	b.forgive("404")
+	b.look("no-such-resource")
+	b.fill("spec.replicas: 2 → 5", "of", "deployments/web")
+	b.hides("configmaps/shop/settings")
+	b.do(chromedp.Click(chromedp.CSS(`.changes a`)))
+	b.see("replicas: 5")
+	b.look("diff-deployment")
+	b.click("Its history", "spec.replicas: 2 → 5")
+	b.look("versions-deployment")
+
+	// The search field is on every page.
+	b.do(chromedp.SendKeys(chromedp.CSS(`header input`), "WEB:1\r"))
+	b.see("spec.template.spec.containers[0].image: web:1")
+	b.fill("Kinds", "q", "admin")
+	b.look("find")
+	b.fill("Nothing matches.", "q", "hunter3")
+	b.fill("password", "q", "", "kind", "secret", "namespace", "shop")
+
 	// The cluster as it was.
 	b.click("Keys", "configmaps/")
 	b.fill("This is what there was at", "at", first)
@@ -139,7 +161,7 @@ func TestConsole(t *testing.T) {
 	// Without scripts there is everything but what moves.
 	b.without(func() {
 		b.click("Live", "/registry/secrets/shop/password")
-		b.click("Overview", "All is well.")
+		b.click("Overview", "Last backup")
 		b.click("What fills it", "Counted at")
 		b.click("History", "secrets/shop/password")
 		b.click("Keys", "configmaps/")

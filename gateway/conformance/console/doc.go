@@ -3,6 +3,8 @@
 //
 //	make console
 //
+// TestSickCluster mounts a small file system, which takes root.
+//
 // It needs Chromium and axe-core (install.sh), and a kube-apiserver in the cache
 // (benchmarks/peers/build.sh), and is skipped without them. With -pictures=FOLDER it takes pictures of
 // all pages: light and dark, wide and narrow.

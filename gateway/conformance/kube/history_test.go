@@ -133,6 +133,10 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 			t.Errorf("%s: %v, and the viewer sees:\n%s", secret, err, out)
 		}
 	}
+	found, err := exec.CommandContext(t.Context(), c.bin.store, "find", "-n", nsShop, as).CombinedOutput()
+	if err != nil || !strings.Contains(string(found), "configmaps/settings") || strings.Contains(string(found), "secrets/") {
+		t.Errorf("%v, and the viewer finds:\n%s", err, found)
+	}
 	c.refuseKubectl(t, "forbidden", "", "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "--as="+viewer)
 	if out := c.kubectl(t, "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "-o", "yaml"); !strings.Contains(out, "p: aGlkZGVu") {
 		t.Errorf("the administrator does not see the secret:\n%s", out)

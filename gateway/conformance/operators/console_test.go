@@ -58,7 +58,7 @@ func TestConsole(t *testing.T) {
 	base := "http://127.0.0.1:" + port + "/console/"
 	covered := base64.StdEncoding.EncodeToString([]byte(password))
 	for page, want := range map[string]string{
-		"":                                      "All is well.",
+		"":                                      "Free disk",
 		"store":                                 "widgets.example.com",
 		"keys":                                  ">configmaps/<",
 		"keys?prefix=/registry/configmaps/one/": ">is-encrypted<",
@@ -155,8 +155,9 @@ func TestConsoleRights(t *testing.T) {
 		"object":       {[]string{mine, mine + "&at=" + strconv.FormatInt(then.Header.Revision, 10)}, []string{secret, secret + "&at=2", secret + "&reveal=yes"}},
 		"versions":     {[]string{mine}, []string{secret, "?key="}},
 		"diff":         {[]string{mine}, []string{secret, secret + "&reveal=yes"}},
-		"changed":      {[]string{"?of=/registry/configmaps/"}, []string{"", "?of=one", "?of=/registry/secrets/", "?of=/"}},
-		"live":         everybody,
+		"changed":      {[]string{"?of=/registry/configmaps/", "?of=cm/a", "?of=cm/one/a"}, []string{"", "?of=one", "?of=secrets/s", "?of=/registry/secrets/", "?of=/"}},
+		"live":         {may: []string{"", "?of=secrets/s", "?of=one"}},
+		"find":         {may: []string{"", "?q=one", "?kind=secrets", "?q=name:s"}},
 		"live/changes": {[]string{"?prefix=/registry/configmaps/"}, []string{"", "?prefix=/registry/secrets/"}},
 		"state":        everybody,
 		"console.css":  everybody,

@@ -35,20 +35,18 @@ const plot = (svg, values) => {
 };
 
 // What is not well is told when it changes, and not every time.
-let told;
 const tell = (findings) => {
-  const text = JSON.stringify(findings);
-  if (text === told) return;
-  const isFirst = told === undefined;
-  told = text;
-  if (isFirst && findings.every((f) => f.level !== "gone")) return; // The page has it.
-  document.getElementById("health").replaceChildren(
+  const health = document.getElementById("health");
+  const isShown = (f, i) => health.children[i]?.textContent === f.what + " " + f.advice;
+  if (findings.length === health.children.length && findings.every(isShown)) return;
+  health.replaceChildren(
     ...findings.map((f) => {
       const p = document.createElement("p");
       p.className = f.level === "gone" ? "bad" : f.level;
       const [what, advice] = [document.createElement("strong"), document.createElement("span")];
       what.textContent = f.what;
-      advice.textContent = f.advice;
+      // Every second part is a flag.
+      advice.append(...f.advice.split(/(--[a-z-]+)/).map((text, i) => (i % 2 ? Object.assign(document.createElement("code"), { textContent: text }) : text)));
       p.append(what, " ", advice);
       return p;
     }),
@@ -74,6 +72,10 @@ const overview = () => {
     tell(state.health);
     for (const e of document.querySelectorAll("[data-number]")) e.textContent = number(at(state, e.dataset.number) || 0);
     for (const e of document.querySelectorAll("[data-text]")) e.textContent = at(state, e.dataset.text) || "";
+    for (const e of document.querySelectorAll("[data-cell]")) {
+      const cell = at(state, e.dataset.cell) || { text: "–", level: "" };
+      [e.textContent, e.className] = [cell.text, cell.level];
+    }
     for (const e of document.querySelectorAll("[data-size]")) e.textContent = size(at(state, e.dataset.size) || 0);
     if (before) {
       const seconds = (now - when) / 1000;
@@ -131,7 +133,8 @@ const live = (table) => {
     while (body.rows.length > maxRows) body.deleteRow(-1);
   };
   const look = async () => {
-    const answer = await fetch("/console/live/changes?" + new URLSearchParams({ prefix: table.dataset.prefix, all: table.dataset.all || "", from }));
+    const { prefix, namespace, name, all = "" } = table.dataset;
+    const answer = await fetch("/console/live/changes?" + new URLSearchParams({ prefix, namespace, name, all, from }));
     if (!answer.ok) throw new Error(await answer.text());
     const { changes, next, missed, cut } = await answer.json();
     if (paused) return false; // It was pressed meanwhile.

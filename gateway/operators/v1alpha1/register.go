@@ -22,7 +22,7 @@ func AddToScheme(s *runtime.Scheme) error {
 	metav1.AddToGroupVersion(s, GroupVersion)
 	return s.AddFieldLabelConversionFunc(GroupVersion.WithKind("ObjectVersion"), func(label, value string) (string, string, error) {
 		switch label {
-		case "metadata.name", "metadata.namespace", FieldResource, FieldObjectName, FieldFrom, FieldTo, FieldChanged:
+		case "metadata.name", "metadata.namespace", FieldResource, FieldObjectName, FieldFrom, FieldTo, FieldChanged, FieldSearch:
 			return label, value, nil
 		}
 		return "", "", fmt.Errorf("%q is no field to select object versions by", label)

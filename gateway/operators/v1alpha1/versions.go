@@ -16,7 +16,13 @@ const (
 	FieldTo   = "to"
 	// FieldChanged, if true, leaves out the objects that have not changed between the moments.
 	FieldChanged = "changed"
+	// FieldSearch is a query of "pebbledash find". The list then has the current versions that match,
+	// without their objects, and Change names the matching field.
+	FieldSearch = "search"
 )
+
+// BytesAnnotation has the size of the value of a version that a search has found.
+const BytesAnnotation = "pebbledash.github.io/bytes"
 
 // ObjectVersion is an object of Kubernetes as it was at a revision. Its name is the resource, the
 // object's name and the revision, with colons between them. A user who may read the object may

@@ -1,0 +1,35 @@
+package app
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/checkup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// monitor watches the member's condition until it stops.
+// REQUIRES: the member is open.
+func (j *joined) monitor(version string) {
+	env := j.env
+	m := checkup.New(checkup.Config{
+		Source: j.member,
+		Space: func() (left, total uint64, err error) {
+			left, total, _, err = engine.SpaceLeft(engine.OSFS(), env.Config.DataDir)
+			return left, total, err
+		},
+		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), Version: version,
+		Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
+	})
+	j.checkup.Store(m)
+	j.background.Go(func() { m.Run(j.lifetime) })
+}
+
+// report answers another member, which may ask before there is a monitor.
+func (j *joined) report(ctx context.Context) []byte {
+	if m := j.checkup.Load(); m != nil {
+		return m.Encoded(ctx)
+	}
+	return nil
+}

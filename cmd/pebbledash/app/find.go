@@ -1,0 +1,176 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/apimachinery/pkg/util/duration"
+
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
+)
+
+// newFind returns "find".
+func newFind(environ []string) *cobra.Command {
+	cmd := newOffline("find [QUERY]...", "Find objects by kind, namespace, name, label or text")
+	cmd.Long = `Lists the current objects that match all parts of a query, as the console's search field does.
+
+    pebbledash find nginx:1.27                  # text in a name or a value, in upper or lower case
+    pebbledash find '"LOG_LEVEL=debug"'         # double quotes make a phrase, and never a label
+    pebbledash find kind:deploy,sts app=web     # resources and labels
+    pebbledash find name:web -n shop
+    pebbledash find deployments/web             # short for kind:deployments name:web
+
+It searches all namespaces unless you name one, and only the objects that you may read. The values of
+Secrets are never searched. It fails if nothing matches.`
+	var f historyFlags
+	f.add(cmd, environ)
+	flags := cmd.Flags()
+	flags.Lookup("namespace").Usage = "Namespace. Empty for all."
+	flags.Lookup("etcd-prefix").Hidden = true // The member knows it.
+	kinds := flags.String("kind", "", "Resources, comma-separated, as in kubectl.")
+	selector := selectorFlag(cmd)
+	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))
+	writeOut(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
+		q, err := search.Parse(search.Query{Kinds: *kinds, Namespace: f.namespace, Labels: *selector}.String() + " " + strings.Join(args, " "))
+		switch {
+		case err != nil:
+			return usageError{err}
+		case q.String() == "":
+			return usageError{errors.New("name what to find, such as nginx, kind:pods or app=web")}
+		case *limit < 1 || *limit > search.MaxLimit:
+			return usageError{fmt.Errorf("--limit must be between 1 and %d", search.MaxLimit)}
+		case f.consistency != "l" && f.consistency != "s":
+			return usageError{fmt.Errorf("--consistency must be l or s, not %q", f.consistency)}
+		}
+		a, err := f.connect(cmd, "", "")
+		if err != nil {
+			return err
+		}
+		defer a.close()
+		var found *searchpb.FindResponse
+		if a.kube != nil {
+			found, err = a.kube.find(a.ctx, q, *limit)
+		} else {
+			found, err = findAtMember(a, q, *limit)
+		}
+		if err != nil {
+			return err
+		}
+		if err := output(cmd, environ, func(out io.Writer) error { return writeFound(out, found.Objects, format) }); err != nil {
+			return err
+		}
+		return summarize(cmd.ErrOrStderr(), found)
+	})
+	return cmd
+}
+
+func findAtMember(a *askHistory, q search.Query, limit int64) (*searchpb.FindResponse, error) {
+	found, err := searchpb.NewSearchClient(a.conn).Find(a.ctx, &searchpb.FindRequest{Query: q.String(), Limit: limit, Serializable: a.serializable})
+	switch status.Code(err) {
+	case codes.Unimplemented:
+		return nil, errors.New("the server cannot search: it is etcd, or an older Pebbledash; name another member with --endpoints")
+	case codes.NotFound, codes.InvalidArgument:
+		return nil, errors.New(status.Convert(err).Message())
+	default:
+		return found, err
+	}
+}
+
+// find searches through kube-apiserver.
+func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*searchpb.FindResponse, error) {
+	options := metav1.ListOptions{FieldSelector: fields.OneTermEqualSelector(v1alpha1.FieldSearch, q.String()).String(), Limit: limit}
+	var list v1alpha1.ObjectVersionList
+	err := k.client.Get().NamespaceIfScoped(q.Namespace, q.Namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
+	switch {
+	case apierrors.IsNotFound(err), apierrors.IsServiceUnavailable(err):
+		return nil, fmt.Errorf("kube-apiserver does not reach the operators' API (manifests/operators installs it); --endpoints asks members directly: %w", err)
+	case apierrors.IsBadRequest(err) && strings.HasPrefix(err.Error(), strconv.Quote(v1alpha1.FieldSearch)):
+		return nil, errors.New("the member that has answered is too old to search; name another with --endpoints")
+	case err != nil:
+		return nil, err
+	}
+	found := &searchpb.FindResponse{Count: int64(len(list.Items))}
+	if list.RemainingItemCount != nil {
+		found.Count += *list.RemainingItemCount
+	}
+	for i := range list.Items {
+		v := &list.Items[i]
+		o := &searchpb.Object{Resource: v.Resource, Namespace: v.Namespace, Name: v.ObjectName, Revision: v.Revision, Match: v.Change}
+		o.Bytes, _ = strconv.ParseInt(v.Annotations[v1alpha1.BytesAnnotation], 10, 64)
+		if !v.CreationTimestamp.IsZero() {
+			o.Created = v.CreationTimestamp.UnixMilli()
+		}
+		found.Objects = append(found.Objects, o)
+	}
+	return found, nil
+}
+
+// foundJSON is an object in the output for programs. Only add to it.
+type foundJSON struct {
+	Key       string    `json:"key,omitempty"`
+	Resource  string    `json:"resource,omitempty"`
+	Namespace string    `json:"namespace,omitempty"`
+	Name      string    `json:"name,omitempty"`
+	Bytes     int64     `json:"bytes"`
+	Created   time.Time `json:"created,omitzero"`
+	Revision  int64     `json:"revision"`
+	Match     string    `json:"match,omitempty"`
+}
+
+func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
+	table := newTabs(out)
+	if format == formatTable && len(all) > 0 {
+		table.row("NAMESPACE", "OBJECT", "SIZE", "AGE", "MATCH")
+	}
+	for _, o := range all {
+		var created time.Time
+		age, name := "-", o.Resource+"/"+o.Name
+		if o.Created != 0 {
+			created = time.UnixMilli(o.Created).UTC()
+			age = duration.HumanDuration(time.Since(created))
+		}
+		if o.Resource == "" {
+			name = string(o.Key)
+		}
+		if format == formatTable {
+			cell := func(text string) string { return printable([]byte(cmp.Or(text, "-"))) }
+			table.row(cell(o.Namespace), cell(name), humanize.IBytes(uint64(o.Bytes)), age, cell(o.Match))
+		} else if err := json.NewEncoder(out).Encode(foundJSON{string(o.Key), o.Resource, o.Namespace, o.Name, o.Bytes, created, o.Revision, o.Match}); err != nil {
+			return err
+		}
+	}
+	return table.flush()
+}
+
+// summarize says what the list lacks. It fails if the list is empty or may be wrong.
+func summarize(notes io.Writer, found *searchpb.FindResponse) error {
+	if found.Unreadable > 0 {
+		fmt.Fprintf(notes, "note: values that are encrypted or damaged could not be searched: %d\n", found.Unreadable)
+	}
+	if shown := int64(len(found.Objects)); shown < found.Count {
+		fmt.Fprintf(notes, "note: these are %d of %d matches; narrow the query, or raise --limit\n", shown, found.Count)
+	}
+	switch {
+	case found.Incomplete:
+		return errors.New("the search ran out of time, and there may be more matches: name a kind or a namespace")
+	case found.Count == 0:
+		return errors.New("nothing matches")
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package console
+
+import (
+	"cmp"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
+)
+
+type findPage struct {
+	problem
+	search.Query
+	// Text is the part of the query that has no field of its own in the form.
+	Text  string
+	Found *searchpb.FindResponse
+	// Next leads to the next page, if there is one.
+	Next    string
+	Command string
+}
+
+// Narrowed returns the link to the same search in one resource or one namespace.
+func (p *findPage) Narrowed(kind, namespace string) string {
+	q := p.Query
+	q.Kinds, q.Namespace = cmp.Or(kind, q.Kinds), cmp.Or(namespace, q.Namespace)
+	return Path + "find?" + url.Values{"q": {q.String()}}.Encode()
+}
+
+// find lists the objects that match the search field, and the fields of the form.
+func (c *console) find(r *http.Request) (string, any, error) {
+	form := r.URL.Query()
+	fields := search.Query{
+		Kinds: strings.TrimSpace(form.Get("kind")), Namespace: strings.TrimSpace(form.Get("namespace")), Labels: strings.TrimSpace(form.Get("label")),
+	}
+	p := &findPage{Query: fields, Text: form.Get("q")}
+	q, err := search.Parse(fields.String() + " " + p.Text)
+	if err != nil {
+		return "Find", p, p.take(badRequest{err})
+	}
+	p.Query, p.Text = q, search.Query{Name: q.Name, Words: q.Words}.String()
+	p.Found, err = c.Find(r.Context(), callerOf(r), &searchpb.FindRequest{
+		Query: q.String(), Limit: pageLength, After: []byte(form.Get("after")), Serializable: true,
+	})
+	if err != nil {
+		return "Find", p, p.take(err)
+	}
+	if all := p.Found.Objects; p.Found.More {
+		p.Next = Path + "find?" + url.Values{"q": {q.String()}, "after": {string(all[len(all)-1].Key)}}.Encode()
+	}
+	if text := q.String(); text != "" && !strings.HasPrefix(text, "-") {
+		p.Command = shell("pebbledash find", text)
+	}
+	return "Find", p, nil
+}

@@ -1,0 +1,105 @@
+package console
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/checkup"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// finding is one line at the top of the overview.
+type finding struct {
+	// Level is good, warn or bad.
+	Level  string `json:"level"`
+	What   string `json:"what"`
+	Advice string `json:"advice"`
+}
+
+// part is a part of an advice. The page does not break a line inside a flag.
+type part struct {
+	Text   string
+	IsFlag bool
+}
+
+// flagPattern matches a flag of a command. console.js has it too.
+var flagPattern = regexp.MustCompile(`--[a-z-]+`)
+
+// Parts splits the advice at its flags.
+func (f finding) Parts() (all []part) {
+	at := 0
+	for _, flag := range flagPattern.FindAllStringIndex(f.Advice, -1) {
+		all = append(all, part{Text: f.Advice[at:flag[0]]}, part{Text: f.Advice[flag[0]:flag[1]], IsFlag: true})
+		at = flag[1]
+	}
+	return append(all, part{Text: f.Advice[at:]})
+}
+
+// findings returns what is wrong, the most urgent first, or that nothing is.
+func findings(c *checkup.Cluster) (all []finding) {
+	for _, f := range c.Findings {
+		if len(f.Members) > 0 {
+			f.What = strings.Join(f.Members, ", ") + ": " + f.What
+		}
+		all = append(all, finding{string(f.Level), f.What, f.Advice})
+	}
+	if len(all) == 0 {
+		return []finding{{"good", "All is well.", "Every member is ready and up to date. Disks, certificates and clocks are in order, and there is no alarm."}}
+	}
+	return all
+}
+
+// cell is a text that the overview's script keeps current. Level is its class.
+type cell struct {
+	Text  string        `json:"text"`
+	Level checkup.Level `json:"level"`
+}
+
+// conditions returns the cells of the table of members, by member and column.
+func conditions(c *checkup.Cluster) map[string]map[string]cell {
+	all := map[string]map[string]cell{}
+	for i := range c.Members {
+		all[member.FormatID(c.Members[i].ID)] = condition(&c.Members[i])
+	}
+	return all
+}
+
+func condition(m *checkup.Member) map[string]cell {
+	cells := map[string]cell{"condition": {m.Absence, m.Level("")}}
+	put := func(topic string, isKnown bool, text func() string) {
+		if cells[topic] = (cell{"–", m.Level(topic)}); isKnown {
+			cells[topic] = cell{text(), m.Level(topic)}
+		}
+	}
+	r, ok := m.Report, m.Report != nil
+	if ok {
+		cells["condition"] = cell{map[checkup.Level]string{checkup.Good: "well", checkup.Warn: "at risk", checkup.Bad: "critical"}[m.Level("")], m.Level("")}
+	}
+	put(checkup.TopicDisk, ok && r.DiskTotal > 0, func() string {
+		return fmt.Sprintf("%s (%s)", size(int64(r.DiskLeft)), percent(int64(r.DiskLeft), int64(r.DiskTotal)))
+	})
+	put(checkup.TopicSync, ok && r.Sync > 0, func() string { return fmt.Sprintf("≤ %d ms", r.Sync.Round(time.Millisecond).Milliseconds()) })
+	put(checkup.TopicCertificate, ok && !r.Expires.IsZero(), func() string { return r.Expires.UTC().Format(time.DateOnly) })
+	put(checkup.TopicClock, ok, func() string {
+		if m.Level(checkup.TopicClock) == checkup.Good {
+			return "in step"
+		}
+		return fmt.Sprintf("%+.0f s", m.Offset.Seconds())
+	})
+	put(checkup.TopicLag, ok, func() string { return count(m.Behind) })
+	put("version", ok, func() string { return r.Version })
+	return cells
+}
+
+// lastBackup returns the text of the overview's tile.
+func lastBackup(c *checkup.Cluster, now time.Time) string {
+	switch {
+	case c.Followed:
+		return "continuous"
+	case c.LastBackup.IsZero():
+		return "none seen"
+	}
+	return checkup.Span(now.Sub(c.LastBackup)) + " ago"
+}

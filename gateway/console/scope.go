@@ -1,0 +1,146 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// scope selects the keys whose changes History and Live show.
+type scope struct {
+	// Prefix begins all keys of the scope. Namespace and Name narrow it to objects, unless they are empty.
+	Prefix, Namespace, Name string
+}
+
+// keys returns the range of the scope's keys.
+func (s scope) keys() (key, end []byte) {
+	if s.Prefix == "" {
+		return []byte{0}, []byte{0}
+	}
+	return []byte(s.Prefix), endOf(s.Prefix)
+}
+
+// has reports whether a key of the scope's range is in the scope. A namespace contains itself.
+func (s scope) has(prefix route.Prefix, key []byte) bool {
+	at := search.PlaceOf(prefix, key)
+	if s.Name != "" && string(at.Name) != s.Name {
+		return false
+	}
+	return s.Namespace == "" || string(at.Namespace) == s.Namespace || string(at.Path) == "namespaces" && string(at.Name) == s.Namespace
+}
+
+// request returns a request for the versions in a scope.
+func (c *console) request(s scope) *member.VersionsRequest {
+	r := &member.VersionsRequest{Namespace: s.Namespace}
+	r.Key, r.End = s.keys()
+	if s.Name != "" {
+		r.Visible = func(key []byte) (bool, error) { return s.has(c.Prefix, key), nil }
+	}
+	return r
+}
+
+// existed reports whether a scope has had a key since a moment, as far as the history goes.
+func (c *console) existed(r *http.Request, s scope, since member.Moment) (bool, error) {
+	ask := c.request(s)
+	ask.From, ask.Few = since, true
+	err := c.History(r.Context(), callerOf(r), ask, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errEnough })
+	if errors.Is(err, errEnough) {
+		return true, nil
+	}
+	return false, err
+}
+
+// scopeOf returns the scope that a user has named:
+//
+//	/registry/pods/sh      keys that begin with this
+//	shop                   a namespace, or else a resource
+//	deployments/           a resource
+//	deployments/shop/      its objects in a namespace
+//	deployments/web        its objects of that name, in any namespace
+//	deployments/shop/web   one object
+//
+// A deleted namespace or resource exists as long as the history has it.
+func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
+	if of == "" || strings.HasPrefix(of, "/") {
+		return scope{Prefix: of}, nil
+	}
+	resource, rest, hasSlash := strings.Cut(of, "/")
+	// The first guess is a namespace, or a key as History lists it, such as services/specs/shop/web.
+	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
+	if hasSlash {
+		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
+	}
+	var denied error
+	if !hasSlash || strings.Contains(string(at.Path), "/") {
+		ok, err := c.existed(r, guess, member.Moment{})
+		if status.Code(err) == codes.PermissionDenied {
+			denied = err
+		} else if ok || err != nil {
+			return guess, err
+		}
+	}
+	path, err := c.resourcePath(r, resource)
+	if err == nil {
+		return c.scopeIn(r, path, rest)
+	}
+	if status.Code(err) != codes.NotFound {
+		return scope{}, err
+	}
+	// Keys of other clients than kube-apiserver need not begin with a slash.
+	if ok, _ := c.existed(r, scope{Prefix: of}, member.Moment{}); ok {
+		return scope{Prefix: of}, nil
+	}
+	switch {
+	case denied != nil:
+		return scope{}, denied
+	case hasSlash:
+		return scope{}, err
+	}
+	return scope{}, status.Errorf(codes.NotFound, "no such namespace, and no such resource: %q", of)
+}
+
+// resourcePath returns where the one resource is that a name stands for.
+func (c *console) resourcePath(r *http.Request, name string) (string, error) {
+	paths, err := c.Resources(r.Context(), name, callerOf(r).Visible)
+	if len(paths) > 1 {
+		return "", badRequest{fmt.Errorf("several API groups have a resource %q: add the group, as in widgets.example.com", name)}
+	}
+	if err == nil {
+		return paths[0], nil
+	}
+	// The history may have a custom resource whose definition is deleted.
+	if path, bad := route.PathOf(objects.Resource(name)); bad == nil && status.Code(err) == codes.NotFound {
+		if ok, _ := c.existed(r, scope{Prefix: c.root() + path + "/"}, member.Moment{}); ok {
+			return path, nil
+		}
+	}
+	return "", err
+}
+
+// scopeIn returns the scope of what follows the name of a resource.
+func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
+	s := scope{Prefix: c.root() + path + "/", Name: rest}
+	namespace, name, ok := strings.Cut(rest, "/")
+	if !ok {
+		if objects.ScopeOf(path) == objects.ClusterWide {
+			s.Prefix += rest
+		}
+		return s, nil
+	}
+	s.Prefix, s.Name = s.Prefix+rest, name
+	// A user who may read only this resource cannot be told.
+	if ok, err := c.existed(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
+		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
+	}
+	return s, nil
+}

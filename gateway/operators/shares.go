@@ -1,0 +1,42 @@
+package operators
+
+import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+
+// shares are all namespaces and field managers of a resource. The API shows only the first maxShares.
+type shares struct{ namespaces, managers []v1alpha1.Share }
+
+func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
+	all := make([]v1alpha1.Share, 0, len(byName))
+	for _, s := range byName {
+		all = append(all, *s)
+	}
+	return all
+}
+
+// Shares returns the largest namespaces and the busiest field managers of some stored resources together,
+// as of the last count.
+// REQUIRES: the caller may see these resources.
+func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {
+	return s.counter.sum(resources)
+}
+
+func (c *counter) sum(resources []string) (namespaces, managers []v1alpha1.Share) {
+	counted := c.shares.Load()
+	if counted == nil {
+		return nil, nil
+	}
+	add := func(to map[string]*v1alpha1.Share, all []v1alpha1.Share) {
+		for _, s := range all {
+			sum := share(to, s.Name)
+			sum.Keys += s.Keys
+			sum.Bytes += s.Bytes
+			sum.Writes += s.Writes
+		}
+	}
+	byNamespace, byManager := map[string]*v1alpha1.Share{}, map[string]*v1alpha1.Share{}
+	for _, name := range resources {
+		add(byNamespace, (*counted)[name].namespaces)
+		add(byManager, (*counted)[name].managers)
+	}
+	return largest(byNamespace, func(s *v1alpha1.Share) int64 { return s.Bytes }), largest(byManager, func(s *v1alpha1.Share) int64 { return s.Writes })
+}
