@@ -63,18 +63,21 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 	if err := t.fillCluster(ctx, server[0].Address); err != nil {
 		return err
 	}
-	pages := consolePages()
-	for _, p := range pages {
+	pages, searches := consolePages(), searchPages()
+	for _, p := range slices.Concat(pages, searches) {
 		one, err := askPage(ctx, server, base+"/console/"+p.path)
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 		t.add(consoleSheet, p.name, one)
 	}
-	for _, beside := range []string{"nothing", "pages"} {
+	for _, beside := range []struct {
+		name  string
+		pages []consolePage
+	}{{"nothing", nil}, {"pages", pages}, {"searches", searches}} {
 		one, err := t.putBeside(ctx, server, func(ctx context.Context) error {
-			for i := 0; beside != "nothing" && ctx.Err() == nil; i++ {
-				if _, err := firstContent(ctx, base+"/console/"+pages[i%len(pages)].path); err != nil && ctx.Err() == nil {
+			for i := 0; beside.pages != nil && ctx.Err() == nil; i++ {
+				if _, err := firstContent(ctx, base+"/console/"+beside.pages[i%len(beside.pages)].path); err != nil && ctx.Err() == nil {
 					return err
 				}
 			}
@@ -84,7 +87,7 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 		if err != nil {
 			return err
 		}
-		t.add(besidePagesSheet, beside, one)
+		t.add(besidePagesSheet, beside.name, one)
 	}
 	return nil
 }
@@ -108,6 +111,21 @@ func consolePages() []consolePage {
 		{"what changed in a namespace", "changed?of=" + podNamespace(0)},
 		{"what changed at all", "changed"},
 		{"live", "live/changes?prefix=/registry/"},
+	}
+}
+
+// searchPages are searches of all objects: by their keys, by their labels, and by their values.
+func searchPages() []consolePage {
+	find := func(name, query string) consolePage {
+		return consolePage{"find " + name, "find?q=" + url.QueryEscape(query)}
+	}
+	return []consolePage{
+		find("a name", "name:pod-000042"),
+		find("a namespace", "ns:"+podNamespace(1)),
+		find("a label", "app=app-7"),
+		find("a label that is not", "app!=app-7"),
+		find("a rare text", `"setting 3 of pod 42"`),
+		find("a text in all", "registry.example.com"),
 	}
 }
 
