@@ -29,7 +29,7 @@ func TestManualTimer(t *testing.T) {
 	require.Equal(t, time.Duration(-1), received(timer.C()))
 	require.Equal(t, time.Second, c.Since(start))
 
-	// It is told when it was due, not how far the clock went.
+	// The value is the time at which it was due, not the clock's current time.
 	c.Advance(9 * time.Second)
 	require.Equal(t, 2*time.Second, received(timer.C()))
 	require.Equal(t, 0, c.Timers())
@@ -70,7 +70,7 @@ func TestManualTicker(t *testing.T) {
 	c.Advance(time.Second)
 	require.Equal(t, 1*time.Second, received(ticker.C()))
 
-	// Ticks that nobody takes are dropped, and the rhythm stays.
+	// Ticks that are not received are dropped, and the period is kept.
 	c.Advance(3500 * time.Millisecond)
 	require.Equal(t, 2*time.Second, received(ticker.C()))
 	require.Equal(t, time.Duration(-1), received(ticker.C()))

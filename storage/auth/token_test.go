@@ -37,7 +37,7 @@ type ahead struct {
 	by    map[uint64]time.Duration
 	// never was met.
 	never uint64
-	// first says that there may be members of the first version.
+	// first is set if there may be members of the first version.
 	first *bool
 	// renewed counts the keys that the members had before; they know the last of them.
 	renewed int
@@ -112,7 +112,7 @@ func TestSimpleTokens(t *testing.T) {
 
 	b, err := base64.RawURLEncoding.DecodeString(alice)
 	require.NoError(t, err)
-	for i := range b { // nobody can change one
+	for i := range b { // any modification invalidates it
 		b[i] ^= 1
 		refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 		b[i] ^= 1
@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, ahead{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups: who reads the table's secret in a backup can't make tokens, once
-// all members have keys of their own; and nobody notices when they get them.
+// TestSimpleTokensOfBackups: who reads the table's secret in a backup cannot make tokens, once all
+// members have keys of their own; and nobody notices when they get them.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -233,7 +233,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	upgrading = false
 	refuses(t, m(6, members), st, forged)
 
-	// A token that says to be of another member is not good either.
+	// A token that claims to be from another member is invalid too.
 	b, err := base64.RawURLEncoding.DecodeString(forged)
 	require.NoError(t, err)
 	b = b[:len(b)-tokenSignature]
@@ -242,7 +242,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }
 
-// TestSimpleTokensOfOldKeys: who has come to know a key can't use it for long; whose token was
+// TestSimpleTokensOfOldKeys: who has come to know a key cannot use it for long; whose token was
 // made with it notices nothing while it is used.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
 	clk := clock.NewManual(begin)

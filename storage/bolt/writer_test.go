@@ -212,7 +212,7 @@ func TestBulk(t *testing.T) {
 			for n := range rng.IntN(3000) {
 				r := row{fmt.Appendf(nil, "%0*d", 17+rng.IntN(2), n*2), make([]byte, rng.IntN(size))}
 				if rng.IntN(2) == 0 {
-					r.value = make([]byte, size) // all the same: the worst or the best there is
+					r.value = make([]byte, size) // all the same: the worst or the best case
 				}
 				big.rows = append(big.rows, r)
 			}

@@ -161,7 +161,7 @@ func TestReplaceHoldsUpItsSpan(t *testing.T) {
 					value, err := read(db)
 					done <- seen{value, err}
 				}()
-				// Time enough for one that does not wait.
+				// Enough time for a reader that does not block.
 				for range 100_000 {
 					runtime.Gosched()
 				}

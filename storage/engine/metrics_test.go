@@ -27,7 +27,7 @@ func TestMetrics(t *testing.T) {
 	listener.WriteStallBegin(engine.WriteStallBeginInfo{Reason: "memtable count limit reached"})
 	c.Advance(1500 * time.Millisecond)
 	listener.WriteStallEnd()
-	listener.WriteStallEnd() // Pebble may say so again.
+	listener.WriteStallEnd() // Pebble may report it again.
 	listener.DiskSlow(engine.DiskSlowInfo{})
 
 	reg := prometheus.NewRegistry()

@@ -38,7 +38,7 @@ func (w warned) Handle(_ context.Context, r slog.Record) error {
 func TestSlowDisk(t *testing.T) {
 	for name, suffix := range map[string]string{"log": ".log", "state": ".sst"} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // It takes as long as is too long.
+			t.Parallel() // The operation lasts until it is reported as slow.
 			seen := make(chan struct{})
 			var slow, met atomic.Bool
 			fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {

@@ -114,7 +114,7 @@ func TestReplace(t *testing.T) {
 			require.NoError(t, err)
 			check(db)
 
-			// It is written to as ever.
+			// Writes still work.
 			set(t, db, 'b', 3, 1, "next")
 			require.Equal(t, map[string]int{"new": 498, "next": 1}, spanValues(t, db, 'b'))
 			require.NoError(t, db.Flush())
@@ -143,8 +143,8 @@ func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceOverMemtable: even if a memtable has come to have rows of the span
-// meanwhile the tables are durable.
+// TestReplaceOverMemtable: the tables are durable even if a memtable has gained rows of the span
+// meanwhile.
 func TestReplaceOverMemtable(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	var db *engine.DB

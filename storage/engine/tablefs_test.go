@@ -41,7 +41,7 @@ func (f *countingFile) Write(p []byte) (int, error) {
 	return f.File.Write(p)
 }
 
-// A flush writes its table and its values in few pieces, and all of them.
+// A flush writes its table and its values completely, in few writes.
 func TestTablesAreWrittenInLargePieces(t *testing.T) {
 	fs := &countingFS{FS: engine.NewMem(), writes: map[string]int{}, bytes: map[string]int{}}
 	cfg := config(fs, false)
@@ -106,7 +106,7 @@ func (f *openFile) Close() error {
 	return f.File.Close()
 }
 
-// A table that did not fit on the disk is closed, once: an open file would keep its room.
+// A table that did not fit on the disk is closed exactly once. An open file would keep its space.
 func TestTablesThatFailAreClosed(t *testing.T) {
 	random := make([]byte, 2000*200)
 	_, err := rand.NewChaCha8([32]byte{}).Read(random)

@@ -203,13 +203,13 @@ func get(t *testing.T, db *engine.DB, key []byte) []byte {
 	return slices.Clone(row)
 }
 
-// Every kind of damage is found, and nothing else is said to be damaged.
+// Every kind of damage is found, with no false reports.
 func TestDamage(t *testing.T) {
 	// The raft logs are rows, too.
 	sound := made(t, group.BulkFormats)
 	for _, c := range []struct {
 		name string
-		// log says that the logs are damaged, not the state.
+		// log is set if the logs are damaged, not the state.
 		log   bool
 		plant func(t *testing.T, db *engine.DB)
 		want  []string
@@ -536,7 +536,7 @@ func TestRealFiles(t *testing.T) {
 		_, err = inspect.Open(inspect.Config{Dir: dir})
 		require.ErrorAs(t, err, &damage)
 		require.ErrorContains(t, err, "the data directory is damaged")
-		// It was given back.
+		// The lock was released.
 		_, err = inspect.Open(inspect.Config{Dir: dir})
 		require.NotErrorIs(t, err, member.ErrLocked)
 	})

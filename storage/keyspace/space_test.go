@@ -449,7 +449,7 @@ func TestChangesKeepTheirView(t *testing.T) {
 	require.EqualValues(t, 42, next)
 }
 
-// A compaction that is effective in one group is so in all, before these know.
+// A compaction that is effective in one group is effective in all, even before they apply it.
 func TestCompactionOfOneIsOfAll(t *testing.T) {
 	_, stores := filled(t, 10)
 	table, err := route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)
@@ -479,8 +479,7 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 		}
 	}
 
-	// A floor is as good, and leaves the groups as they are until there is a
-	// compaction.
+	// A floor has the same effect, but leaves the groups unchanged until there is a compaction.
 	space.RaiseFloor(35)
 	space.RaiseFloor(20)
 	require.EqualValues(t, 35, space.Compacted())
@@ -559,7 +558,7 @@ func TestCompactionIsOne(t *testing.T) {
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
 
-// Groups have their bit in masks, and so few there may be.
+// Groups are bits in masks, which limits their number.
 func TestStores(t *testing.T) {
 	space, _, stores := newSpace(t)
 	for g, s := range stores {

@@ -54,7 +54,7 @@ func TestRenewWaits(t *testing.T) {
 		{"revoked", func(le *Lessor, _ context.CancelFunc) { le.Revoked(1) }, ErrNotFound},
 		{"demoted", func(le *Lessor, _ context.CancelFunc) { le.Demote() }, ErrNotPrimary},
 		{"canceled", func(_ *Lessor, cancel context.CancelFunc) { cancel() }, context.Canceled},
-		// A failed revocation says nothing, the next one may say it.
+		// A failed revocation settles nothing, but the next one may.
 		{"failed", func(le *Lessor, _ context.CancelFunc) {
 			le.RevokeFailed(1)
 			synctest.Wait()
@@ -92,8 +92,8 @@ func TestRenewWaits(t *testing.T) {
 	}
 }
 
-// A renewal that waits for a checkpoint extends the lease already, and has to
-// reset what the checkpoint said.
+// A renewal that waits for a checkpoint extends the lease at once, and must reset the checkpoint's
+// remaining time.
 func TestRenewWaitsForCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clk := clock.NewManual(time.Unix(0, 0))
@@ -282,7 +282,7 @@ func TestMetrics(t *testing.T) {
 	}, values)
 }
 
-// TestConcurrent is for the race detector, and for the queues to survive.
+// TestConcurrent exercises the queues under the race detector.
 func TestConcurrent(t *testing.T) {
 	le := New(Config{RetryInterval: time.Nanosecond})
 	ctx, cancel := context.WithCancel(t.Context())

@@ -134,9 +134,9 @@ func (m *model) demote() {
 	}
 }
 
-// TestModel does the same at random to a Lessor and to the model. It also
-// checks, at each handing out, that no promise is broken: neither the grant's,
-// nor that of any acknowledged renewal, over any number of primaries.
+// TestModel applies the same random operations to a Lessor and to the model. Whenever a lease
+// expires, it also checks that the TTL of the grant and of every acknowledged renewal was honored,
+// over any number of primaries.
 func TestModel(t *testing.T) {
 	runs := 50
 	if testing.Short() {
@@ -169,7 +169,7 @@ func runModel(t *testing.T, seed uint64) bool {
 		Clock:              clk,
 		CheckpointInterval: 20 * time.Second,
 		RetryInterval:      700 * time.Millisecond,
-		// Spreading is the scripts' matter.
+		// The scripts test the spreading of expiries.
 		MaxExpiriesPerSecond: 1 << 20,
 	}
 	le := New(cfg)
@@ -225,9 +225,9 @@ func runModel(t *testing.T, seed uint64) bool {
 			m.now += d
 
 		case op < 30:
-			// NB: An ID that is granted anew while a checkpoint of its former
-			// lease is still to be proposed would get that. Nothing here can
-			// prevent it, only the caller, who proposes at once.
+			// NB: If an ID is granted again while a checkpoint of its former lease is still to be
+			// proposed, the new lease gets that checkpoint. Only the caller can prevent this, by
+			// proposing at once.
 			if l == nil && !slices.ContainsFunc(batch, func(r Remaining) bool { return r.ID == id }) {
 				ttl := 1 + rng.Int64N(60)
 				le.Granted(id, ttl)

@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestScripts runs the stories in testdata. The clock is manual and starts at
-// 0; the least TTL is 2 s, a promotion lets 3 leases expire in a second, and a retry is
-// due after 500 ms.
+// TestScripts runs the scripts in testdata. The clock is manual and starts at 0; the minimum TTL is
+// 2 s, a promotion lets 3 leases expire in a second, and a retry is due after 500 ms.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := &script{clock: clock.NewManual(time.Unix(0, 0)), waits: map[int64]<-chan struct{}{}}
@@ -105,7 +104,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return fmt.Sprintf("ttl %d", ttl)
 
-	// settled id=N says whether the renewal that waits may try again.
+	// settled id=N reports whether the renewal that waits may try again.
 	case "settled":
 		select {
 		case <-s.waits[id]:
@@ -187,7 +186,7 @@ func (le *Lessor) check(tb testing.TB) {
 			revoking++
 			require.Negative(tb, l.pos[byCheckpoint])
 		}
-		// Nothing is ever forgotten by the queues of a primary.
+		// The queues of a primary never lose a lease.
 		require.Equal(tb, le.primary && !l.revoking, le.primary && !l.revoking && l.pos[byExpiry] >= 0)
 		if !le.primary {
 			require.Equal(tb, forever, l.due[byExpiry])

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// sink is a Handler whose calls wait for their end.
+// sink is a Handler whose calls block until they are canceled.
 type sink struct{ snapshots chan error }
 
 func (sink) Raft(uint64, uint16, []byte) {}
@@ -41,7 +41,7 @@ func (s sink) Snapshot(_ context.Context, _ uint64, _ []byte, next func() ([]byt
 	}
 }
 
-// rogue is a member that does not keep to the protocol.
+// rogue is a member that violates the protocol.
 type rogue struct {
 	dialer
 	url   string
@@ -72,7 +72,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	}
 }
 
-// stream returns a stream that has been greeted.
+// stream returns a stream that has completed the handshake.
 func (r *rogue) stream(t *testing.T, method string) grpc.ClientStream {
 	t.Helper()
 	l, st, err := r.greet(t.Context(), r.url, method, r.hello)
@@ -193,7 +193,7 @@ func TestMoreCallsThanReplies(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF, "the connection is ended")
 }
 
-// TestSnapshotWithoutItsEnd ends the stream in good order, but not the snapshot.
+// TestSnapshotWithoutItsEnd ends the stream cleanly, but before the end of the snapshot.
 func TestSnapshotWithoutItsEnd(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	for name, messages := range map[string][][]byte{

@@ -38,8 +38,8 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// TestSnapshot sends 50 MB. Half-way the receiver stops to take chunks: then neither
-// side may hold much, and raft messages have to get through.
+// TestSnapshot sends 50 MB. Halfway through, the receiver stops reading. Neither side may then
+// buffer much, and raft messages must still get through.
 func TestSnapshot(t *testing.T) {
 	const (
 		size  = 64 << 10
@@ -218,7 +218,7 @@ func TestTooManySnapshots(t *testing.T) {
 	require.NoError(t, receive(t, result))
 }
 
-// A chunk of any length comes as it was sent.
+// A chunk of any length arrives unchanged.
 func TestSnapshotOfLongChunks(t *testing.T) {
 	const most = 1000
 	var sent, got [][]byte

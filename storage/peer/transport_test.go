@@ -88,7 +88,7 @@ type sequence struct {
 	last [8]uint64
 	bad  string
 	got  int
-	// arrived has room for one.
+	// arrived has a buffer of one.
 	arrived chan struct{}
 }
 
@@ -173,7 +173,7 @@ func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 		got = next
 	}
 
-	// One that was not sent before the connection broke is sent over the next.
+	// A notice that was not sent before the connection broke is sent on the next one.
 	p.hold(true)
 	for full := a.dropped(); a.dropped() == full; {
 		a.Send(2, 0, make([]byte, 1<<20), false)
@@ -183,7 +183,7 @@ func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 	p.hold(false)
 	require.Equal(t, "left", receive(t, notices))
 
-	// One that finds no connection waits for the next.
+	// A notice that finds no connection waits for the next one.
 	a.await(t, "connected 2")
 	p.refuse(true)
 	p.cut()
@@ -217,8 +217,8 @@ func (n *node) dropped() float64 {
 	return 0
 }
 
-// TestStalledMemberHoldsUpNothing holds the connection to one member and fills its
-// queue; another is reached as ever.
+// TestStalledMemberHoldsUpNothing blocks the connection to one member and fills its queue. Another
+// member stays reachable.
 func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	got := make(chan uint16, 1)
 	a, b := start(t, 1, &handler{}, patient), start(t, 2, &handler{})
@@ -257,11 +257,11 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 }
 
-// patient makes a node not give a silent connection up.
+// patient keeps a node from closing a silent connection.
 func patient(c *peer.Config) { c.PingInterval = time.Hour }
 
-// TestSilentConnectionIsGivenUp holds a connection that is up. Each side has to find
-// out for itself; only for the dialing one can time be moved.
+// TestSilentConnectionIsGivenUp blocks an established connection. Each side must detect that
+// itself. Only the dialing side has a manual clock.
 func TestSilentConnectionIsGivenUp(t *testing.T) {
 	t.Parallel()
 	c := clock.NewManual(time.Unix(1, 0))
@@ -288,7 +288,7 @@ func TestSilentConnectionIsGivenUp(t *testing.T) {
 	require.ErrorIs(t, receive(t, w.ended), context.Canceled)
 }
 
-// TestIdleConnectionLives has nothing to say for many intervals.
+// TestIdleConnectionLives keeps a connection idle for many intervals.
 func TestIdleConnectionLives(t *testing.T) {
 	c := clock.NewManual(time.Unix(1, 0))
 	a, b := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c }), start(t, 2, &handler{})
@@ -313,7 +313,7 @@ func TestClusterMismatch(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	require.ErrorIs(t, err, peer.ErrClusterMismatch)
 
-	// Another member at the URL is no reason to think that we are not wanted.
+	// Finding another member at the URL does not count as a refusal.
 	a.SetPeer(3, []string{b.url, c.url})
 	a.await(t, "connected 3")
 	a.SetPeer(4, []string{c.url})
@@ -373,8 +373,8 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	}
 	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
 
-	// Nor is it if nobody listens at one of its URLs, and no more can be said of
-	// another.
+	// Nor is a member lost if one of its URLs refuses connections and the state of another is
+	// unknown.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})
@@ -405,7 +405,7 @@ func TestOtherURLs(t *testing.T) {
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.NoError(t, err)
 	require.Empty(t, a.h.events)
-	// The next time it is there.
+	// The next connection uses the new URL.
 	b.RemovePeer(1)
 	a.expect(t, "connected 2")
 	p.cut()

@@ -112,7 +112,7 @@ func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 		}
 		l.entries, c.Entries = append(l.entries, e), append(c.Entries, e)
 	}
-	if len(c.Entries) == 0 { // Nothing is taken away without others in its place.
+	if len(c.Entries) == 0 { // Entries are only removed by overwriting them.
 		e := entry(from, l.begins.Term, "one")
 		l.entries, c.Entries = append(l.entries, e), []*raftpb.Entry{e}
 	}
@@ -392,8 +392,8 @@ func written(t *testing.T, fs engine.FS) (path string, ends []int64) {
 	return path, ends
 }
 
-// TestFlippedBytes changes one byte after the other. It is noticed, but in the last record, which may
-// have been cut off by a crash.
+// TestFlippedBytes changes one byte at a time. The damage is detected, except in the last record, which a crash may
+// have torn.
 func TestFlippedBytes(t *testing.T) {
 	fs := engine.NewMem()
 	path, ends := written(t, fs)
@@ -429,7 +429,7 @@ func TestFlippedBytes(t *testing.T) {
 	}
 }
 
-// TestFilesMissing: a segment that is needed can't be missing, and one that is not may be.
+// TestFilesMissing: a segment that is needed cannot be missing, and one that is not may be.
 func TestFilesMissing(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 4<<10)

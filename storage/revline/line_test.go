@@ -18,7 +18,7 @@ import (
 type rig struct {
 	*Line
 	groups []mvcc.Applied
-	// heard are the sink's and the callbacks' calls, in order.
+	// heard records the calls of the sink and the callbacks, in order.
 	heard []string
 }
 
@@ -676,8 +676,8 @@ func (s *ordered) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements Sink.
 func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
 
-// TestTakeMultiGroup: a revision that a request says itself is as one that was handed
-// out, and the line counts on from it.
+// TestTakeMultiGroup: a revision that the request specifies is treated like an assigned one, and the line continues
+// from it.
 func TestTakeMultiGroup(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)

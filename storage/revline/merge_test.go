@@ -322,8 +322,7 @@ func TestSequencersPublish(t *testing.T) {
 	}
 }
 
-// TestMergeOfTheSamePlace: two groups can't have made the same change; going on
-// would publish it twice.
+// TestMergeOfTheSamePlace: two groups must not report the same change, which would be published twice.
 func TestMergeOfTheSamePlace(t *testing.T) {
 	r := newRig(2, nil)
 	for g := range mvcc.GroupID(2) {
@@ -375,7 +374,7 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	require.Equal(t, many+2, published(r.hear()))
 	require.Zero(t, forgot)
 
-	// Of many revisions no more is kept than the bound says.
+	// The events of many revisions are kept only up to the limit.
 	for rev := int64(5); rev < 5+many; rev++ {
 		r.apply(0, rev)
 	}

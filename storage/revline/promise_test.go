@@ -59,7 +59,8 @@ func TestPromised(t *testing.T) {
 	require.Equal(t, [2]int64{9, 9}, r.at())
 	require.Empty(t, r.promises)
 
-	// One of other groups is none; nor is any while this member is the sequencer.
+	// A promise for a different number of groups is ignored, as is any while this member is the
+	// sequencer.
 	r.Promised(promise(50, 1))
 	r.Promised(promise(50, 1, 1, 1))
 	r.begin(t, 2)
@@ -111,7 +112,7 @@ func TestPromiseCoding(t *testing.T) {
 		_, err = DecodePromise(data[6:], len(p.Indexes)+1)
 		require.ErrorIs(t, err, errBadPromise)
 	}
-	// As members of one cluster may be of different versions.
+	// The encoding is fixed, because members may run different versions.
 	require.Equal(t, "\xac\x02\x05\x01\x02", string(Promise{Epoch: 300, Closed: 5, Indexes: []uint64{1, 2}}.Append(nil)))
 	for _, closed := range []uint64{0, 1 << 63, math.MaxUint64} {
 		data := binary.AppendUvarint(binary.AppendUvarint(nil, 1), closed)

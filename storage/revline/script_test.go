@@ -218,8 +218,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		rev := number(t, args[0])
 		m.wait(fmt.Sprintf("everything up to %d", rev), func() error { return m.line.WaitClosed(s.ctx, rev) })
 
-	// ask MEMBER GROUP...: somebody asks the sequencer where to read these groups, so that
-	// the answer shows every write that was acknowledged.
+	// ask MEMBER GROUP...: a reader asks the sequencer where to read these groups, so that the
+	// answer shows every write that was acknowledged.
 	case "ask":
 		m.ask(args)
 

@@ -82,7 +82,7 @@ func TestOf(t *testing.T) {
 	require.Equal(t, core, table.Of(nil))
 }
 
-// TestSegments also has what Touches returns: the groups that are in the segments.
+// TestSegments also checks that Touches returns the groups of the segments.
 func TestSegments(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, c := range []struct{ key, end, want string }{

@@ -29,7 +29,7 @@ import (
 // keys are one of each group, in the groups' order.
 var keys = []string{"core", "/registry/events/e", "/registry/leases/l", "/registry/pods/p"}
 
-// gate holds up the syncs of the log's database while it is closed.
+// gate blocks the syncs of the log's database while it is closed.
 type gate struct {
 	closed  atomic.Bool
 	tokens  chan struct{}
@@ -154,7 +154,7 @@ type rig struct {
 // applied returns how far the log of the group at a place has been applied.
 func (r *rig) applied(place int) mvcc.Applied { return *r.progress[place].Load() }
 
-// saw notes it. For the goroutine that applies.
+// saw records the group's progress. Only the applier may call it.
 func (r *rig) saw(place int) {
 	applied := r.stores[place].Applied()
 	r.progress[place].Store(&applied)
@@ -308,8 +308,8 @@ func (r *rig) begin() uint64 {
 	return epoch
 }
 
-// until waits until done says so. While the gate is closed it lets one sync after
-// another through.
+// until waits until done returns true. While the gate is closed it lets one sync after another
+// through.
 func (r *rig) until(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -336,7 +336,7 @@ func (r *rig) settle(done func() bool) {
 	}
 }
 
-// stop ends everything, in good order or, to the state, as a crash would.
+// stop shuts everything down without flushing the state, which thus looks as after a crash.
 func (r *rig) stop() {
 	r.gate.open()
 	r.End()
@@ -365,7 +365,7 @@ func (r *rig) do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	return r.Do(ctx, op)
 }
 
-// must is do for a request that can't fail.
+// must is do for a request that cannot fail.
 func (r *rig) must(op evaluate.Op) evaluate.Result {
 	r.t.Helper()
 	res, err := r.do(r.t.Context(), op)

@@ -39,7 +39,7 @@ func TestSequencer(t *testing.T) {
 	require.EqualValues(t, 4, r.must(everywhere("x")).Revision)
 	require.Equal(t, same("x@4"), r.all())
 	require.EqualValues(t, 4, r.line.Closed())
-	// Told again is no news.
+	// A repeated call has no effect.
 	r.Lead(epoch)
 	require.EqualValues(t, 1, r.begins.Load())
 
@@ -269,7 +269,7 @@ func TestOneGroupAfterAll(t *testing.T) {
 	require.Zero(t, id)
 	require.Zero(t, r.applied(3).Completed)
 	require.EqualValues(t, 2, r.line.Closed())
-	// An error of evaluation is the caller's alone.
+	// An evaluation error affects only its caller.
 	_, err = r.do(t.Context(), &evaluate.Txn{Success: []evaluate.Op{
 		put(keys[1], "y"), &evaluate.Range{Key: []byte(keys[3]), Revision: 99},
 	}})
@@ -283,8 +283,8 @@ func TestOneGroupAfterAll(t *testing.T) {
 	}
 }
 
-// TestLeases: the first key that a group attaches to a lease joins the group, later
-// ones ask nobody, and the lease's end deletes the keys of all groups at once.
+// TestLeases: a group joins a lease with the first key that it attaches. Later keys need no other group, and the
+// revocation deletes the keys of all groups atomically.
 func TestLeases(t *testing.T) {
 	fs := engine.NewMem()
 	r := newRig(t, fs)
@@ -692,9 +692,8 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch: another member's fence has come in one group, and ends the epoch, while a
-// change is applied in a group where it has not come. The change is answered, and this member does not
-// show less from then on.
+// TestAnsweredBehindTheEpoch: another member's fence ends the epoch in one group, while a change is applied in a group
+// that has no such fence yet. The change is acknowledged, and this member never shows a lower revision afterwards.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

@@ -292,7 +292,7 @@ func TestRevisionWithoutChange(t *testing.T) {
 	require.Equal(t, 1, st.TotalKey)
 }
 
-// FuzzOpen damages files, which must be told and not crash anything.
+// FuzzOpen damages files. Open must report the damage and not crash.
 func FuzzOpen(f *testing.F) {
 	f.Add(uint32(0), byte(1))
 	f.Add(uint32(16), byte(255))
