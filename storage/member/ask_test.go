@@ -29,9 +29,9 @@ func (a asked) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, er
 	return json.Marshal(joinAnswer{Members: a.members})
 }
 
-// TestJoinAsksWhoKnows: a member that has just started has not heard of the one that joins, and is
+// TestJoinPrefersInformedMember: a member that has just started has not heard of the one that joins, and is
 // the first to answer.
-func TestJoinAsksWhoKnows(t *testing.T) {
+func TestJoinPrefersInformedMember(t *testing.T) {
 	serve := func(id uint64, may <-chan struct{}, members ...Info) string {
 		l, err := ports.Listen()
 		require.NoError(t, err)

@@ -28,7 +28,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	db, remove, err := be.copyState()
 	if err != nil {
 		// The disk may be full. That is when an operator needs the scan most.
-		be.cfg.Logger.Warn("the state can't be copied, and is read through the block cache", "error", err)
+		be.cfg.Logger.Warn("cannot copy the state; reading it through the block cache", "error", err)
 		defer be.cache.Hold()()
 		return fn(be.state)
 	}

@@ -130,7 +130,7 @@ const maxBulkTries = 5
 func (bk *backups) revision(ctx context.Context) (int64, error) {
 	rev, err := bk.reads.readIndex(ctx)
 	if errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader) {
-		bk.cfg.Logger.Warn("nobody confirms what is newest, the snapshot will have what this member has", "error", err)
+		bk.cfg.Logger.Warn("no quorum confirms the newest revision; the backup will have only this member's data", "error", err)
 		rev, err = bk.reads.closedRevision(ctx)
 	}
 	return rev, err
@@ -212,7 +212,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		}
 	}
 	if read != f.Size {
-		return sum, read, fmt.Errorf("member: checkpoint: %s has %d bytes, and had %d", f.Name, read, f.Size)
+		return sum, read, fmt.Errorf("member: checkpoint: %s has %d bytes, expected %d", f.Name, read, f.Size)
 	}
 	sum = [sha256.Size]byte(hash.Sum(nil))
 	// Only tables are immutable. Other files reuse their names in every checkpoint.

@@ -60,7 +60,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		}
 		formats, began = answer.Formats, answer.Origin
 		if err := dir.rememberPeers(answer.othersThan(id.MemberID)); err != nil {
-			return Identity{}, fmt.Errorf("member: can't make data directory %s: %w", cfg.Dir, err)
+			return Identity{}, fmt.Errorf("member: cannot create data directory %s: %w", cfg.Dir, err)
 		}
 	} else if err := checkNew(ctx, cfg, initial, self); err != nil {
 		return Identity{}, err
@@ -138,7 +138,7 @@ func checkNotMeantToJoin(running joinAnswer, self InitialMember, others []string
 // sameRoutes returns an error if the routes of the flags differ from the cluster's.
 func sameRoutes(cfg Config, answer joinAnswer) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
-		return fmt.Errorf("the cluster has other routes than the flags say, and all its members must have the same: correct --resource-groups and --etcd-prefix; the cluster has %q, the flags say %q",
+		return fmt.Errorf("the cluster has other routes than the flags say, and all members must agree: correct --resource-groups and --etcd-prefix; the cluster has %q, the flags say %q",
 			answer.Routes, flags)
 	}
 	return nil
@@ -148,6 +148,6 @@ func sameRoutes(cfg Config, answer joinAnswer) error {
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
 func errBootstrapped(m Info) error {
-	return fmt.Errorf("member %s has already been bootstrapped, but its data directory is empty; it must not come back as who it was: remove it (etcdctl member remove %s), and add it anew",
+	return fmt.Errorf("member %s has already been bootstrapped, but its data directory is empty; it must not rejoin with its old identity: remove it (etcdctl member remove %s), and add it anew",
 		FormatID(m.ID), FormatID(m.ID))
 }

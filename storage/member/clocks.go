@@ -66,7 +66,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 		return 0, err
 	}
 	if len(reply) != 8 {
-		return 0, errors.New("member: bad answer to what time it is")
+		return 0, errors.New("member: bad answer to a time request")
 	}
 	// Assume that the answer was made halfway through the call.
 	between := asked.Add(ck.now().Sub(asked) / 2)

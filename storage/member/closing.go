@@ -32,7 +32,7 @@ func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	case err != nil:
 		return err
 	case !opened.finished():
-		return fmt.Errorf("member: stopped while its data was being opened: %w", context.Cause(ctx))
+		return fmt.Errorf("member: stopped while opening its data: %w", context.Cause(ctx))
 	case released.finished():
 		return errors.Join(opened.err, released.err)
 	}
@@ -76,8 +76,8 @@ func (m *Member) awaitClosed(closed *task) error {
 	case err != nil:
 		return err
 	case !closed.finished():
-		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is too slow, or does not answer; "+
-			"what was acknowledged is safe, and the next start reads it from the log", m.cfg.Dir, closeLimit)
+		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or hangs; "+
+			"acknowledged writes are safe, and the next start reads them from the log", m.cfg.Dir, closeLimit)
 	}
 	return closed.err
 }

@@ -376,7 +376,7 @@ func TestHandOverWaits(t *testing.T) {
 	require.NoError(t, <-put)
 	require.NoError(t, <-closed)
 	leader.Member, leader.listener = nil, nil
-	require.Zero(t, leader.log.count("could not hand the lead over before stopping"))
+	require.Zero(t, leader.log.count("could not transfer leadership before stopping"))
 	require.Equal(t, "v", others[0].get("k"))
 }
 
@@ -390,5 +390,5 @@ func TestNoHandOverWithoutQuorum(t *testing.T) {
 	others[1].close()
 	require.Equal(t, leader.id(), leader.Leader())
 	leader.close()
-	require.Zero(t, leader.log.count("could not hand the lead over before stopping"))
+	require.Zero(t, leader.log.count("could not transfer leadership before stopping"))
 }

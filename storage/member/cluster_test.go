@@ -767,7 +767,7 @@ func TestLaggingMember(t *testing.T) {
 	last := c.nodes[0].do(&evaluate.Compact{Revision: c.nodes[0].Revision() - 50}).Revision
 	c.open(lags)
 	c.eventually(func() bool { return lags.Closed() >= last }, "the member does not catch up")
-	require.Positive(t, lags.log.count("taking a snapshot"), "the logs were not truncated")
+	require.Positive(t, lags.log.count("receiving a snapshot"), "the logs were not truncated")
 	require.Positive(t, lags.sink.restored)
 	c.same()
 	for i := range 8 {
@@ -796,7 +796,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	ours := c.routes
 	c.routes = route.CoreOnly()
-	added.refused("the cluster has other routes than the flags say, and all its members must have the same: " +
+	added.refused("the cluster has other routes than the flags say, and all members must agree: " +
 		"correct --resource-groups and --etcd-prefix")
 	c.routes = ours
 	c.open(added)
@@ -811,7 +811,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	for _, routes := range []*route.Table{other, route.CoreOnly()} {
 		c.routes = routes
 		for _, n := range c.nodes {
-			n.refused("has other routes than the flags say; routes are chosen when a cluster is bootstrapped and can't be " +
+			n.refused("has other routes than the flags say; routes are chosen when a cluster is bootstrapped and cannot be " +
 				"changed: correct --resource-groups and --etcd-prefix")
 		}
 	}
@@ -836,7 +836,7 @@ func TestJoinIsRefused(t *testing.T) {
 	c.nodes = c.nodes[1:]
 	added.refused("names no other member to ask")
 	c.nodes = []*node{{name: "x", url: "http://127.0.0.1:1"}, added}
-	added.refused("could not ask the cluster that is to be joined")
+	added.refused("cannot reach the cluster to join")
 	c.nodes = []*node{first, added}
 	c.open(added)
 

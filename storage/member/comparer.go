@@ -198,7 +198,7 @@ func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, erro
 		rev, hash = live.Revision, cp.hasher.hashLive
 	}
 	if rev <= 0 {
-		return nil, errors.New("member: bad revision to hash at")
+		return nil, errors.New("member: bad revision in a hash request")
 	}
 	// The caller may know the revision before this member does.
 	wait, cancel := cp.bounded(ctx)

@@ -93,17 +93,17 @@ type Identity struct {
 // check returns an error if the identity is incomplete or inconsistent.
 func (id Identity) check() error {
 	if id.Name == "" || id.ClusterID == 0 || id.MemberID == 0 {
-		return errors.New("there is no name, cluster ID or member ID")
+		return errors.New("the name, cluster ID or member ID is missing")
 	}
 	if id.Routes == "" {
-		return errors.New("there are no routes")
+		return errors.New("the routes are missing")
 	}
 	if _, err := route.Decode(id.Routes); err != nil {
 		return err
 	}
 	if id.Joined {
 		if len(id.Voters) > 0 {
-			return errors.New("there are first members, although it joined later")
+			return errors.New("a member that joined later has initial members")
 		}
 		return nil
 	}
@@ -112,16 +112,16 @@ func (id Identity) check() error {
 	for i, v := range id.Voters {
 		urls, err := ParseURLs(v.PeerURLs)
 		if err != nil || !slices.Equal(urls, v.PeerURLs) {
-			return fmt.Errorf("the peer URLs of member %q are not in order", v.Name)
+			return fmt.Errorf("the peer URLs of member %q are invalid or unsorted", v.Name)
 		}
 		if v.ID == 0 || slices.Contains(ids, v.ID) || v.Name == "" || i > 0 && id.Voters[i-1].Name >= v.Name {
-			return errors.New("the first members are not in order")
+			return errors.New("the initial members are invalid or unsorted")
 		}
 		ids = append(ids, v.ID)
 		found = found || v.ID == id.MemberID && v.Name == id.Name
 	}
 	if !found || ClusterID(ids) != id.ClusterID {
-		return errors.New("the first members are not those of the cluster")
+		return errors.New("the initial members do not match the cluster ID or this member")
 	}
 	return nil
 }
@@ -181,12 +181,12 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 		return nil, err
 	}
 	if len(d.others) > 0 {
-		cfg.Logger.Warn("there are files of others in the data directory, which are left alone", "dir", d.dir, "files", enumerate(d.others))
+		cfg.Logger.Warn("ignoring foreign files in the data directory", "dir", d.dir, "files", enumerate(d.others))
 	}
 	d.warnOfMode(cfg.Logger)
 	if version == nil {
 		if err := d.makeDir(); err != nil {
-			return nil, fmt.Errorf("can't make data directory %s: %w", d.dir, err)
+			return nil, fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 		}
 	}
 	if err := d.takeLock(); err != nil {
@@ -202,7 +202,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 // settle inspects the directory again, under the lock.
 func (d *DataDir) settle() error {
 	if err := d.writeHolder(); err != nil {
-		return fmt.Errorf("can't write to data directory %s: %w", d.dir, err)
+		return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
 	}
 	version, err := d.inspect()
 	if err != nil {
@@ -212,12 +212,12 @@ func (d *DataDir) settle() error {
 	if version != nil {
 		// The process that wrote VERSION may have been killed before the name was durable.
 		if err := engine.SyncDir(d.fs, d.dir); err != nil {
-			return fmt.Errorf("can't sync data directory %s: %w", d.dir, err)
+			return fmt.Errorf("cannot sync data directory %s: %w", d.dir, err)
 		}
 		return nil
 	}
 	if err := d.fs.Remove(d.path(tempName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("can't write to data directory %s: %w", d.dir, err)
+		return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
 	}
 	return nil
 }
@@ -250,7 +250,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return d.version.identity, false, nil
 	}
 	if err := want.check(); err != nil {
-		return Identity{}, false, fmt.Errorf("data directory %s is new, and can't be made: %w", d.dir, err)
+		return Identity{}, false, fmt.Errorf("data directory %s is new, and cannot be initialized: %w", d.dir, err)
 	}
 	if want.Joined {
 		want.Voters = nil // An empty slice would be read back as nil.
@@ -262,7 +262,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		v.format = group.LogFileFormats
 	}
 	if err := d.create(v); err != nil {
-		return Identity{}, false, fmt.Errorf("can't make data directory %s: %w", d.dir, err)
+		return Identity{}, false, fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 	}
 	d.version = v
 	return want, true, nil
@@ -318,7 +318,7 @@ func (d *DataDir) check(want Identity) error {
 	case want.MemberID != 0 && want.MemberID != have.MemberID:
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
-		return fmt.Errorf("data directory %s has other routes than the flags say; routes are chosen when a cluster is bootstrapped and can't be changed: correct --resource-groups and --etcd-prefix, or bootstrap a new cluster with them and bring the data there; the directory has %q, the flags say %q",
+		return fmt.Errorf("data directory %s has other routes than the flags say; routes are chosen when a cluster is bootstrapped and cannot be changed: correct --resource-groups and --etcd-prefix, or bootstrap a new cluster with them and move the data there; the directory has %q, the flags say %q",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil
@@ -329,7 +329,7 @@ func (d *DataDir) check(want Identity) error {
 func (d *DataDir) inspect() (*versionFile, error) {
 	names, err := d.list("")
 	if err != nil {
-		return nil, fmt.Errorf("can't read data directory %s: %w", d.dir, err)
+		return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 	}
 	if slices.Contains(names, versionName) {
 		v, err := d.readVersion()
@@ -339,7 +339,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		rows, err := d.holds(logName)
 		state, serr := d.holds(stateName)
 		if err := errors.Join(err, serr); err != nil {
-			return nil, fmt.Errorf("can't read data directory %s: %w", d.dir, err)
+			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
 		// A joining member has an empty log/ until its first start. After that, an empty log/ is a mount
 		// point.
@@ -355,7 +355,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		default:
 			return v, nil
 		}
-		return nil, fmt.Errorf("data directory %s has lost its %s/: it can't be opened, restore it from a backup, or let an empty member join in its place", d.dir, lost)
+		return nil, fmt.Errorf("data directory %s has lost its %s/: restore it from a backup, or replace the member with an empty one", d.dir, lost)
 	}
 	return nil, d.inspectNew(names)
 }
@@ -367,11 +367,11 @@ func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		data, err := d.list(d.fs.PathJoin("member", sub))
 		if err != nil {
-			return fmt.Errorf("can't read data directory %s: %w", d.dir, err)
+			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
 		for _, name := range data {
 			if name != lostAndFound && !strings.HasPrefix(name, ".") {
-				return fmt.Errorf("%s is the data directory of an etcd member (it has member/%s/%s), which Pebbledash can't open: give it an empty data directory, and bring the data there from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
+				return fmt.Errorf("%s is the data directory of an etcd member (it has member/%s/%s), which Pebbledash cannot open: give it an empty data directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
 			}
 		}
 	}
@@ -381,14 +381,14 @@ func (d *DataDir) inspectNew(names []string) error {
 		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.holds(name); err != nil || len(data) > 0 {
-				return fmt.Errorf("data directory %s has no %s, but there is something in %s/ (%s): it can't be opened; if it is not needed any more, empty the directory", d.dir, versionName, name, enumerate(data))
+				return fmt.Errorf("data directory %s has no %s, but %s/ is not empty (%s): it cannot be opened; empty the directory if you no longer need the data", d.dir, versionName, name, enumerate(data))
 			}
 		default:
 			d.others = append(d.others, name)
 		}
 	}
 	if len(d.others) > maxOthers {
-		return fmt.Errorf("%s is full of other files (%s), so it was probably not meant: give a data directory of its own, such as %s",
+		return fmt.Errorf("%s is full of other files (%s), so it was probably given by mistake: use a dedicated data directory, such as %s",
 			d.dir, enumerate(d.others), d.path("pebbledash"))
 	}
 	return nil
@@ -478,7 +478,7 @@ func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
 	// JSON cannot hold invalid UTF-8, and a name may be too long.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
-		return fmt.Errorf("%s with name %q could not be read again", versionName, v.identity.Name)
+		return fmt.Errorf("%s with name %q cannot be decoded after encoding", versionName, v.identity.Name)
 	}
 	logs, others := logName, logFilesName
 	if v.format >= group.LogFileFormats {
@@ -532,7 +532,7 @@ func (d *DataDir) Raise(level group.Formats) error {
 	v := *d.version
 	v.format = level
 	if err := d.replaceFile(versionName, v.encode()); err != nil {
-		return fmt.Errorf("can't write %s: %w", d.path(versionName), err)
+		return fmt.Errorf("cannot write %s: %w", d.path(versionName), err)
 	}
 	d.version = &v
 	return nil
@@ -577,7 +577,7 @@ func (d *DataDir) takeLock() error {
 		held = errno == syscall.EAGAIN || errno == syscall.EACCES
 	}
 	if !held {
-		return fmt.Errorf("can't lock data directory %s: %w", d.dir, err)
+		return fmt.Errorf("cannot lock data directory %s: %w", d.dir, err)
 	}
 	return fmt.Errorf("%w: %s is locked by %s (%w)", ErrLocked, d.dir, d.holder(), err)
 }
@@ -608,7 +608,7 @@ func (d *DataDir) holder() string {
 func (d *DataDir) readVersion() (*versionFile, error) {
 	content, err := d.readFile(versionName)
 	if err != nil {
-		return nil, fmt.Errorf("can't read %s: %w", d.path(versionName), err)
+		return nil, fmt.Errorf("cannot read %s: %w", d.path(versionName), err)
 	}
 	v, err := decodeVersion(content, d.newest)
 	if errors.Is(err, errNewerFormat) {

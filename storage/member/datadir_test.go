@@ -87,9 +87,9 @@ func TestDataDir(t *testing.T) {
 	require.Empty(t, d.CreatedBy())
 
 	_, _, err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
-	require.EqualError(t, err, "data directory /var/lib/pebbledash is new, and can't be made: there is no name, cluster ID or member ID")
+	require.EqualError(t, err, "data directory /var/lib/pebbledash is new, and cannot be initialized: the name, cluster ID or member ID is missing")
 	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
-	require.EqualError(t, err, `can't make data directory /var/lib/pebbledash: VERSION with name "caf\xe9" could not be read again`)
+	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: VERSION with name "caf\xe9" cannot be decoded after encoding`)
 	id, created, err := d.Bind(testIdentity, "1.2.3")
 	require.NoError(t, err)
 	require.True(t, created)
@@ -163,8 +163,8 @@ func TestDataDirRoutes(t *testing.T) {
 	require.NoError(t, d.Close())
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash has other routes than the flags say; "+
-		"routes are chosen when a cluster is bootstrapped and can't be changed: correct --resource-groups and --etcd-prefix, "+
-		"or bootstrap a new cluster with them and bring the data there; "+
+		"routes are chosen when a cluster is bootstrapped and cannot be changed: correct --resource-groups and --etcd-prefix, "+
+		"or bootstrap a new cluster with them and move the data there; "+
 		`the directory has "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", the flags say "core=1"`)
 }
 
@@ -197,24 +197,24 @@ func TestDataDirRefuses(t *testing.T) {
 		files      map[string]string
 	}{
 		{
-			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (it has member/snap/db), which Pebbledash can't open: give it an empty data directory, and bring the data there from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)",
+			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (it has member/snap/db), which Pebbledash cannot open: give it an empty data directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)",
 			map[string]string{"member/snap/db": "x"},
 		},
 		{"etcd's WAL", "it has member/wal", map[string]string{"member/wal/0.tmp": ""}},
 		{"etcd's WAL beside others' files", "it has member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
-			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but there is something in log/ (000002.log): it can't be opened; if it is not needed any more, empty the directory",
+			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but log/ is not empty (000002.log): it cannot be opened; empty the directory if you no longer need the data",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
 		},
 		{
-			"a home directory", "/var/lib/pebbledash is full of other files (f0, f1, f10, f2, f3 and 6 more), so it was probably not meant: give a data directory of its own, such as /var/lib/pebbledash/pebbledash",
+			"a home directory", "/var/lib/pebbledash is full of other files (f0, f1, f10, f2, f3 and 6 more), so it was probably given by mistake: use a dedicated data directory, such as /var/lib/pebbledash/pebbledash",
 			crowd(11),
 		},
 		{"others' checkpoints", "something in checkpoints/ (epoch-1)", map[string]string{"checkpoints/epoch-1": ""}},
 		{"a state without VERSION", "something in state/", map[string]string{"state/MANIFEST-000001": ""}},
 		{"a file in place of a directory", "something in log/", map[string]string{"log": ""}},
 		{
-			"the log is gone", "data directory /var/lib/pebbledash has lost its log/: it can't be opened, restore it from a backup, or let an empty member join in its place",
+			"the log is gone", "data directory /var/lib/pebbledash has lost its log/: restore it from a backup, or replace the member with an empty one",
 			map[string]string{"VERSION": testVersion, "state/x": ""},
 		},
 		{"the log files are gone", "has lost its raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": ""}},
@@ -293,27 +293,27 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		want   string
 		change func(*versionJSON)
 	}{
-		{"there is no name, cluster ID or member ID", func(j *versionJSON) { j.Name = "" }},
-		{"there is no name, cluster ID or member ID", func(j *versionJSON) { j.ClusterID = "0" }},
+		{"the name, cluster ID or member ID is missing", func(j *versionJSON) { j.Name = "" }},
+		{"the name, cluster ID or member ID is missing", func(j *versionJSON) { j.ClusterID = "0" }},
 		{"invalid syntax", func(j *versionJSON) { j.ClusterID = "" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "xyz" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
-		{"there are no routes", func(j *versionJSON) { j.Routes = "" }},
-		{`routes "pods" can't be read`, func(j *versionJSON) { j.Routes = "pods" }},
-		{"although it joined later", func(j *versionJSON) { j.Joined = true }},
-		{"the first members are not those of the cluster", func(j *versionJSON) { j.Voters = nil }},
-		{"the first members are not those of the cluster", func(j *versionJSON) { j.ClusterID = "1" }},
-		{"the first members are not those of the cluster", func(j *versionJSON) { j.Voters[0].ID = "1" }},
-		{"the first members are not those of the cluster", func(j *versionJSON) { j.Voters[0].Name = "other" }},
-		{"the first members are not in order", func(j *versionJSON) { j.Voters[0].ID = "0" }},
-		{"the first members are not in order", func(j *versionJSON) { j.Voters = append(j.Voters, j.Voters[0]) }},
-		{"the first members are not in order", func(j *versionJSON) {
+		{"the routes are missing", func(j *versionJSON) { j.Routes = "" }},
+		{`routes "pods" cannot be read`, func(j *versionJSON) { j.Routes = "pods" }},
+		{"joined later has initial members", func(j *versionJSON) { j.Joined = true }},
+		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.Voters = nil }},
+		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.ClusterID = "1" }},
+		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.Voters[0].ID = "1" }},
+		{"the initial members do not match the cluster ID or this member", func(j *versionJSON) { j.Voters[0].Name = "other" }},
+		{"the initial members are invalid or unsorted", func(j *versionJSON) { j.Voters[0].ID = "0" }},
+		{"the initial members are invalid or unsorted", func(j *versionJSON) { j.Voters = append(j.Voters, j.Voters[0]) }},
+		{"the initial members are invalid or unsorted", func(j *versionJSON) {
 			j.Voters = append(j.Voters, voterJSON{"2", "a", []string{"http://a:1"}})
 		}},
 		{"invalid syntax", func(j *versionJSON) { j.Voters[0].ID = "" }},
-		{"the peer URLs of member \"default\" are not in order", func(j *versionJSON) { j.Voters[0].PeerURLs = nil }},
-		{"are not in order", func(j *versionJSON) { j.Voters[0].PeerURLs = []string{"http://b:1", "http://a:1"} }},
-		{"are not in order", func(j *versionJSON) { j.Voters[0].PeerURLs = []string{"ftp://b:1"} }},
+		{"the peer URLs of member \"default\" are invalid or unsorted", func(j *versionJSON) { j.Voters[0].PeerURLs = nil }},
+		{"are invalid or unsorted", func(j *versionJSON) { j.Voters[0].PeerURLs = []string{"http://b:1", "http://a:1"} }},
+		{"are invalid or unsorted", func(j *versionJSON) { j.Voters[0].PeerURLs = []string{"ftp://b:1"} }},
 	} {
 		var j versionJSON
 		require.NoError(t, json.Unmarshal(good.encode(), &j))
@@ -323,7 +323,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		require.ErrorContains(t, err, c.want)
 		if id, _ := j.identity(); id.Name != "" {
 			_, _, err = openAndBind(engine.NewMem(), testDir, id)
-			require.ErrorContains(t, err, "data directory /var/lib/pebbledash is new, and can't be made: ")
+			require.ErrorContains(t, err, "data directory /var/lib/pebbledash is new, and cannot be initialized: ")
 			require.ErrorContains(t, err, c.want)
 		}
 	}
@@ -606,7 +606,7 @@ func TestDataDirModes(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	for _, path := range []string{file, filepath.Join(file, "below")} {
 		_, err = OpenDataDir(DataDirConfig{Dir: path})
-		require.ErrorContains(t, err, "can't read data directory "+path)
+		require.ErrorContains(t, err, "cannot read data directory "+path)
 		require.NotErrorIs(t, err, ErrLocked)
 	}
 }

@@ -43,7 +43,7 @@ func (be *backend) forceNewCluster() error {
 		}
 	}
 	if alone {
-		be.cfg.Logger.Warn("--force-new-cluster has nothing to do: this member is the only one; start it without")
+		be.cfg.Logger.Warn("--force-new-cluster has nothing to do: this member is the only one; remove the flag")
 		return nil
 	}
 	for i, r := range slices.Backward(be.replicas) {
@@ -54,12 +54,12 @@ func (be *backend) forceNewCluster() error {
 			return err
 		}
 	}
-	be.cfg.Logger.Warn("this member is the only one of its cluster now: never start the others again, but delete their data directories and add them anew; from now on start this one without --force-new-cluster")
+	be.cfg.Logger.Warn("this member is the only one of its cluster now; remove --force-new-cluster before its next start; do not start the others again until you have deleted their data directories and added them anew")
 	return nil
 }
 
-var errHalfRestored = errors.New("--force-new-cluster: this member was being restored, and has groups of different times:" +
-	" start another one so, or go by a snapshot (pebbledash snapshot restore)")
+var errHalfRestored = errors.New("--force-new-cluster: this member was being restored, and its groups are at different points in time:" +
+	" use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
-var errNotSole = errors.New("--force-new-cluster: this member was removed, was being removed, or was never quite added:" +
-	" start another one so, or go by a snapshot (pebbledash snapshot restore)")
+var errNotSole = errors.New("--force-new-cluster: this member was removed, was being removed, or was not completely added:" +
+	" use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

@@ -95,7 +95,7 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	c.stopped(gone)
 	force = gone.name
-	gone.refused("--force-new-cluster: this member was removed, was being removed, or was never quite added")
+	gone.refused("--force-new-cluster: this member was removed, was being removed, or was not completely added")
 }
 
 // Without data there is nothing to go on with, and nobody to keep from serving nothing.

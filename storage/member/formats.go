@@ -105,7 +105,7 @@ func (fm *formats) raise(ctx context.Context) {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
 		if fm.seq.isLocal.Load() {
 			if err := fm.maybeRaise(ctx); err != nil {
-				fm.cfg.Logger.Debug("the level of formats stays", "formats", fm.level(), "error", err)
+				fm.cfg.Logger.Debug("cannot raise the level of formats yet", "formats", fm.level(), "error", err)
 			}
 		}
 		timer := fm.cfg.Clock.NewTimer(fm.cfg.electionTimeout())
@@ -151,7 +151,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	row := []byte(strconv.Itoa(int(level)))
 	_, err = fm.writes.writeRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevel, Value: row}})
 	if err == nil {
-		fm.cfg.Logger.Info("all members read newer formats, which are written from now on", "formats", level)
+		fm.cfg.Logger.Info("all members read newer formats; writing them from now on", "formats", level)
 	}
 	return err
 }
@@ -174,7 +174,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (grou
 	}
 	theirs, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, errors.New("member: bad answer to which formats are read")
+		return 0, errors.New("member: bad answer to a formats request")
 	}
 	return group.Formats(theirs), nil
 }
@@ -183,7 +183,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (grou
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	bind, n := binary.Uvarint(payload)
 	if n <= 0 {
-		return nil, errors.New("member: bad question which formats are read")
+		return nil, errors.New("member: bad formats request")
 	}
 	if err := fm.bind(group.Formats(bind)); err != nil {
 		return nil, err
@@ -198,7 +198,7 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 		level = fm.level()
 	}
 	if theirs < level {
-		return fmt.Errorf("the members of the cluster write formats of level %d, and this version reads them up to level %d: start one that is as new as theirs", level, theirs)
+		return fmt.Errorf("the members of the cluster write formats of level %d, and this version reads them up to level %d: start a version at least as new as theirs", level, theirs)
 	}
 	return nil
 }

@@ -75,7 +75,7 @@ func TestFormats(t *testing.T) {
 	_, _, err := a.MemberAdd(t.Context(), []string{e.url}, true)
 	require.NoError(t, err)
 	reads["d"] = older
-	e.refused("start one that is as new as theirs")
+	e.refused("start a version at least as new as theirs")
 	reads["d"], reads["b"] = newer, newer
 	c.open(b, e)
 	require.Equal(t, newer, e.Formats())
@@ -107,4 +107,4 @@ func TestFormatsAlone(t *testing.T) {
 }
 
 // levelStays is logged when the sequencer has asked and may not raise the level.
-const levelStays = "the level of formats stays"
+const levelStays = "cannot raise the level of formats yet"

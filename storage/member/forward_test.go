@@ -187,9 +187,9 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c.same()
 }
 
-// TestWhoGivesUpIsForgotten: while a member's disk stands still it shows nothing new, and keeps only
+// TestAbandonedWritesAreDropped: while a member's disk stands still it shows nothing new, and keeps only
 // the requests that are waited for.
-func TestWhoGivesUpIsForgotten(t *testing.T) {
+func TestAbandonedWritesAreDropped(t *testing.T) {
 	var stalls atomic.Bool
 	release := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(release) })

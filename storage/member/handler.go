@@ -53,7 +53,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		return m.serveJoin(ctx, payload)
 	}
 	if from == 0 {
-		return nil, toRemote(errors.New("member: asked by nobody who is a member"))
+		return nil, toRemote(errors.New("member: the caller is not a cluster member"))
 	}
 	var reply []byte
 	var err error
@@ -105,7 +105,7 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 	case methodMembersNow:
 		return m.reconfig.serveMembersNow(ctx)
 	}
-	return nil, errors.New("member: unknown method: asked by a newer version?")
+	return nil, errors.New("member: unknown method; the caller may run a newer version")
 }
 
 // Snapshot implements peer.Handler.

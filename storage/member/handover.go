@@ -54,7 +54,7 @@ func (ho *handover) giveCoreForGood(ctx context.Context) {
 			to = ho.successor(ctx) // That member has stopped, too.
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout): // Any other leader will do.
-			ho.cfg.Logger.Warn("could not hand the lead over before stopping", "to", FormatID(to), "error", err)
+			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
 	}

@@ -47,7 +47,7 @@ func (kh *keyHistory) open() error {
 		Clock: kh.cfg.Clock, Logger: kh.cfg.Logger, Closed: func() int64 { return kh.backend.line.Closed() },
 	})
 	if err != nil {
-		kh.cfg.Logger.Error("the history can't be opened: what compactions free is not kept; everything else goes on", "dir", dir, "error", err)
+		kh.cfg.Logger.Error("cannot open the history; the member runs without it, and compacted versions are not kept", "dir", dir, "error", err)
 		return nil
 	}
 	kh.store = a

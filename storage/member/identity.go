@@ -78,7 +78,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	for i, m := range c.Members {
 		// Different URLs may be equal when joined. Raft uses the ID 0 for no member.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
-			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q can't be used; change its peer URLs", FormatID(m.ID), m.Name)
+			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q cannot be used; change its peer URLs", FormatID(m.ID), m.Name)
 		}
 		ids[i] = m.ID
 	}

@@ -105,7 +105,7 @@ func TestInitialClusterErrors(t *testing.T) {
 		// Joined, the URLs of both read the same.
 		{
 			"m1=unix://a,m1=unix://b,m2=unix://aunix://b",
-			`error setting up initial cluster: the id 730c4f07a1e4cc85 of member "m2" can't be used; change its peer URLs`,
+			`error setting up initial cluster: the id 730c4f07a1e4cc85 of member "m2" cannot be used; change its peer URLs`,
 		},
 	} {
 		_, err := ParseInitialCluster(c.value, "etcd-cluster")

@@ -69,7 +69,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	}
 	answer, err := askFirst(ctx, cfg, others, currentMembers, self.PeerURLs)
 	if err != nil {
-		return Identity{}, joinAnswer{}, fmt.Errorf("could not ask the cluster that is to be joined: %w", err)
+		return Identity{}, joinAnswer{}, fmt.Errorf("cannot reach the cluster to join: %w", err)
 	}
 	// As in etcd, the flag must name exactly the cluster's members.
 	named := map[string]string{}
@@ -82,7 +82,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	for i, m := range answer.Members {
 		for _, u := range m.PeerURLs {
 			if _, ok := named[u]; !ok {
-				return Identity{}, joinAnswer{}, fmt.Errorf("member %s (%s) of the cluster has the peer URL %s, which --initial-cluster does not name: give it all members as the cluster has them",
+				return Identity{}, joinAnswer{}, fmt.Errorf("member %s (%s) of the cluster has the peer URL %s, which --initial-cluster does not name: list exactly the cluster's members",
 					FormatID(m.ID), m.Name, u)
 			}
 			if slices.Contains(self.PeerURLs, u) {
@@ -100,7 +100,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		return Identity{}, joinAnswer{}, err
 	}
 	if len(named) != countURLs(answer.Members) {
-		return Identity{}, joinAnswer{}, errors.New("--initial-cluster names a member that the cluster does not have: give it all members as the cluster has them")
+		return Identity{}, joinAnswer{}, errors.New("--initial-cluster names a member that the cluster does not have: list exactly the cluster's members")
 	}
 	return Identity{
 		Name: cfg.Name, ClusterID: answer.ClusterID, MemberID: me.ID, Routes: answer.Routes, Joined: true,
@@ -140,7 +140,7 @@ func (ms *membership) meet(ctx context.Context) {
 	}
 	urls, err := ms.backend.dir.peers()
 	if err != nil {
-		ms.cfg.Logger.Warn("can't read where the other members are, --initial-cluster has to say it", "error", err)
+		ms.cfg.Logger.Warn("cannot read the other members' addresses; set --initial-cluster", "error", err)
 	}
 	if initial, err := ParseInitialCluster(ms.cfg.InitialCluster, ms.cfg.ClusterToken); err == nil {
 		if self, err := initial.Member(cmp.Or(ms.cfg.InitialName, ms.cfg.Name)); err == nil {
@@ -153,7 +153,7 @@ func (ms *membership) meet(ctx context.Context) {
 		changed := ms.changed.wait()
 		answer, err := askFirst(ctx, ms.cfg, urls, knownMembers, nil)
 		if err != nil {
-			ms.cfg.Logger.Warn("could not ask the cluster that is to be joined, will try again", "error", err)
+			ms.cfg.Logger.Warn("cannot reach the cluster to join; retrying", "error", err)
 		}
 		for _, i := range answer.Members {
 			if i.ID != ms.id.MemberID {

@@ -28,8 +28,8 @@ const (
 )
 
 var (
-	errLedByAnother = errors.New("member: the group's term has ended, and with it the snapshot")
-	errHeldTooMuch  = errors.New("member: the log behind the snapshot is not kept any more")
+	errLedByAnother = errors.New("member: the group's term ended during the snapshot")
+	errHeldTooMuch  = errors.New("member: the log after the snapshot is no longer kept")
 	errNoRoom       = errors.New("member: there is no room for a snapshot")
 )
 

@@ -146,7 +146,7 @@ func (g *leadKeeper) checkDisk() {
 	if to := g.handover.successorNow(); to != 0 {
 		for _, r := range g.backend.replicas {
 			if r.Status().Leader == g.id.MemberID {
-				g.cfg.Logger.Warn("the disk of the log has stalled, giving the lead away", "group", r.name, "to", FormatID(to))
+				g.cfg.Logger.Warn("the log's disk has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
 				r.GiveLead(to)
 			}
 		}
@@ -165,7 +165,7 @@ func (g *leadKeeper) checkSequencer() {
 	}
 	g.waiting = 0
 	if to := g.handover.successorNow(); to != 0 {
-		g.cfg.Logger.Warn("this member leads core and can not be the sequencer of all groups, giving the lead away", "to", FormatID(to))
+		g.cfg.Logger.Warn("this member leads core but cannot be the sequencer of all groups; transferring leadership", "to", FormatID(to))
 		g.backend.core.GiveLead(to)
 	}
 }

@@ -53,7 +53,7 @@ func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
 	return ttl, nil
 }
 
-var errBadLease = errors.New("member: bad question or answer about a lease")
+var errBadLease = errors.New("member: bad lease request or answer")
 
 // serveRenew is LeaseRenew at the sequencer.
 func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
@@ -196,7 +196,7 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context) {
 			if err == nil || errors.Is(err, lease.ErrNotFound) {
 				return
 			}
-			lk.cfg.Logger.Warn("could not revoke an expired lease, will try again", "lease", id, "error", err)
+			lk.cfg.Logger.Warn("could not revoke an expired lease; retrying", "lease", id, "error", err)
 			lk.leases.RevokeFailed(id)
 		})
 	}

@@ -38,8 +38,8 @@ type logRows struct {
 
 // Reasons why the logs stay in a database.
 var (
-	errNoRoomForFiles = errors.New("there is too little room for a copy of them")
-	errMountPoint     = errors.New("the directory of the files can't be replaced")
+	errNoRoomForFiles = errors.New("not enough disk space to copy the logs")
+	errMountPoint     = errors.New("cannot replace the directory of the log files")
 )
 
 // openLogs opens the logs. Logs in a database stay there as long as an older binary may open the directory.
@@ -56,11 +56,11 @@ func (be *backend) openLogs() (logStore, error) {
 		}
 		err = be.moveLogs(rows)
 		if errors.Is(err, errNoRoomForFiles) || errors.Is(err, errMountPoint) {
-			be.cfg.Logger.Warn("the raft logs stay in a database, and are brought to files at a later start that can", "dir", be.dir.LogDir(), "reason", err)
+			be.cfg.Logger.Warn("cannot move the raft logs from the database to files; the next start tries again", "dir", be.dir.LogDir(), "error", err)
 			return rows, nil
 		}
 		if err := errors.Join(err, rows.Close()); err != nil {
-			return nil, fmt.Errorf("member: bring the logs to files: %w", err)
+			return nil, fmt.Errorf("member: move the logs to files: %w", err)
 		}
 	}
 	// Remove the database that a move has left.
@@ -137,7 +137,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	if err := engine.SyncDir(be.cfg.FS, be.cfg.Dir); err != nil {
 		return err
 	}
-	be.cfg.Logger.Info("the raft logs were brought from a database to files", "took", be.cfg.Clock.Since(began))
+	be.cfg.Logger.Info("moved the raft logs from the database to files", "took", be.cfg.Clock.Since(began))
 	return nil
 }
 

@@ -62,7 +62,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 	rt.run(func(ctx context.Context) {
 		defer rt.longMessages.end(this)
 		log := rt.cfg.Logger.With("group", rt.backend.replicas[g-mvcc.CoreGroup].name, "to", FormatID(this.to), "bytes", len(payload))
-		log.Info("a raft message is too long to be sent with others, and is sent by itself")
+		log.Info("sending a long raft message on its own connection")
 		header, err := proto.Marshal(&raftpb.Message{Type: msg.Type, To: msg.To})
 		if err != nil {
 			panic(err)
@@ -77,7 +77,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 			return chunk, nil
 		})
 		if err != nil && ctx.Err() == nil {
-			log.Warn("a long raft message was not taken; it is sent again", "error", err)
+			log.Warn("could not send a long raft message; retrying", "error", err)
 		}
 	})
 }

@@ -30,5 +30,5 @@ func TestLongMessages(t *testing.T) {
 			}, n.name)
 		}
 	}
-	require.Positive(t, leader.log.count("a raft message is too long to be sent with others, and is sent by itself"))
+	require.Positive(t, leader.log.count("sending a long raft message on its own connection"))
 }

@@ -31,7 +31,7 @@ func LookIn(cfg DataDirConfig) (*DataDir, error) {
 	}
 	if err := d.takeLock(); err != nil {
 		if errors.Is(err, ErrLocked) {
-			return nil, fmt.Errorf("%w: stop the member first, or look into a copy of the directory", err)
+			return nil, fmt.Errorf("%w: stop the member first, or inspect a copy of the directory", err)
 		}
 		return nil, err
 	}

@@ -85,7 +85,7 @@ type membersAnswer struct {
 func decodeMembers(reply []byte) ([]Info, error) {
 	var answer membersAnswer
 	if err := json.Unmarshal(reply, &answer); err != nil {
-		return nil, fmt.Errorf("member: bad answer of the leader: %w", err)
+		return nil, fmt.Errorf("member: bad member list from the leader: %w", err)
 	}
 	for i, learner := range answer.Learners {
 		answer.Members[i].IsLearner = learner

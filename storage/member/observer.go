@@ -35,7 +35,7 @@ func (o observer) Restoring(floor int64) {
 
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
-	o.m.cfg.Logger.Info("took a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
+	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
 	// The snapshot may have versions that were already deleted here.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()

@@ -65,7 +65,7 @@ func (o origin) admit(encoded string) error {
 // writeOrigin writes ORIGIN durably.
 func (d *DataDir) writeOrigin(o origin) error {
 	if err := d.replaceFile(originName, o.encode()); err != nil {
-		return fmt.Errorf("member: can't write %s: %w", d.path(originName), err)
+		return fmt.Errorf("member: cannot write %s: %w", d.path(originName), err)
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ func (be *backend) loadOrigin(core *replica) error {
 		err = json.Unmarshal(content, &be.origin)
 	}
 	if err != nil {
-		return fmt.Errorf("member: can't read %s; every member of the cluster has a copy: %w", be.dir.path(originName), err)
+		return fmt.Errorf("member: cannot read %s; every member of the cluster has a copy: %w", be.dir.path(originName), err)
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if len(reply) != 8 {
-		return 0, errors.New("member: bad answer to what was worked")
+		return 0, errors.New("member: bad answer to a progress request")
 	}
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }

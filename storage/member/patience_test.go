@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestWhoDeletesMuchIsPatient: who waits for something large does so until nobody works on it any
+// TestLargeDeletesWaitForProgress: who waits for something large does so until nobody works on it any
 // more, or that can't be known.
-func TestWhoDeletesMuchIsPatient(t *testing.T) {
+func TestLargeDeletesWaitForProgress(t *testing.T) {
 	const first, step = 6 * time.Second, time.Second
 	for _, c := range []struct {
 		name   string

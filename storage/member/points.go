@@ -87,7 +87,7 @@ func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	return decodePoint(reply, len(rp.backend.replicas))
 }
 
-var errBadPoint = errors.New("member: bad answer of the leader to where to read")
+var errBadPoint = errors.New("member: bad read point")
 
 func decodePoint(data []byte, groups int) (revline.Point, error) {
 	p := revline.Point{Indexes: make([]uint64, groups)}

@@ -36,12 +36,12 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		log := rt.cfg.Logger.With("group", r.name, "to", FormatID(msg.GetTo()), "failures", failures)
 		switch {
 		case err == nil && news:
-			log.Info("a snapshot was taken at last")
+			log.Info("sent a snapshot after earlier failures")
 		case errors.Is(err, errLedByAnother):
 			return
 		case err != nil:
 			if news {
-				log.Warn("could not send a snapshot, trying again with growing pauses", "error", err)
+				log.Warn("could not send a snapshot; retrying with backoff", "error", err)
 			}
 			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
@@ -173,7 +173,7 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	}
 	r.taking.Add(1)
 	defer r.taking.Add(-1)
-	rt.cfg.Logger.Info("taking a snapshot", "group", r.name, "from", FormatID(from),
+	rt.cfg.Logger.Info("receiving a snapshot", "group", r.name, "from", FormatID(from),
 		"index", msg.GetSnapshot().GetMetadata().GetIndex())
 	in, err := rt.receiveRows(r, next)
 	if err != nil {
@@ -181,7 +181,7 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	}
 	if meta := msg.GetSnapshot().GetMetadata(); in.Applied().Index != meta.GetIndex() || in.Applied().Term != meta.GetTerm() {
 		in.Drop()
-		return errors.New("member: the rows of a snapshot are not those that its message names")
+		return errors.New("member: the rows of a snapshot do not match its index and term")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
 	// After the answer the leader sends the entries that follow the snapshot. Wait until raft here has the

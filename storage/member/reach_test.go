@@ -8,15 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestNoLeadForWhoIsRestored: a member that is being restored could not be the sequencer, and is given no
+// TestNoLeadDuringRestore: a member that is being restored could not be the sequencer, and is given no
 // lead: neither by request nor by a leader that stops.
-func TestNoLeadForWhoIsRestored(t *testing.T) {
+func TestNoLeadDuringRestore(t *testing.T) {
 	fs, open := gate()
 	defer open()
 	l := newLagging(t, fs, nil)
 	leader := l.leader()
 	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("taking a snapshot") > 0 }, "no snapshot is sent")
+	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), l.lags.id()), member.ErrUnhealthy)
 	require.Equal(t, leader.id(), leader.Leader())
 	leader.put("k", "written at once")
@@ -27,7 +27,7 @@ func TestNoLeadForWhoIsRestored(t *testing.T) {
 	}
 	leader.close()
 	l.eventually(func() bool { return other.Leader() == other.id() }, "the member that has everything does not lead")
-	require.Zero(t, leader.log.count("could not hand the lead over before stopping"))
+	require.Zero(t, leader.log.count("could not transfer leadership before stopping"))
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))

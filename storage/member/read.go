@@ -84,7 +84,7 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 	case *evaluate.Txn:
 		return evaluate.ReadTxn(ctx, rp.reader, head, op)
 	}
-	panic("member: Read of a request that is no read")
+	panic("member: Read called with a request that is not a read")
 }
 
 // RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. An error

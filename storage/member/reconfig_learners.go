@@ -88,7 +88,7 @@ func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, error) {
 	var q caughtUpQuestion
 	if err := json.Unmarshal(payload, &q); err != nil || q.Place < 0 || q.Place >= len(rc.backend.replicas) {
-		return nil, errors.New("member: bad question about a learner")
+		return nil, errors.New("member: bad request for a learner's progress")
 	}
 	return nil, rc.isCaughtUp(ctx, q)
 }

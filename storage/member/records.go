@@ -132,7 +132,7 @@ func (rs *records) getLatest(ctx context.Context, name string) (version int64, r
 	}
 	least, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, nil, errors.New("member: bad answer of the leader to the version of records")
+		return 0, nil, errors.New("member: bad table version from the leader")
 	}
 	if err := rs.wait(ctx, name, int64(least)); err != nil {
 		return 0, nil, err

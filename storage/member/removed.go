@@ -68,7 +68,7 @@ func (ms *membership) load() error {
 	case len(members) == 0:
 		ms.fail(ErrRemoved)
 	case news:
-		ms.cfg.Logger.Info("this member was removed from the cluster, and stops when another says so")
+		ms.cfg.Logger.Info("this member was removed from the cluster, and stops when another member confirms it")
 	}
 	return nil
 }

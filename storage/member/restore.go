@@ -74,7 +74,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Manifest.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("the backup has other routes than the flags say, and its rows lie by them: leave out --resource-groups and --etcd-prefix; to change the routes, restore it so, take an \"etcdctl snapshot save\" of that, and restore this (pebbledash snapshot restore) with others; the backup has %q, the flags say %q",
+		return Restored{}, fmt.Errorf("the backup has other routes than the flags say: leave out --resource-groups and --etcd-prefix; to change the routes, restore the backup without these flags, run \"etcdctl snapshot save\", and restore that snapshot with the new routes (pebbledash snapshot restore); the backup has %q, the flags say %q",
 			f.Manifest.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
@@ -143,7 +143,7 @@ func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
-		return nil, fmt.Errorf("can't read data directory %s: %w", dir, err)
+		return nil, fmt.Errorf("cannot read data directory %s: %w", dir, err)
 	default:
 		for _, name := range names {
 			if name != "lost+found" { // the root of a file system
@@ -233,7 +233,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 }
 
 // errUnwritable means that the state could not be written.
-var errUnwritable = errors.New("can't write to the data directory")
+var errUnwritable = errors.New("cannot write to the data directory")
 
 func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Restored) error {
 	var groups []mvcc.GroupID

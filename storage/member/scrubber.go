@@ -103,8 +103,8 @@ func (s *scrubber) remember(ctx context.Context, rev int64) error {
 // scrubTo deletes what compactions up to rev have freed.
 func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	began, worked := s.cfg.Clock.Now(), false
-	s.cfg.Logger.Debug("deleting what compactions have freed", "up_to_revision", rev)
-	defer s.cfg.Logger.Debug("deleted what compactions have freed", "up_to_revision", rev)
+	s.cfg.Logger.Debug("deleting compacted versions", "up_to_revision", rev)
+	defer s.cfg.Logger.Debug("deleted compacted versions", "up_to_revision", rev)
 	for _, r := range s.backend.replicas {
 		step := s.cfg.Clock.Now()
 		// Yield to other goroutines between the steps.

@@ -6,7 +6,7 @@ import (
 )
 
 // errGivenUp means that a failed database has ended the goroutine that used it.
-var errGivenUp = errors.New("member: the database has given up")
+var errGivenUp = errors.New("member: the database has failed")
 
 // task is a call on its own goroutine. A failed database ends the goroutine that uses it, or blocks it for
 // ever, and so does a hanging disk.

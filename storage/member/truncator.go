@@ -129,7 +129,7 @@ func (tr *truncator) followLaggards(ctx context.Context) {
 		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.giveUp() {
-				tr.cfg.Logger.Warn("a member lags so far behind that the log is not kept for it any more: it needs another snapshot, "+
+				tr.cfg.Logger.Warn("a member lags too far behind to keep the log for it: it needs another snapshot, "+
 					"and a faster link or fewer writes", "group", r.name, "member", FormatID(id), "log_bytes", held)
 			}
 		}

@@ -70,7 +70,7 @@ func TestSnapshotCount(t *testing.T) {
 		require.GreaterOrEqual(t, metricOf(t, registries[n.name], "pebbledash_group_log_entries", "pods"), 5.0)
 	}
 	c.open(lags)
-	c.eventually(func() bool { return lags.log.count("taking a snapshot") > 0 }, "the member needs no snapshot")
+	c.eventually(func() bool { return lags.log.count("receiving a snapshot") > 0 }, "the member needs no snapshot")
 	c.same()
 }
 
@@ -156,7 +156,7 @@ func TestLogIsHeld(t *testing.T) {
 	l := newLagging(t, fs, nil)
 	leader := l.leader()
 	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("taking a snapshot") > 0 }, "no snapshot is sent")
+	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 1000)
 	// The other one, which sends nothing, does not wait.
@@ -166,7 +166,7 @@ func TestLogIsHeld(t *testing.T) {
 	open()
 	l.lags.ready()
 	l.same()
-	require.Equal(t, 1, l.lags.log.count("taking a snapshot"))
+	require.Equal(t, 1, l.lags.log.count("receiving a snapshot"))
 	// It is let go once nobody needs it.
 	l.write(100, 1000)
 	l.truncated(leader, at+200)
@@ -182,11 +182,11 @@ func TestHeldLogIsBounded(t *testing.T) {
 	l := newLagging(t, fs, func(cfg *member.Config) { cfg.HeldLogBytes = 2 << 20 })
 	leader := l.leader()
 	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("taking a snapshot") > 0 }, "no snapshot is sent")
+	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 20_000)
 	l.truncated(leader, at)
-	const message = "a member lags so far behind that the log is not kept for it any more: it needs another snapshot, " +
+	const message = "a member lags too far behind to keep the log for it: it needs another snapshot, " +
 		"and a faster link or fewer writes"
 	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader does not say that it keeps the log no more")
 	open()
@@ -270,8 +270,8 @@ func TestNoRoom(t *testing.T) {
 	disk.left.Store(1 << 30)
 	l.lags.ready()
 	l.same()
-	require.Equal(t, 1, leader.log.count("could not send a snapshot, trying again with growing pauses"))
+	require.Equal(t, 1, leader.log.count("could not send a snapshot; retrying with backoff"))
 	// The leader hears of it after the member has begun to serve.
-	l.eventually(func() bool { return leader.log.count("a snapshot was taken at last") == 1 }, "the leader says nothing")
+	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") == 1 }, "the leader says nothing")
 	require.Equal(t, 1, l.lags.log.count("cannot accept a snapshot"))
 }

@@ -111,7 +111,7 @@ func decodeVersion(content []byte, newest group.Formats) (*versionFile, error) {
 		return nil, err
 	}
 	if want := j.checksum(); j.CRC32C != want {
-		return nil, fmt.Errorf("its checksum is %s, it says %q", want, j.CRC32C)
+		return nil, fmt.Errorf("its checksum is %s, but it records %q", want, j.CRC32C)
 	}
 	id, err := j.identity()
 	if err != nil {

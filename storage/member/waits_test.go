@@ -251,7 +251,7 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 	disk.on.Store(true)
 	defer close(disk.over)
 	other.put("k", "v")
-	c.eventually(func() bool { return leader.log.count("the disk of the log has stalled, giving the lead away") > 0 }, "the leader stays")
+	c.eventually(func() bool { return leader.log.count("the log's disk has stalled; transferring leadership") > 0 }, "the leader stays")
 	for _, key := range groupKeys {
 		other.put(key, "v")
 	}
@@ -278,5 +278,5 @@ func TestSnapshotsInOneDirection(t *testing.T) {
 	require.NoError(t, err)
 	c.open(added)
 	c.same()
-	require.Positive(t, added.log.count("taking a snapshot"))
+	require.Positive(t, added.log.count("receiving a snapshot"))
 }

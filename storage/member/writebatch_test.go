@@ -45,9 +45,9 @@ func (a *tally) Finished(ps []*group.Proposal) {
 	}
 }
 
-// TestEachIsToldOnce: a member of several groups that closes under load has told each caller once
+// TestEachWriteFinishesOnce: a member of several groups that closes under load has told each caller once
 // when it is closed, whichever group has answered.
-func TestEachIsToldOnce(t *testing.T) {
+func TestEachWriteFinishesOnce(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	m := start(t, engine.NewMem(), routes)

@@ -38,8 +38,8 @@ type phase struct {
 }
 
 var phases = []phase{
-	{name: "compaction", begin: "deleting what compactions have freed", end: "deleted what compactions have freed", members: 1, whole: true},
-	{name: "restore", begin: "taking a snapshot", end: "took a snapshot", members: 3, shortLogs: true, again: []string{}},
+	{name: "compaction", begin: "deleting compacted versions", end: "deleted compacted versions", members: 1, whole: true},
+	{name: "restore", begin: "receiving a snapshot", end: "applied a snapshot", members: 3, shortLogs: true, again: []string{}},
 	{name: "retention", begin: "forgetting ", end: "forgot ", members: 1, again: []string{"--history-max-bytes=1048576"}},
 }
 

@@ -20,8 +20,8 @@ import (
 
 // The log lines with which the programs begin and end a restore from another member's snapshot.
 var (
-	takingLines = [][]byte{[]byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
-	tookLines   = [][]byte{[]byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
+	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
+	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
 	// etcd truncates its log when it has saved a snapshot, unless it says that it does
 	// not. Pebbledash has a metric.
 	truncatedLines    = [][]byte{[]byte(`"saved snapshot to disk"`)}

@@ -131,7 +131,7 @@ func (c *cluster) restores(t *testing.T, i int) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return strings.Count(string(log), `"took a snapshot"`)
+	return strings.Count(string(log), `"applied a snapshot"`)
 }
 
 // groupMetric is a metric of a member's groups.
