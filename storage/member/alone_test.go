@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// The only member leads again without a tick, also where its log has a change of the
-// members that the state has lost: it has told its name and client URLs by one.
+// A single member leads again without a tick, even if its state has lost a membership change that is in its
+// log. Publishing its name and client URLs is such a change.
 func TestRestartAlone(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	open := func(clk clock.Clock) *member.Member {
@@ -29,7 +29,7 @@ func TestRestartAlone(t *testing.T) {
 		return m
 	}
 	m := open(clock.Real{})
-	// Many at a time, so that the log gets to know what is committed.
+	// Write concurrently, so that the log records the commit index.
 	var puts sync.WaitGroup
 	for range 20 {
 		puts.Go(func() {

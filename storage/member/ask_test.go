@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// asked answers who joins, once it may.
+// asked answers a joining member once may is closed.
 type asked struct {
-	peer.Handler // is not called otherwise
+	peer.Handler // Only Call is used.
 	members      []Info
 	may          <-chan struct{}
 }
@@ -29,8 +29,8 @@ func (a asked) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, er
 	return json.Marshal(joinAnswer{Members: a.members})
 }
 
-// TestJoinPrefersInformedMember: a member that has just started has not heard of the one that joins, and is
-// the first to answer.
+// TestJoinPrefersInformedMember: the first member to answer has just started, and does not know the joining
+// one.
 func TestJoinPrefersInformedMember(t *testing.T) {
 	serve := func(id uint64, may <-chan struct{}, members ...Info) string {
 		l, err := ports.Listen()

@@ -82,7 +82,7 @@ func fromBackup(t *testing.T, manifest *backup.Manifest, fs engine.FS, bump int6
 	return m
 }
 
-// sound compares the rows of a state with each other.
+// sound checks that the rows of a state are consistent.
 func sound(t *testing.T, fs engine.FS, routes *route.Table) {
 	t.Helper()
 	db, err := engine.OpenReadOnly(engine.ReadConfig{Dir: "data/state", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})
@@ -144,7 +144,7 @@ func TestBackupBesideWrites(t *testing.T) {
 	besideWrites(t, func(m *member.Member) *member.Member { return fromBackup(t, backUp(t, m, fs), fs, 0) })
 }
 
-// TestBackupBump raises the revision: what clients knew before is compacted.
+// TestBackupBump raises the revision, and compacts the revisions that clients have seen.
 func TestBackupBump(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
@@ -167,7 +167,7 @@ func TestBackupBump(t *testing.T) {
 	})
 }
 
-// TestBackupIsIncremental sends only what is new, and reads only that.
+// TestBackupIsIncremental: a second backup reads and sends only new files.
 func TestBackupIsIncremental(t *testing.T) {
 	fs := engine.NewMem()
 	m := start(t, engine.NewMem(), nil)
@@ -183,7 +183,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	for _, f := range last.Files {
 		stored[f.SHA] = true
 	}
-	// Pebble may still be writing tables anew. That comes to an end, and then next to nothing is.
+	// Pebble may still be rewriting tables. When it has finished, almost nothing is new.
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for settled := false; !settled; {
@@ -220,7 +220,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestCheckpoints bounds them, and a member that starts removes what is left.
+// TestCheckpoints: open checkpoints are bounded, and a start removes leftover ones.
 func TestCheckpoints(t *testing.T) {
 	fs := engine.NewMem()
 	m := start(t, fs, nil)
@@ -250,7 +250,7 @@ func TestCheckpoints(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestBackupRefusesOtherRoutes: the rows of a checkpoint lie by its routes.
+// TestBackupRefusesOtherRoutes: a checkpoint's rows are laid out by its routes.
 func TestBackupRefusesOtherRoutes(t *testing.T) {
 	fs := engine.NewMem()
 	m := start(t, engine.NewMem(), nil)
@@ -271,8 +271,8 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// TestBackupOvertaken: a compaction that comes while the files are made may free versions of
-// the backup's revision; then there is another one.
+// TestBackupOvertaken: a compaction during a checkpoint may free versions of its revision. The member then
+// makes another checkpoint.
 func TestBackupOvertaken(t *testing.T) {
 	var m *member.Member
 	links := 0

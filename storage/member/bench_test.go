@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// open opens a member of one on the machine's disk.
+// open opens a single member on the machine's disk.
 func open(b *testing.B) *member.Member {
 	b.Helper()
 	m, err := member.Open(b.Context(), member.Config{
@@ -90,8 +90,8 @@ func each(b *testing.B, clients int, call func(client, i int) error) {
 	b.StopTimer()
 }
 
-// BenchmarkCluster has clients of all of three members put, whose requests come together as the
-// gateway's do. All members are in the process, so its CPU is that of all.
+// BenchmarkCluster puts through all three members, in batches as the gateway does. The members share the
+// process, so the CPU time is that of all.
 func BenchmarkCluster(b *testing.B) {
 	for name, groups := range map[string]string{"groups=1": "", "groups=4": route.DefaultResourceGroups} {
 		for _, clients := range []int{3, 512} {
@@ -142,7 +142,7 @@ func syncsOf(b *testing.B, registry *prometheus.Registry) (n uint64) {
 	return n
 }
 
-// benchWriter makes the next request of each client that was answered.
+// benchWriter sends each client's next request when the last one is answered.
 type benchWriter struct {
 	m       *member.Member
 	left    *atomic.Int64
@@ -168,7 +168,7 @@ func (w *benchWriter) put(ps []*group.Proposal) {
 			w.running.Done()
 			continue
 		}
-		// One of 10,000 keys, in any order, of which each group has a quarter.
+		// One of 10,000 keys, in mixed order. Each group has a quarter of them.
 		resource := [...]string{"configmaps", "events", "leases", "pods"}[n%4]
 		key := fmt.Appendf(nil, "/registry/%s/%06d", resource, n*7919%10_000)
 		p.Set(context.Background(), &evaluate.Put{Key: key, Value: w.value}, w)
@@ -215,7 +215,7 @@ func openCluster(b *testing.B, groups string, registry *prometheus.Registry) []*
 	return members
 }
 
-// cpu returns the time that the process has computed, in nanoseconds.
+// cpu returns the process's CPU time in nanoseconds.
 func cpu(b *testing.B) float64 {
 	b.Helper()
 	var u syscall.Rusage

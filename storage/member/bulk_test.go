@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestBulkDeletes deletes many keys of several groups by a range, a transaction and a lease,
-// asked of every member, and puts some of them again at once. All members have the same after
-// it, and the log has next to nothing of it.
+// TestBulkDeletes deletes many keys of several groups by a range, a transaction and a lease, through every
+// member, and at once puts some of them again. All members end with the same keys, and the log stays small.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats, cfg.MaxListed = group.BulkFormats, 20 })
@@ -79,7 +78,7 @@ func TestBulkDeletes(t *testing.T) {
 	}
 }
 
-// TestBulkDeletesWait: until the last member reads the format each key is named.
+// TestBulkDeletesWait: the log lists each deleted key until all members read the bulk format.
 func TestBulkDeletesWait(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats, cfg.MaxListed = reads[cfg.Name], 2 })
@@ -117,8 +116,8 @@ func attached(t *testing.T, n *node, id int64) [][]byte {
 	return keys
 }
 
-// TestAnswersAreBounded: a request whose answer another member could not be sent changes nothing, and
-// the one that has asked says so. The leader answers it.
+// TestAnswersAreBounded: a forwarded request whose answer is too long to send fails without effect. Sent to
+// the leader, it succeeds.
 func TestAnswersAreBounded(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)

@@ -17,17 +17,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// These tests crash members after changes of the members. No member has written its state to the disk, so
-// they know the changes from their raft logs.
+// These tests crash members after membership changes. No member has flushed its state, so they know the
+// changes only from their raft logs.
 
 var errKilled = errors.New("killed")
 
-// mortals is a cluster of which members can be killed.
+// mortals is a cluster whose members can be killed.
 type mortals struct {
 	*cluster
 	mu   sync.Mutex // guards dead
 	dead map[string]*atomic.Bool
-	// lost is how much of what a killed member has not synced is lost, in percent.
+	// lost is the percentage of unsynced data that a killed member loses.
 	lost int
 }
 
@@ -61,7 +61,7 @@ func (c *mortals) mortal(join bool) *node {
 	return n
 }
 
-// joined adds a member by way of another, and starts it.
+// joined adds a member through another, and starts it.
 func (c *mortals) joined(by *node, learner bool) *node {
 	c.t.Helper()
 	n := c.mortal(true)
@@ -116,7 +116,7 @@ func (n *node) has(keys string) {
 	}, "no linearizable read")
 }
 
-// findNoLeader requires that members do not elect a leader in the time of many elections.
+// findNoLeader requires that members elect no leader during many election timeouts.
 func (c *mortals) findNoLeader(nodes ...*node) {
 	c.t.Helper()
 	require.Never(c.t, func() bool {
@@ -129,11 +129,11 @@ func (c *mortals) findNoLeader(nodes ...*node) {
 	}, 3*time.Second, 10*time.Millisecond, "a minority has elected a leader")
 }
 
-// crashes say how much of what was not synced is lost, in percent.
+// crashes has the percentage of unsynced data that each kind of crash loses.
 var crashes = map[string]int{"killed": 0, "power lost": 100}
 
-// TestMajorityBehindAPromotion: as soon as a promotion is answered, all members may fail, and any
-// majority of them can go on.
+// TestMajorityBehindAPromotion: all members may fail as soon as a promotion is answered, and any majority
+// of them can continue.
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
@@ -154,8 +154,8 @@ func TestMajorityBehindAPromotion(t *testing.T) {
 	}
 }
 
-// TestFounderDoesNotElectItself: a member that has founded the cluster alone does not forget that others
-// vote by now.
+// TestFounderDoesNotElectItself: a member that founded the cluster alone remembers that it has other voters
+// now.
 func TestFounderDoesNotElectItself(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
@@ -178,8 +178,8 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive: two of three founders fail after two members were added. They are no majority any more,
-// and lack what the others acknowledge without them.
+// TestTwoOfFive: two of three founders fail after two members were added. They are no longer a majority,
+// and lack the writes that the others acknowledge without them.
 func TestTwoOfFive(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

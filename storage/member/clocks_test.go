@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// wrong is a clock that goes as it should, and shows another time.
+// wrong is a clock that runs at the right speed, with an offset.
 type wrong struct {
 	clock.Real
 	by time.Duration
@@ -20,7 +20,7 @@ type wrong struct {
 func (w wrong) Now() time.Time                  { return w.Real.Now().Add(w.by) }
 func (w wrong) Since(t time.Time) time.Duration { return w.Now().Sub(t) }
 
-// TestTokensWhereClocksDiffer shows tokens at other members than those that made them.
+// TestTokensWhereClocksDiffer presents tokens to members that have not issued them.
 func TestTokensWhereClocksDiffer(t *testing.T) {
 	clocks := map[string]wrong{"a": {}, "b": {by: -time.Hour}, "c": {by: time.Hour}}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Clock = clocks[cfg.Name] })

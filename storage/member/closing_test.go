@@ -27,7 +27,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// impatient is a clock by which a member waits only a moment for what does not come back.
+// impatient is a clock that shortens a member's waits for a hanging disk.
 type impatient struct{ clock.Real }
 
 func (c impatient) NewTimer(d time.Duration) clock.Timer {
@@ -37,13 +37,12 @@ func (c impatient) NewTimer(d time.Duration) clock.Timer {
 	return c.Real.NewTimer(d)
 }
 
-// isWrite says whether an operation needs a disk that works and has room.
+// isWrite reports whether an operation needs a working disk with free space.
 func isWrite(op errorfs.Op) bool {
 	return op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpRemove && op.Kind != errorfs.OpRemoveAll
 }
 
-// killed returns what is on the disk of a member that was killed with a log that the next
-// start has to read and to flush.
+// killed returns the disk of a killed member, with a log that the next start must replay and flush.
 func killed(t *testing.T) *engine.MemFS {
 	t.Helper()
 	disk := engine.NewCrashableMem()
@@ -64,8 +63,8 @@ func openOn(ctx context.Context, t *testing.T, fs engine.FS, clk clock.Clock) (*
 	})
 }
 
-// Wherever the disk is full during a start, the start ends and says so; and the next one
-// serves when there is room.
+// A start fails with a clear error wherever the disk becomes full. The next start succeeds once there is
+// room.
 func TestStartOnAFullDisk(t *testing.T) {
 	disk := killed(t)
 	refused := 0
@@ -82,7 +81,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 			refused++
 			require.ErrorIs(t, err, syscall.ENOSPC, "write %d", at)
 		} else {
-			_ = m.Close() // it may have failed since
+			_ = m.Close() // It may have failed meanwhile.
 		}
 		if at%10 == 1 {
 			m, err := openOn(t.Context(), t, attempt.CrashClone(engine.CrashCloneCfg{}), clock.Real{})
@@ -100,10 +99,10 @@ func TestStartOnAFullDisk(t *testing.T) {
 	require.Greater(t, refused, 10)
 }
 
-// silence is a disk that does not answer from a moment on.
+// silence is a disk that starts to hang at some point.
 type silence struct {
 	on atomic.Bool
-	// met is closed when somebody waits for the disk, and over ends the silence.
+	// met is closed when an operation waits for the disk. Closing over ends the hang.
 	met, over chan struct{}
 	once      sync.Once
 }
@@ -118,8 +117,7 @@ func (s *silence) inject(op errorfs.Op) error {
 	return nil
 }
 
-// A start ends when it is told to, also while the disk does not answer. The directory is
-// free when the disk has answered after all.
+// A start can be cancelled while the disk hangs. The directory is unlocked when the disk answers again.
 func TestStartOnASilentDisk(t *testing.T) {
 	disk, quiet := killed(t), newSilence()
 	fs := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -148,7 +146,7 @@ func TestStartOnASilentDisk(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond)
 }
 
-// A member ends in bounded time when its disk does not answer any more.
+// A member closes in bounded time when its disk hangs.
 func TestStopOnASilentDisk(t *testing.T) {
 	quiet := newSilence()
 	m, err := openOn(t.Context(), t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(quiet.inject)), impatient{})
@@ -161,8 +159,8 @@ func TestStopOnASilentDisk(t *testing.T) {
 	<-quiet.met
 }
 
-// A member whose state can't be flushed any more ends, also while writers wait for a flush;
-// and what has failed does not go on to try.
+// A member stops if its state cannot be flushed, even while writers wait for a flush. The failed database
+// does not keep retrying.
 func TestStopWhileFlushesFail(t *testing.T) {
 	var full atomic.Bool
 	var tries atomic.Int64
@@ -178,8 +176,7 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
-	// Values that lie beside their keys, so that Pebble tries again; and more than all
-	// memtables take.
+	// The values are stored apart from their keys, so that Pebble retries, and they exceed all memtables.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var writers sync.WaitGroup
@@ -201,10 +198,10 @@ func TestStopWhileFlushesFail(t *testing.T) {
 	require.Never(t, func() bool { return tries.Load() > before+2 }, 50*time.Millisecond, time.Millisecond, "it tries for ever")
 }
 
-// Whatever reads while the member stops is answered, and meets no closed database.
+// Every read during a stop returns, and none uses a closed database.
 func TestReadsWhileStopping(t *testing.T) { bothRoutes(t, testReadsWhileStopping) }
 
-// A read that is under way keeps the databases open, and ends with the member.
+// A read in progress keeps the databases open, and ends when the member stops.
 func TestStopWaitsForReads(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	for i := range 3000 {
@@ -294,14 +291,14 @@ func testReadsWhileStopping(t *testing.T, routes *route.Table) {
 			return err
 		},
 		"records": func(context.Context) error {
-			_, _, err := m.Records(fmt.Sprint(tables.Add(1))) // one that was not read yet
+			_, _, err := m.Records(fmt.Sprint(tables.Add(1))) // a table that is not cached yet
 			return err
 		},
 		"metrics": func(context.Context) error {
 			if _, err := reg.Gather(); err != nil {
 				return err
 			}
-			return m.Changes(t.Context(), []byte{0}, []byte{1}, 2, 2, nil) // says whether it has stopped
+			return m.Changes(t.Context(), []byte{0}, []byte{1}, 2, 2, nil) // It reports whether the member has stopped.
 		},
 	}
 	begun := make(chan struct{}, len(reads))
@@ -345,7 +342,7 @@ func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[s
 	return c, disks
 }
 
-// TestHandOverWaits: a leader that stops on slow disks answers those who wait, and then hands over.
+// TestHandOverWaits: a leader that stops on slow disks answers the waiting writes, and then hands over.
 func TestHandOverWaits(t *testing.T) {
 	c, disks := onSilentLogs(t, steady)
 	leader := c.leader()
@@ -367,7 +364,7 @@ func TestHandOverWaits(t *testing.T) {
 	case err := <-closed:
 		t.Errorf("it has not waited: %v", err)
 		closed <- err
-	case <-clock.Real{}.After(time.Second): // so slow are the disks
+	case <-clock.Real{}.After(time.Second): // the latency of the disks
 	}
 	for _, n := range others {
 		disks[n.name].on.Store(false)
@@ -380,8 +377,8 @@ func TestHandOverWaits(t *testing.T) {
 	require.Equal(t, "v", others[0].get("k"))
 }
 
-// TestNoHandOverWithoutQuorum: of members that stop one after the other, none waits for those that
-// are left to elect a leader when they can't.
+// TestNoHandOverWithoutQuorum: when members stop one after the other, none waits for an election that the
+// remaining ones cannot hold.
 func TestNoHandOverWithoutQuorum(t *testing.T) {
 	c := newCluster(t, 4, steady)
 	leader := c.leader()

@@ -24,23 +24,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// patience bounds every wait: what takes so long hangs.
+// patience bounds every wait. Anything that takes longer hangs.
 const patience = 60 * time.Second
 
-// routed keys, one of each group.
+// groupKeys has one key of each group.
 var groupKeys = []string{"/registry/events/e", "/registry/leases/l", "/registry/pods/p", "core"}
 
-// cluster are members in one process that talk over loopback.
+// cluster is a set of members in one process, connected over loopback.
 type cluster struct {
 	t      *testing.T
 	routes *route.Table
 	nodes  []*node
-	// configure changes a member's Config; may be nil. Members that open at once take turns with it.
+	// configure changes a member's Config. It may be nil, and is never called concurrently.
 	configure   func(*member.Config)
 	configuring sync.Mutex
 }
 
-// node is one member, running or not, and what outlives it.
+// node is one member, running or not, with the resources that outlive it.
 type node struct {
 	c         *cluster
 	name, url string
@@ -54,15 +54,15 @@ type node struct {
 	failed   chan error
 }
 
-// sink is what a member publishes: events in order, whole revisions.
+// sink records what a member publishes: whole revisions of events, in order.
 type sink struct {
 	t  *testing.T
 	mu sync.Mutex // guards the fields below
-	// events are those since the last Restored, of which there were so many.
+	// events are those since the last call of Restored.
 	events   []*mvccpb.Event
 	restored int
 	revision int64
-	// bulk has the spans of which a revision has deleted many keys.
+	// bulk has the spans of each revision's bulk deletes.
 	bulk map[int64][]mvcc.Span
 }
 
@@ -122,7 +122,7 @@ func (s *sink) from(revision int64) (out []string) {
 	return out
 }
 
-// logged keeps a member's messages.
+// logged records a member's log messages.
 type logged struct {
 	slog.Handler
 	mu       *sync.Mutex // guards messages
@@ -163,10 +163,10 @@ func (l *logged) count(message string) (n int) {
 	return n
 }
 
-// besideOthers has the tests that run beside others: most of the time they wait for elections.
+// besideOthers has the tests that run in parallel. They mostly wait for elections.
 var besideOthers sync.Map
 
-// newCluster makes a cluster of so many members and waits until all are ready.
+// newCluster starts a cluster of that size, and waits until all members are ready.
 func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster {
 	t.Helper()
 	if _, already := besideOthers.LoadOrStore(t, true); !already {
@@ -187,11 +187,11 @@ func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster
 	return c
 }
 
-// steady has the first leader stay on a busy machine, too. Who is given the lead, or stands in the
-// place of a member that has ended, need not wait for longer.
+// steady keeps the first leader in place on a busy machine. It does not slow a transfer of the lead, or the
+// replacement of a member whose process has ended.
 func steady(cfg *member.Config) { cfg.ElectionTicks = 100 }
 
-// add makes room for another member, which is not started.
+// add prepares another member, and does not start it.
 func (c *cluster) add(join bool) *node {
 	c.t.Helper()
 	l, err := ports.Listen()
@@ -273,7 +273,7 @@ func (n *node) ready() {
 	}
 }
 
-// close stops a member in good order, if it runs.
+// close stops a member cleanly, if it is running.
 func (n *node) close() {
 	n.c.t.Helper()
 	if n.Member == nil {
@@ -286,13 +286,13 @@ func (n *node) close() {
 	n.Member, n.listener = nil, nil
 }
 
-// eventually waits until ok says so.
+// eventually waits until ok returns true.
 func (c *cluster) eventually(ok func() bool, what string) {
 	c.t.Helper()
 	require.Eventually(c.t, ok, patience, 5*time.Millisecond, what)
 }
 
-// leader returns the member that the running ones agree on, once they do.
+// leader waits until the running members agree on a leader, and returns it.
 func (c *cluster) leader() *node {
 	c.t.Helper()
 	var leader *node
@@ -320,7 +320,7 @@ func (c *cluster) leader() *node {
 
 func (n *node) id() uint64 { return n.Status().MemberID }
 
-// do runs a request that may be repeated, until its outcome is known.
+// do repeats an idempotent request until its outcome is known.
 func (n *node) do(op evaluate.Op) evaluate.Result {
 	n.c.t.Helper()
 	var res evaluate.Result
@@ -351,7 +351,7 @@ func (n *node) get(key string) string {
 	return string(res.KVs[0].Value)
 }
 
-// same waits until the running members have the same, and returns its hash.
+// same waits until the running members have the same data, and returns its hash.
 func (c *cluster) same() uint32 {
 	c.t.Helper()
 	var hash uint32
@@ -387,7 +387,7 @@ func TestClusterWrites(t *testing.T) {
 				rev := n.put(key, value)
 				require.Greater(t, rev, last)
 				last = rev
-				// Who was answered finds it here, and anybody by a linearizable read.
+				// The member that has answered shows the write, and so does a linearizable read anywhere.
 				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, member.TableVersion{})
 				require.NoError(t, err)
 				require.Equal(t, value, string(res.KVs[0].Value))
@@ -395,7 +395,7 @@ func TestClusterWrites(t *testing.T) {
 			}
 		}
 	}
-	// Over several groups at once, at one revision.
+	// A transaction over several groups has one revision.
 	var ops []evaluate.Op
 	for _, key := range groupKeys {
 		ops = append(ops, &evaluate.Put{Key: []byte(key), Value: []byte("all")})
@@ -411,7 +411,7 @@ func TestClusterWrites(t *testing.T) {
 		}
 	}
 	c.same()
-	// All publish the same, in the same order.
+	// All members publish the same events in the same order.
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Closed() >= res.Revision }, "a member lags")
 	}
@@ -422,8 +422,7 @@ func TestClusterWrites(t *testing.T) {
 	}
 }
 
-// TestClusterMembers: every member knows the others, and what they say of
-// themselves.
+// TestClusterMembers: every member knows the others, with their names and URLs.
 func TestClusterMembers(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	for _, n := range c.nodes {
@@ -445,8 +444,8 @@ func TestClusterMembers(t *testing.T) {
 	}
 }
 
-// TestMembersNow: whoever is asked for the members as they are names them with the
-// changes that were acknowledged, also if it has not applied them yet.
+// TestMembersNow: every member lists the members with all acknowledged changes, even those that it has not
+// applied yet.
 func TestMembersNow(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	leader := c.leader()
@@ -509,9 +508,8 @@ func TestClusterLeases(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestMoveLead moves the sequencer from member to member, with callers at work on
-// all of them. Nothing that was acknowledged is lost, and no revision is given
-// twice.
+// TestMoveLead moves the sequencer from member to member, with writers on all of them. No acknowledged
+// write is lost, and no revision is used twice.
 func TestMoveLead(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	stop := make(chan struct{})
@@ -530,7 +528,7 @@ func TestMoveLead(t *testing.T) {
 				res, err := n.Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte(value)}, member.TableVersion{})
 				mu.Lock()
 				if err != nil {
-					t.Errorf("%s: %v", n.name, err) // not even that the leader has changed
+					t.Errorf("%s: %v", n.name, err) // Not even a change of the leader may fail a write.
 				} else {
 					if other := owner[res.Revision]; other != "" {
 						t.Errorf("revision %d for %s and %s", res.Revision, other, value)
@@ -558,8 +556,8 @@ func TestMoveLead(t *testing.T) {
 	c.same()
 }
 
-// TestMemberJoins adds a learner, which is started and catches up, promotes it,
-// and removes another member, which stops by itself, and the leader.
+// TestMemberJoins adds a learner, waits until it has caught up, and promotes it. Then it removes another
+// member, which stops by itself, and the leader.
 func TestMemberJoins(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	for i := range 20 {
@@ -623,13 +621,13 @@ func TestMemberJoins(t *testing.T) {
 	}
 	c.same()
 
-	// Who was removed is not let in again.
+	// A removed member cannot come back.
 	require.NoError(t, gone.open())
 	c.stopped(gone)
 }
 
-// TestMemberRemovesItself: who is asked to remove itself says that it has, though the
-// others refuse it from then on, and it stops for that.
+// TestMemberRemovesItself: a member that is asked to remove itself reports success, although the others
+// then refuse it and it stops.
 func TestMemberRemovesItself(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	for size := 2; size > 0; size-- {
@@ -678,7 +676,7 @@ func TestMemberUpdate(t *testing.T) {
 	require.True(t, slices.ContainsFunc(members, func(i member.Info) bool {
 		return i.ID == id && i.Name == n.name && slices.Equal(i.PeerURLs, []string{url}) && len(i.ClientURLs) == 1
 	}))
-	// The others find it there.
+	// The others reach it at the new address.
 	n.listener, n.addr = l, l.Addr().String()
 	c.open(n)
 	require.NotZero(t, n.put("k", "v"))
@@ -716,8 +714,7 @@ func TestClusterRestarts(t *testing.T) {
 	require.Equal(t, revision+1, c.nodes[2].put("k", "v"))
 }
 
-// TestMinority: without a quorum nothing is acknowledged, and serializable reads
-// go on.
+// TestMinority: without a quorum no write is acknowledged, and serializable reads still succeed.
 func TestMinority(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	c.nodes[0].put("k", "1")
@@ -734,15 +731,15 @@ func TestMinority(t *testing.T) {
 	res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("k")}, true, member.TableVersion{})
 	require.NoError(t, err)
 	require.Equal(t, "1", string(res.KVs[0].Value))
-	// What was not acknowledged may yet take effect.
+	// An unacknowledged write may still take effect.
 	c.open(c.nodes[0])
 	require.Contains(t, []string{"1", "2"}, n.get("k"))
 	n.put("k", "3")
 	require.Equal(t, "3", c.nodes[0].get("k"))
 }
 
-// TestLaggingMember truncates the logs beyond what a member that was away has: it
-// is given snapshots, and its watchers are told that they have missed something.
+// TestLaggingMember truncates the logs while a member is away. It then receives snapshots, and its watchers
+// learn that they have missed events.
 func TestLaggingMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		cfg.CatchUpEntries = 5
@@ -755,7 +752,7 @@ func TestLaggingMember(t *testing.T) {
 	c.nodes[0].do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
 	c.same()
 	lags.close()
-	// The keys that it has are deleted, so that they are seen to be gone.
+	// Delete the keys that it has, to see that the snapshot removes them.
 	c.nodes[0].do(&evaluate.DeleteRange{Key: []byte{0}, End: []byte{0}})
 	c.nodes[0].do(&evaluate.LeaseRevoke{ID: 7})
 	c.nodes[1].do(&evaluate.LeaseGrant{ID: 8, TTL: 600})
@@ -779,15 +776,14 @@ func TestLaggingMember(t *testing.T) {
 	require.Equal(t, c.nodes[0].Compacted(), lags.Compacted())
 	require.Len(t, lags.Members(), 3)
 
-	// It is one like the others again: it can be the sequencer.
+	// It has fully recovered, and can be the sequencer.
 	require.NoError(t, c.leader().MoveLeader(t.Context(), lags.id()))
 	rev := lags.put(groupKeys[2], "of the one that lagged")
 	require.Equal(t, "of the one that lagged", c.nodes[0].get(groupKeys[2]))
 	c.eventually(func() bool { return len(lags.sink.from(rev)) == 1 }, "nothing is published any more")
 }
 
-// TestRoutesAreChecked: a member does not open what was made for other routes, nor
-// joins a cluster that has others.
+// TestRoutesAreChecked: a member refuses a data directory or a cluster with other routes.
 func TestRoutesAreChecked(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	c.nodes[0].put("/registry/pods/p", "x")
@@ -820,8 +816,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	require.Equal(t, "x", c.nodes[0].get("/registry/pods/p"))
 }
 
-// TestJoinIsRefused: who joins must have been added, and name the members as the
-// cluster has them.
+// TestJoinIsRefused: a joining member must have been added, and must list exactly the cluster's members.
 func TestJoinIsRefused(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	added := c.add(true)
@@ -840,7 +835,7 @@ func TestJoinIsRefused(t *testing.T) {
 	c.nodes = []*node{first, added}
 	c.open(added)
 
-	// One that has served does not come back without its data.
+	// A member that has served cannot return without its data.
 	c.eventually(func() bool {
 		return !slices.ContainsFunc(first.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
 	}, "a member does not tell its client URLs")
@@ -849,8 +844,7 @@ func TestJoinIsRefused(t *testing.T) {
 	added.refused("has already been bootstrapped, but its data directory is empty")
 }
 
-// TestLastVoterStays: a cluster has a voter always, whatever learners there are and however
-// little is checked.
+// TestLastVoterStays: the last voter cannot be removed, even with learners and without the strict checks.
 func TestLastVoterStays(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.LaxReconfig = true })
 	added := c.add(true)
@@ -867,8 +861,7 @@ func TestLastVoterStays(t *testing.T) {
 	c.nodes[0].put("k", "v")
 }
 
-// TestPromoteWithSpreadLeaders: whether a learner is in sync is asked of who leads each
-// group.
+// TestPromoteWithSpreadLeaders: each group's leader is asked whether a learner is in sync.
 func TestPromoteWithSpreadLeaders(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.SpreadLeaders = true })
 	for i := range 20 {

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A member that lags learns at once that a bulk delete and a later compaction are closed. Whatever
-// asks for the compaction while the bulk delete is published, the publisher finds its events.
+// A lagging member learns at the same time that a bulk delete and a later compaction are closed. The
+// publisher finds the events of the bulk delete, even if the compaction is requested while it runs.
 func TestPublishedBeforeCompacted(t *testing.T) {
 	l := newLagging(t)
 	published := 0
@@ -33,8 +33,8 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 	require.EqualValues(t, 11, l.Compacted())
 }
 
-// A compaction takes effect when everything up to it is here, though a later one is decided: it is
-// acknowledged then.
+// A compaction takes effect, and is acknowledged, when everything up to it is applied, even if a later one
+// is decided.
 func TestCompactionsOneAfterAnother(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 20, &mvcc.Outcome{})
@@ -56,7 +56,7 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.EqualValues(t, 20, l.Compacted(), "what is closed is compacted at once")
 }
 
-// However many compactions wait, only some are remembered, and the last of them.
+// The pending compactions are bounded, and always include the last one.
 func TestCompactionsAreBounded(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 1000, &mvcc.Outcome{})

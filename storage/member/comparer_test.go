@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// damage changes the last byte of every version of a key in the state of a member
-// that is closed, as a bug, or a disk that lies, would.
+// damage changes the last byte of every version of a key in a closed member's state, as a bug or a faulty
+// disk would.
 func (n *node) damage(key string) {
 	n.c.t.Helper()
 	db, err := engine.Open(engine.Config{
@@ -63,7 +63,7 @@ func TestCompare(t *testing.T) {
 		require.Equal(t, c.nodes[0].Revision(), got.Revision)
 	}
 
-	// Who starts after a compaction does not know what the hash was before it.
+	// A member that starts after a compaction does not know the hash from before it.
 	c.nodes[0].do(&evaluate.Compact{Revision: c.nodes[0].Revision()})
 	bad := c.nodes[1]
 	id := bad.id()
@@ -93,14 +93,14 @@ func TestCompare(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, got.Different, id)
 
-	// Of two nobody knows who is right.
+	// Two members have no majority.
 	c.nodes[2].close()
 	got, err = c.nodes[0].Compare(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, got.Compared, got.Different)
 }
 
-// hangingCopies is a disk on which a copy of the state, from which keys are hashed, is never made.
+// hangingCopies is a disk that hangs when the state is copied for a hash.
 type hangingCopies struct {
 	engine.FS
 	hang func()

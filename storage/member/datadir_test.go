@@ -24,7 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// testIdentity is that of the first start with etcd's and our defaults.
+// testIdentity is the identity of a first start with the default flags.
 var testIdentity = Identity{
 	Name: "default", ClusterID: 0xcdf818194e3a8c32, MemberID: 0x8e9e05c52164694d,
 	Routes: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/",
@@ -33,7 +33,7 @@ var testIdentity = Identity{
 
 const testDir = "/var/lib/pebbledash"
 
-// testVersion is what testIdentity's VERSION looks like.
+// testVersion is the VERSION file of testIdentity.
 const testVersion = `{
   "format": 1,
   "cluster_id": "cdf818194e3a8c32",
@@ -105,11 +105,11 @@ func TestDataDir(t *testing.T) {
 	require.Equal(t, []string{"LOCK", "VERSION", "raft", "state"}, names)
 	content, err := d.readFile(versionName)
 	require.NoError(t, err)
-	// That of a binary which keeps the raft logs in a database has format 1.
+	// A binary that keeps the raft logs in a database writes format 1.
 	want := strings.NewReplacer(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8").Replace(testVersion)
 	require.Equal(t, strings.Split(want, "\n"), strings.Split(string(content), "\n"))
 
-	// What comes to lie beside our files is not our business.
+	// Foreign files that appear later are ignored.
 	put(t, fsys, "x", testDir, "notes.txt")
 	files, there, err := d.LogFiles()
 	require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestDataDir(t *testing.T) {
 	}{
 		{testIdentity, ""},
 		{Identity{Name: "default"}, ""},
-		// Who was there at the start is not asked again.
+		// The initial members are not checked again.
 		{Identity{Routes: testIdentity.Routes, Joined: true}, ""},
 		{Identity{Voters: []InitialMember{{7, "x", nil}}}, ""},
 		{Identity{Name: "infra0", ClusterID: testIdentity.ClusterID}, `its name is "default", and the flags say "infra0"`},
@@ -155,7 +155,7 @@ func TestDataDir(t *testing.T) {
 	require.EqualError(t, err, "no data directory is given")
 }
 
-// The routes of the first start are the cluster's for good.
+// The routes of the first start cannot be changed.
 func TestDataDirRoutes(t *testing.T) {
 	fsys := engine.NewMem()
 	d, _, err := openAndBind(fsys, testDir, testIdentity)
@@ -168,7 +168,7 @@ func TestDataDirRoutes(t *testing.T) {
 		`the directory has "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", the flags say "core=1"`)
 }
 
-// A member that joined a cluster, and one of three that made one.
+// A member that has joined a cluster, and one of three founders.
 func TestDataDirVoters(t *testing.T) {
 	three, err := ParseInitialCluster("c=http://10.0.0.3:2380,a=http://10.0.0.1:2380,b=https://[::1]:1,b=unix:///run/b&<c>", "token")
 	require.NoError(t, err)
@@ -189,7 +189,7 @@ func TestDataDirVoters(t *testing.T) {
 	}
 }
 
-// Each of these is refused, and nothing in it is touched.
+// Each of these directories is refused, and stays untouched.
 func TestDataDirRefuses(t *testing.T) {
 	version := func(change ...string) string { return strings.NewReplacer(change...).Replace(testVersion) }
 	for _, c := range []struct {
@@ -251,7 +251,7 @@ func TestDataDirRefuses(t *testing.T) {
 	}
 }
 
-// crowd returns n files of others.
+// crowd returns n foreign files.
 func crowd(n int) map[string]string {
 	files := map[string]string{}
 	for i := range n {
@@ -260,7 +260,7 @@ func crowd(n int) map[string]string {
 	return files
 }
 
-// What others keep in a data directory is no reason to refuse it, and stays.
+// Foreign files in a data directory are accepted, and kept.
 func TestDataDirWithFilesOfOthers(t *testing.T) {
 	fsys := engine.NewMem()
 	others := []string{
@@ -284,8 +284,8 @@ func TestDataDirWithFilesOfOthers(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// A VERSION whose checksum is right but whose identity is none; nor would a
-// directory be made with it.
+// A VERSION with a correct checksum and an invalid identity is refused. So is creating a directory with
+// that identity.
 func TestVersionWithoutIdentity(t *testing.T) {
 	good, err := decodeVersion([]byte(testVersion), group.NewestFormats)
 	require.NoError(t, err)
@@ -329,7 +329,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 	}
 }
 
-// Whitespace is not content: an operator may have reformatted the file.
+// Whitespace does not matter, because an operator may have reformatted the file.
 func TestVersionReformatted(t *testing.T) {
 	v, err := decodeVersion([]byte(strings.ReplaceAll(testVersion, "\n", "\r\n\t")), group.NewestFormats)
 	require.NoError(t, err)
@@ -350,7 +350,7 @@ func FuzzDecodeVersion(f *testing.F) {
 	})
 }
 
-// What a crash may leave of a directory's making is no obstacle.
+// The leftovers of a crash during creation do not prevent a start.
 func TestDataDirLeftovers(t *testing.T) {
 	for _, files := range [][]string{
 		{},
@@ -371,7 +371,7 @@ func TestDataDirLeftovers(t *testing.T) {
 	}
 }
 
-// What a start has left that was to begin a cluster does not say where the logs are of one that joins.
+// The leftovers of an attempt to found a cluster do not decide where a joining member keeps its logs.
 func TestDataDirLeftoverLogs(t *testing.T) {
 	fsys := engine.NewMem()
 	require.NoError(t, fsys.MkdirAll(testDir+"/raft", 0o700))
@@ -387,10 +387,9 @@ func TestDataDirLeftoverLogs(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// TestDataDirCrash cuts the power before every operation of the making of a
-// directory, keeping none, some or all of what was not synced. Whoever comes next
-// finds either nothing, and makes it, or the whole of it; and the whole of it
-// once Bind has returned.
+// TestDataDirCrash cuts the power before each operation of a directory's creation, and keeps none, some or
+// all of the unsynced data. The next start finds either a new directory or a complete one, and always a
+// complete one once Bind has returned.
 func TestDataDirCrash(t *testing.T) {
 	type crash struct {
 		at  string
@@ -492,7 +491,7 @@ func TestDataDirFaults(t *testing.T) {
 		mem := engine.NewMem()
 		ops, failed := 0, ""
 		faulty := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			// A file that can't even be closed has no answer to that.
+			// A failure to close a file cannot be handled.
 			if op.Kind == errorfs.OpFileClose {
 				return nil
 			}
@@ -525,7 +524,7 @@ func TestDataDirLockedHere(t *testing.T) {
 		require.ErrorIs(t, err, ErrLocked)
 		require.ErrorContains(t, err, fmt.Sprintf("data directory is in use: %s is locked by process %d on host ", dir, os.Getpid()))
 
-		// Without the note the error is still clear.
+		// The error is clear without LOCK.pid, too.
 		require.NoError(t, d.fs.Remove(d.path(holderName)))
 		_, _, err = openAndBind(fsys, dir, testIdentity)
 		require.ErrorContains(t, err, "is locked by another process")
@@ -533,7 +532,7 @@ func TestDataDirLockedHere(t *testing.T) {
 		_, _, err = openAndBind(fsys, dir, testIdentity)
 		require.ErrorContains(t, err, "is locked by another process")
 
-		// The refused ones have not broken the lock.
+		// The refused attempts have not broken the lock.
 		require.NoError(t, d.Close())
 		d, _, err = openAndBind(fsys, dir, testIdentity)
 		require.NoError(t, err)
@@ -541,8 +540,7 @@ func TestDataDirLockedHere(t *testing.T) {
 	}
 }
 
-// TestDataDirLockedElsewhere has the directory open in another process, which
-// is then killed.
+// TestDataDirLockedElsewhere opens the directory in another process, and then kills that.
 func TestDataDirLockedElsewhere(t *testing.T) {
 	const variable = "PEBBLEDASH_TEST_DATA_DIR"
 	if dir := os.Getenv(variable); dir != "" {
@@ -601,7 +599,7 @@ func TestDataDirModes(t *testing.T) {
 	require.Contains(t, log.String(), "level=WARN")
 	require.Contains(t, log.String(), "mode=0750")
 
-	// What is in the way is named.
+	// The error names the file that is in the way.
 	file := filepath.Join(parent, "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	for _, path := range []string{file, filepath.Join(file, "below")} {

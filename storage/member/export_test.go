@@ -12,7 +12,7 @@ import (
 // MaxCatchUpBytes is maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
-// CatchUpBehind returns behind which entry a log that is applied up to index is kept.
+// CatchUpBehind returns the index after which a log is kept, if it is applied up to index.
 func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }
@@ -24,7 +24,7 @@ func HeldBytes(log *group.Log, behind uint64) int64 {
 	return r.heldBytes()
 }
 
-// GroupLeaders returns who leads each group, as far as is known here.
+// GroupLeaders returns each group's leader, as far as this member knows.
 func (m *Member) GroupLeaders() (ids []uint64) {
 	for _, r := range m.backend.replicas {
 		ids = append(ids, r.Status().Leader)
@@ -32,17 +32,16 @@ func (m *Member) GroupLeaders() (ids []uint64) {
 	return ids
 }
 
-// IsSilent says whether nothing was heard of another member for an election timeout.
+// IsSilent reports whether another member has sent nothing for an election timeout.
 func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 
-// CompactUnnoticed leaves core something to scrub of which the scrubber is told nothing, as
-// rows of another member do.
+// CompactUnnoticed compacts core without waking the scrubber, as a received snapshot does.
 func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
 
-// Scrubbed returns up to which revision core is scrubbed.
+// Scrubbed returns the revision up to which core is scrubbed.
 func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
 
-// CountLeases has the member count the time that leases have left, as the sequencer does, or not.
+// CountLeases starts or stops the expiry of leases, as the begin or end of an epoch does.
 func (m *Member) CountLeases(on bool) {
 	if on {
 		m.leases.Promote(0)
@@ -51,20 +50,20 @@ func (m *Member) CountLeases(on bool) {
 	}
 }
 
-// Restored tells the member what a group tells that was given a snapshot.
+// Restored notifies the member as core does after it has applied a snapshot.
 func (m *Member) Restored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
 
-// CachedBytes is what the state's block cache has.
+// CachedBytes returns the size of the state's block cache.
 func (m *Member) CachedBytes() int64 { return m.backend.state.Metrics().BlockCache.Size }
 
-// Bind makes a data directory as Open does, and no more.
+// Bind creates a data directory as Open does, and closes it.
 func Bind(ctx context.Context, cfg Config) error {
 	cfg.complete()
 	dir, _, err := bind(ctx, cfg)
 	return errors.Join(err, dir.Close())
 }
 
-// CanWait says for each message of a replica whether it may wait for others.
+// CanWait reports for each message of a replica whether it may be delayed.
 func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
 	m, r := newMember(Config{}), &replica{}
 	m.seq.isLocal.Store(atSequencer)
@@ -74,8 +73,8 @@ func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
 	return can
 }
 
-// Unshown returns how many requests are kept that the sequencer has answered, and whose changes the
-// member does not show.
+// Unshown returns the number of writes that the sequencer has answered, and this member has not applied
+// yet.
 func (m *Member) Unshown() int {
 	m.writes.pending.mu.Lock()
 	defer m.writes.pending.mu.Unlock()

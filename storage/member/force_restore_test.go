@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// A member of which some groups were restored, and core was not, can't go on alone: core's
-// log would have indexes again that the others have completed decisions of.
+// A member cannot continue alone if some groups were restored from snapshots and core was not. Core's log
+// would reuse the indexes of decisions that these groups have completed.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

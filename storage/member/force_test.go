@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestForceNewCluster: the one member that is left goes on with all that it has, after a
-// loss of power too, alone and as the first of a new cluster.
+// TestForceNewCluster: the last remaining member keeps all its data, even after a loss of power. It serves
+// alone, and then as the first member of a new cluster.
 func TestForceNewCluster(t *testing.T) {
 	for _, learner := range []bool{false, true} {
 		t.Run(fmt.Sprintf("learner=%v", learner), func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestForceNewCluster(t *testing.T) {
 			require.Empty(t, left.get("leased"))
 			id := left.id()
 
-			// Once more, which has nothing to do, and without.
+			// Start once more with the flag, which has no effect now, and once without.
 			for _, force = range []string{left.name, ""} {
 				left.close()
 				c.open(left)
@@ -64,7 +64,7 @@ func TestForceNewCluster(t *testing.T) {
 				require.Equal(t, id, left.id())
 			}
 
-			// The others are let in no more, and new ones are.
+			// The old members are refused, and new ones can join.
 			for _, n := range others {
 				require.NoError(t, n.open())
 				c.stopped(n)
@@ -82,13 +82,13 @@ func TestForceNewCluster(t *testing.T) {
 	}
 }
 
-// A member that was removed, or was never given a replica, does not go on alone.
+// A member that was removed, or never had a replica, cannot continue alone.
 func TestForceNewClusterIsRefused(t *testing.T) {
 	force := ""
 	c := newCluster(t, 2, func(cfg *member.Config) { cfg.ForceNewCluster = cfg.Name == force })
 	gone := c.nodes[1]
 	var err error
-	c.eventually(func() bool { // The one that stays may not have all that the leader has yet.
+	c.eventually(func() bool { // The remaining member may not have caught up with the leader yet.
 		_, err = c.nodes[0].MemberRemove(t.Context(), gone.id())
 		return !errors.Is(err, member.ErrUnhealthy)
 	}, "the member that stays lags")
@@ -98,7 +98,7 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 	gone.refused("--force-new-cluster: this member was removed, was being removed, or was not completely added")
 }
 
-// Without data there is nothing to go on with, and nobody to keep from serving nothing.
+// An empty data directory is refused, so that it does not serve an empty store.
 func TestForceNewClusterNeedsData(t *testing.T) {
 	c := &cluster{t: t, configure: func(cfg *member.Config) { cfg.ForceNewCluster = true }}
 	for range 3 {

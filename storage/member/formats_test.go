@@ -14,8 +14,8 @@ const (
 	newer = group.NewestFormats + 1
 )
 
-// TestFormats upgrades a cluster member by member. Newer formats are written once the last
-// member reads them, and not before: until then each may go back to what it was.
+// TestFormats upgrades a cluster member by member. Newer formats are written only when the last member
+// reads them. Until then each member can be downgraded.
 func TestFormats(t *testing.T) {
 	reads := map[string]group.Formats{"a": newer, "b": older, "c": newer}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
@@ -37,7 +37,7 @@ func TestFormats(t *testing.T) {
 		for _, n := range c.nodes {
 			c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 		}
-		asked := func() (times int) { // whoever leads
+		asked := func() (times int) { // by any leader
 			for _, n := range c.nodes {
 				times += n.log.count(levelStays)
 			}
@@ -50,7 +50,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
-	for _, n := range c.nodes { // what all read from the first day on
+	for _, n := range c.nodes { // the formats that all versions read
 		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 	}
 
@@ -58,7 +58,7 @@ func TestFormats(t *testing.T) {
 	stays()
 	restart(d, older)
 	restart(d, newer)
-	lead(b) // who does not know of newer formats leads as well as any
+	lead(b) // An older member can still lead.
 	b.put("k", "v")
 
 	restart(b, newer)
@@ -70,7 +70,7 @@ func TestFormats(t *testing.T) {
 	reads["b"] = older
 	b.refused("written by a newer Pebbledash")
 
-	// Who comes must read what is written.
+	// A joining member must read the cluster's formats.
 	e := c.add(true)
 	_, _, err := a.MemberAdd(t.Context(), []string{e.url}, true)
 	require.NoError(t, err)
@@ -84,8 +84,7 @@ func TestFormats(t *testing.T) {
 	e.refused("written by a newer Pebbledash")
 }
 
-// TestJoinerGoesBack: who joins while a cluster is being upgraded may go back to the version of the
-// others too.
+// TestJoinerGoesBack: a member that joins during an upgrade can be downgraded to the others' version, too.
 func TestJoinerGoesBack(t *testing.T) {
 	const before = group.LogFileFormats - 1
 	reads := map[string]group.Formats{"a": before, "b": group.NewestFormats}
@@ -100,7 +99,7 @@ func TestJoinerGoesBack(t *testing.T) {
 	c.same()
 }
 
-// TestFormatsAlone says that who is alone waits for nobody.
+// TestFormatsAlone: a single member raises the level at once.
 func TestFormatsAlone(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = newer })
 	require.Equal(t, newer, c.nodes[0].Formats())

@@ -20,10 +20,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// crowd waits for requests that are made together.
+// crowd waits for the requests of a batch.
 type crowd struct {
 	sync.WaitGroup
-	// each is called for each that is answered; may be nil.
+	// each is called for each answered request. May be nil.
 	each func(*group.Proposal)
 }
 
@@ -36,7 +36,7 @@ func (c *crowd) Finished(ps []*group.Proposal) {
 	}
 }
 
-// together has a member do requests together, which all have to be taken.
+// together submits requests as one batch, which must accept all of them.
 func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*group.Proposal {
 	n.c.t.Helper()
 	all := n.NewWriteBatch()
@@ -52,7 +52,7 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 	return ps
 }
 
-// TestWriteBatchAnywhere: who is answered by any member finds there what was changed.
+// TestWriteBatchAnywhere: every member shows a write as soon as it has answered it.
 func TestWriteBatchAnywhere(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
@@ -79,7 +79,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 			require.Equal(t, fmt.Sprint(i), string(res.KVs[0].Value))
 		}
 
-		// One whose answer is long, a transaction, and one of several groups.
+		// A put with a long answer, a transaction, and a multi-group transaction.
 		key, long := []byte(groupKeys[0]+n.name+"0"), strings.Repeat("x", 200_000)
 		n.put(string(key), long)
 		old := &evaluate.Put{Key: key, PrevKV: true}
@@ -91,7 +91,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 			Success: []evaluate.Op{&evaluate.Put{Key: key}},
 		})
 		changed.Wait()
-		if n != leader { // where a member that has all groups says that Do has to do it
+		if n != leader { // The leader's batch would refuse it, and call for Do.
 			ps = append(ps, n.together(t.Context(), &changed, &evaluate.Txn{Success: []evaluate.Op{old, other}})...)
 		}
 		changed.Wait()
@@ -111,8 +111,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 	c.same()
 }
 
-// TestWriteBatchWhileTheLeadMoves: each outcome is true, whoever is asked and whoever becomes the
-// sequencer meanwhile.
+// TestWriteBatchWhileTheLeadMoves: every outcome is correct, at every member, while the sequencer moves.
 func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	var mu sync.Mutex
@@ -187,8 +186,8 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c.same()
 }
 
-// TestAbandonedWritesAreDropped: while a member's disk stands still it shows nothing new, and keeps only
-// the requests that are waited for.
+// TestAbandonedWritesAreDropped: while a member's disk stalls it answers no forwarded write, and keeps only
+// those whose callers still wait.
 func TestAbandonedWritesAreDropped(t *testing.T) {
 	var stalls atomic.Bool
 	release := make(chan struct{})

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// beside is a context that calls fn whenever it is asked for a value. Evaluation does so when all steps
-// of a transaction are done: for how long the answer may be.
+// beside is a context that calls fn for each lookup of a value. Evaluation looks up the answer's size limit
+// after the last step of a transaction.
 type beside struct {
 	context.Context
 	fn func()
@@ -25,8 +25,8 @@ func (b beside) Value(key any) any {
 	return b.Context.Value(key)
 }
 
-// TestNoRevisionIsMissing: a transaction fails after its put, because its answer is too long, while
-// other groups take revisions. Theirs follow one another.
+// TestNoRevisionIsMissing: a transaction fails after its put, because its answer is too long, while other
+// groups take revisions. These have no gap.
 func TestNoRevisionIsMissing(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	first := leader.put("/registry/pods/p", strings.Repeat("v", 2000))

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestHashOfMuch: to hash what does not fit into the block cache leaves that to others. The hash is
-// the same, also at the last compaction and where there is no room for a copy.
+// TestHashOfMuch: hashing a large state spares the block cache. The hash stays the same, also at the last
+// compaction and without room for a copy.
 func TestHashOfMuch(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
@@ -36,7 +36,7 @@ func TestHashOfMuch(t *testing.T) {
 		require.InDelta(t, cached, n.CachedBytes(), 100_000)
 		return res
 	}
-	// Which leaves nothing in memory.
+	// This flushes the memtables.
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error { return nil }))
 	head, before := hash(0), hash(rev)
 	n.do(&evaluate.Compact{Revision: rev})
@@ -56,9 +56,8 @@ func TestHashOfMuch(t *testing.T) {
 	require.Equal(t, compacted, read)
 }
 
-// TestHashAtTheCompactedRevision: a compaction, and the deletion of what it frees, leave the
-// hash at its revision as it was; also where no key was left, and with what an earlier
-// compaction had left.
+// TestHashAtTheCompactedRevision: a compaction and its scrub do not change the hash at its revision, even
+// if no key is left, or an earlier compaction has left versions.
 func TestHashAtTheCompactedRevision(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// problems runs all checks and returns what is wrong, by name.
+// problems runs all checks, and returns the failures by name.
 func problems(t *testing.T, m *member.Member) map[string]string {
 	t.Helper()
 	wrong := map[string]string{}
@@ -32,7 +32,7 @@ func problems(t *testing.T, m *member.Member) map[string]string {
 	return wrong
 }
 
-// smallDisk is a file system with so many bytes left.
+// smallDisk is a file system with a given number of free bytes.
 type smallDisk struct {
 	engine.FS
 	left atomic.Uint64
@@ -64,7 +64,7 @@ func testChecks(t *testing.T, routes *route.Table) {
 	require.Equal(t, map[string]string{"disk": "the file system is full: 60 MiB of 1024 MiB are left"}, problems(t, m))
 }
 
-// jumpingClock is a clock that is so many nanoseconds ahead. Its timers are real.
+// jumpingClock is a clock that is a given number of nanoseconds ahead. Its timers are real.
 type jumpingClock struct {
 	clock.Real
 	ahead atomic.Int64
@@ -74,7 +74,7 @@ func (c *jumpingClock) Now() time.Time { return c.Real.Now().Add(time.Duration(c
 
 func (c *jumpingClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
-// While the disk of the log stands still, the member says so, also in its log.
+// While the log's disk stalls, the member reports that in its checks and in its log.
 func TestChecksOfAStalledLog(t *testing.T) {
 	var stalls atomic.Bool
 	met, release := make(chan struct{}), make(chan struct{})

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// versions returns what a member tells of a span, and its head.
+// versions returns a member's versions of a span, and their head.
 func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all []string, err error) {
 	err = n.Versions(n.c.t.Context(), r,
 		func(head *member.VersionsHead) error {
@@ -38,12 +38,11 @@ func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all [
 	return h, all, err
 }
 
-// TestVersions compares what members tell of the past with what was written, after compactions
-// and restarts.
+// TestVersions compares the members' history with what was written, after compactions and restarts.
 func TestVersions(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withHistory(cfg)
-		cfg.Formats, cfg.MaxListed = group.BulkFormats, 2 // so that a deletion of more does not name them
+		cfg.Formats, cfg.MaxListed = group.BulkFormats, 2 // Larger deletes are bulk deletes.
 	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
@@ -155,8 +154,7 @@ func TestVersions(t *testing.T) {
 	require.Error(t, n.Versions(ctx, &member.VersionsRequest{Key: []byte(keys[0])}, nil, nil))
 }
 
-// TestEachVersion: a walk over everything sees what was written just before, leaves the block cache to
-// others, and no files.
+// TestEachVersion: a full scan sees the latest writes, spares the block cache, and leaves no files.
 func TestEachVersion(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
@@ -183,7 +181,7 @@ func TestEachVersion(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, names)
 
-	// Nor must there be room for a copy.
+	// It also works without room for a copy.
 	require.NoError(t, n.fs.RemoveAll("data/checkpoints"))
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)
@@ -199,8 +197,8 @@ func TestEachVersion(t *testing.T) {
 	require.InDelta(t, before, n.CachedBytes(), 100_000, "the cache has grown")
 }
 
-// TestVersionsForgotten has a compaction free what is being read: with a history all of it comes, without
-// one whoever asks is told.
+// TestVersionsForgotten compacts versions while they are read. With a history the reader gets all of them,
+// and without one an error.
 func TestVersionsForgotten(t *testing.T) {
 	for _, with := range []bool{true, false} {
 		c := newCluster(t, 1, func(cfg *member.Config) {
@@ -236,7 +234,7 @@ func TestVersionsForgotten(t *testing.T) {
 	}
 }
 
-// frozen is a clock that always says the same.
+// frozen is a clock that always shows the same time.
 type frozen struct {
 	clock.Real
 	now time.Time
@@ -244,7 +242,7 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond has the history begin, and lose its oldest part, at the same time as far as anybody knows.
+// TestSinceWithinASecond starts a history and drops its oldest part at the same recorded time.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

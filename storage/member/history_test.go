@@ -20,8 +20,7 @@ func withHistory(cfg *member.Config) {
 	cfg.History = &member.HistoryConfig{Limits: history.Limits{Retention: time.Hour, MaxBytes: 1 << 30}, Prefix: "/registry"}
 }
 
-// TestHistory has versions that compactions have freed read from the data directories, also of a
-// member that was killed.
+// TestHistory reads compacted versions from the data directories, including that of a killed member.
 func TestHistory(t *testing.T) {
 	c := newCluster(t, 3, withHistory)
 	for _, n := range c.nodes {
@@ -52,7 +51,7 @@ func TestHistory(t *testing.T) {
 		require.Equal(t, want, n.history("/registry/pods/a"), n.name)
 	}
 
-	// Without it nothing is left.
+	// Without a history nothing is kept.
 	a := c.nodes[0]
 	c.configure = nil
 	c.open(c.nodes...)
@@ -62,7 +61,7 @@ func TestHistory(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
-// history returns the versions of a key that are in the data directory, which is sound.
+// history verifies the data directory, and returns the versions of a key in it.
 func (n *node) history(key string) (all []string) {
 	t := n.c.t
 	t.Helper()

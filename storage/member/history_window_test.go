@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestWindow has versions come in several sorted runs, some of them twice, and more than fit: all
-// that are wanted come out once, in order.
+// TestWindow adds more versions than fit, in several sorted runs with duplicates. Each requested version
+// comes out once, in order.
 func TestWindow(t *testing.T) {
 	windows := 0
 	for seed := range uint64(300) {
@@ -36,7 +36,7 @@ func TestWindow(t *testing.T) {
 				runs[i+1] = append(runs[i+1], v)
 			}
 		}
-		for _, r := range runs { // of a key the newest comes first
+		for _, r := range runs { // The newest version of a key comes first.
 			slices.SortFunc(r, func(a, b mvcc.Version) int {
 				if c := slices.Compare(a.Key, b.Key); c != 0 {
 					return c
@@ -75,8 +75,8 @@ func TestWindow(t *testing.T) {
 	require.Greater(t, windows, 900, "all has fitted into one")
 }
 
-// TestWindowOfChanges has some versions in the state, and those that it has no more, and others, in the
-// archive: keys without a change are left out, wherever a window ends.
+// TestWindowOfChanges spreads versions over the state and the history, with some in both. Unchanged keys
+// are omitted, wherever a window ends.
 func TestWindowOfChanges(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {
@@ -92,7 +92,7 @@ func TestWindowOfChanges(t *testing.T) {
 		var state, archived []mvcc.Version
 		want := map[string]bool{}
 		newer, changed := int64(0), false
-		for i, v := range all { // of a key the newest comes first
+		for i, v := range all { // The newest version of a key comes first.
 			if i == 0 || string(all[i-1].Key) != string(v.Key) {
 				newer, changed = 0, false
 			}

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The identifiers are what etcd 3.7.3 printed when it was started with these
-// flags (etcdctl member list -w json).
+// The IDs are those that etcd 3.7.3 printed when it was started with these flags (etcdctl member list -w
+// json).
 func TestInitialClusterIDs(t *testing.T) {
 	for _, c := range []struct {
 		name, value, token string
@@ -102,7 +102,7 @@ func TestInitialClusterErrors(t *testing.T) {
 			"m1=http://a:1,m1=http://a:1",
 			"initial cluster m1=http://a:1,m1=http://a:1 has duplicate url http://a:1",
 		},
-		// Joined, the URLs of both read the same.
+		// The URLs of both members are equal when joined.
 		{
 			"m1=unix://a,m1=unix://b,m2=unix://aunix://b",
 			`error setting up initial cluster: the id 730c4f07a1e4cc85 of member "m2" cannot be used; change its peer URLs`,
@@ -186,7 +186,7 @@ func TestCheckAdvertised(t *testing.T) {
 	require.Error(t, err)
 }
 
-// An added member's identifier depends on when it was added, as in etcd.
+// An added member's ID depends on when it was added, as in etcd.
 func TestAddedMemberID(t *testing.T) {
 	urls := []string{"http://127.0.0.1:24700", "http://127.0.0.1:24802"}
 	now := time.Unix(1795351046, 999)

@@ -6,8 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRevocationsAreBounded: however many leases have ended at once, others have their turn after
-// some of them.
+// TestRevocationsAreBounded: however many leases expire at once, they are revoked in bounded batches.
 func TestRevocationsAreBounded(t *testing.T) {
 	for keys, want := range map[int]int{0: expiryBatch, 1: expiryBatch, expiryKeys / 10: 10, expiryKeys: 1, expiryKeys - 1: 2} {
 		next := int64(0)

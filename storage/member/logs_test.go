@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestLogsMoveToFiles opens the directory of an older binary, whose raft logs are in a database,
-// until they are in files. The power is lost at every point of the start that moves them.
+// TestLogsMoveToFiles opens an older binary's directory, whose raft logs are in a database, until they are
+// in files. It cuts the power at every point of the start that moves them.
 func TestLogsMoveToFiles(t *testing.T) {
 	older := func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 }
 	fs := engine.NewCrashableMem()
@@ -37,12 +37,12 @@ func TestLogsMoveToFiles(t *testing.T) {
 	}
 	require.Equal(t, "log", logs(fs))
 
-	// The one that is alone is soon bound to read files, and may go back until then.
+	// A single member soon binds its directory to log files. Until then it can be downgraded.
 	m = start(t, fs, nil)
 	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
 	do(t, m, &evaluate.Put{Key: []byte("last")})
 	rev++
-	// What the state does not have is in the log alone.
+	// Some writes are now only in the log.
 	fs = fs.CrashClone(engine.CrashCloneCfg{})
 	require.NoError(t, m.Close())
 	require.Equal(t, "log", logs(fs))
@@ -79,8 +79,8 @@ func TestLogsMoveToFiles(t *testing.T) {
 	require.Positive(t, found["raft"])
 }
 
-// TestDiskFullWhileLogsMove: a member whose logs have no room in files says so and ends, and starts
-// when there is room.
+// TestDiskFullWhileLogsMove: a member stops with an error if the disk fills while its logs move, and starts
+// again when there is room.
 func TestDiskFullWhileLogsMove(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	m := start(t, fs, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })
@@ -106,8 +106,8 @@ func TestDiskFullWhileLogsMove(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestNoRoomForLogFiles: a member whose disk has too little room for a copy of its logs goes on with
-// them where they are, and moves them at a later start.
+// TestNoRoomForLogFiles: a member without room for a copy of its logs keeps them in the database, and moves
+// them at a later start.
 func TestNoRoomForLogFiles(t *testing.T) {
 	disk := &smallDisk{FS: engine.NewMem()}
 	disk.left.Store(1 << 30)

@@ -10,15 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestLongMessages: an entry that is longer than what members send each other at once comes to
-// all of them, and others go on beside it.
+// TestLongMessages: an entry beyond the transport's limit reaches all members, and does not delay other
+// entries.
 func TestLongMessages(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
 		cfg.MaxMessageBytes = 10_000
 	})
 	leader := c.leader()
-	long := make([]byte, 100_000) // which can't be compressed
+	long := make([]byte, 100_000) // incompressible
 	_, _ = rand.Read(long)
 	for _, value := range []string{"short", string(long), "short again"} {
 		leader.put("key", value)

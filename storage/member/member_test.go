@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// start opens a member of one on fs, as more says.
+// start opens a single member on fs. more changes its Config.
 func start(t *testing.T, fs engine.FS, routes *route.Table, more ...func(*member.Config)) *member.Member {
 	t.Helper()
 	cfg := member.Config{
@@ -57,7 +57,8 @@ func do(t *testing.T, m *member.Member, op evaluate.Op) evaluate.Result {
 	return res
 }
 
-// TestLeaseBetweenSequencers: who asks about a lease just when its sequencer has ended waits for the next.
+// TestLeaseBetweenSequencers: a lease request that arrives just after the end of an epoch waits for the
+// next one.
 func TestLeaseBetweenSequencers(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	defer func() { require.NoError(t, m.Close()) }()
@@ -114,7 +115,7 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 49}, false, member.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 
-	// The lease's end deletes its key at one revision.
+	// The lease's expiry deletes its key at one revision.
 	require.EqualValues(t, 104, do(t, m, &evaluate.LeaseRevoke{ID: 7}).Revision)
 	var types []mvccpb.Event_EventType
 	require.NoError(t, m.Changes(t.Context(), []byte("/registry/events/leased"), nil, 50, m.Revision(), func(e *mvccpb.Event) error {
@@ -125,15 +126,14 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	require.NoError(t, m.Close())
 }
 
-// TestPowerLostInTheFirstStart loses power at every write of the first start: when
-// the directory is made and the logs have not begun, or some of them have. The next
-// start goes on from there.
+// TestPowerLostInTheFirstStart cuts the power at every write of the first start, before and while the logs
+// are bootstrapped. The next start succeeds.
 func TestPowerLostInTheFirstStart(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
 		mem := engine.NewCrashableMem()
 		rng := rand.New(rand.NewPCG(1, 0))
-		left := map[string]*engine.MemFS{} // by a description of the loss
+		left := map[string]*engine.MemFS{} // keyed by a description of the loss
 		var mu sync.Mutex                  // guards left and the variables below
 		writes, created := 0, ""
 		m := start(t, engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestMirror mirrors through every member: while a cluster mirrors nobody can change
-// anything, wherever they ask, and it remembers that it does.
+// TestMirror mirrors through every member. While a cluster mirrors, every member refuses writes, also after
+// a restart.
 func TestMirror(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	mirror := func(i int, op *evaluate.Mirror) (evaluate.Result, error) {
@@ -49,7 +49,7 @@ func TestMirror(t *testing.T) {
 		}
 		op.Compact = last - 20
 		for j := range c.nodes {
-			res, err := mirror((i+j)%3, op) // twice is as once
+			res, err := mirror((i+j)%3, op) // A repetition changes nothing.
 			require.NoError(t, err)
 			require.Equal(t, last, res.Revision)
 			require.Equal(t, last-20, c.nodes[(i+j)%3].Compacted())

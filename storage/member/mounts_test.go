@@ -54,7 +54,7 @@ func (m *mounts) RemoveAll(dir string) error {
 	names, lerr := m.List(dir)
 	err = errors.Join(err, lerr)
 	for _, name := range names {
-		if name != "lost+found" { // It is root's.
+		if name != "lost+found" { // It belongs to root.
 			err = errors.Join(err, m.FS.RemoveAll(m.PathJoin(dir, name)))
 		}
 	}
@@ -82,7 +82,7 @@ func TestMountPoints(t *testing.T) {
 					require.Equal(t, rev, do(t, m, &evaluate.Put{Key: []byte("k")}).Revision)
 				}
 				if older {
-					if dir != "raft" { // which came with a newer one
+					if dir != "raft" { // Only newer binaries have it.
 						disk.mount(t, "data/"+dir)
 					}
 					m := start(t, disk, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A removed member is needed as long as some group's state has it here: then it is not refused.
+// A removed member is needed, and not refused, as long as a group's state here has it.
 func TestNeededMember(t *testing.T) {
 	l := newLagging(t)
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {

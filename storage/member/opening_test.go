@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A member that fails while it is opened, when its groups run already, stops all of it.
+// If a member fails during Open, when its groups are already running, everything stops.
 func TestFailureWhileOpening(t *testing.T) {
 	var broken atomic.Bool
 	failed := make(chan error, 1)
@@ -24,7 +24,7 @@ func TestFailureWhileOpening(t *testing.T) {
 	reg := &stepRegisterer{Registerer: prometheus.NewRegistry(), steps: map[string]func(){
 		// Before the groups start.
 		"etcd_debugging_lease_granted_total": func() { broken.Store(true) },
-		// Behind it, and before the member's workers.
+		// After the groups start, and before the member's workers do.
 		"etcd_server_has_leader": func() { require.Error(t, <-failed) },
 	}}
 	m, err := member.Open(t.Context(), member.Config{
@@ -42,7 +42,7 @@ func TestFailureWhileOpening(t *testing.T) {
 	require.Zero(t, clk.tickers.Load(), "something still runs")
 }
 
-// A later start need not name the cluster again. The log says so if it names another one.
+// A later start need not name the cluster again. If it names another one, the member logs that.
 func TestOtherInitialCluster(t *testing.T) {
 	fs := engine.NewMem()
 	start := func(members string, presumed bool) string {
@@ -82,7 +82,7 @@ func (t *countedTicker) Stop() {
 	t.c.tickers.Add(-1)
 }
 
-// stepRegisterer does something when a metric of a name is registered.
+// stepRegisterer calls a function when a metric of a given name is registered.
 type stepRegisterer struct {
 	prometheus.Registerer
 	steps map[string]func()

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// interrupted is a state whose first Get is followed by something else.
+// interrupted is a state that calls a function after its first Get.
 type interrupted struct {
 	evaluate.Reader
 	then *func()
@@ -27,9 +27,8 @@ func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// TestCompactionOvertakesTransaction has a compaction come between a transaction's
-// condition, which does not hold any more when it comes, and the read that it takes
-// the history of: the two must not be answered from different moments.
+// TestCompactionOvertakesTransaction compacts between a transaction's comparison, which is no longer true
+// by then, and the read of an old revision in its branch. Both must be answered from the same moment.
 func TestCompactionOvertakesTransaction(t *testing.T) {
 	var then func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
@@ -54,7 +53,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	require.False(t, res.Succeeded)
 	require.EqualValues(t, 4, res.Revision)
 
-	// Where the condition still holds, the compaction is told.
+	// If the comparison is still true, the read fails as compacted.
 	put()
 	once.Compare[0].Number = 5
 	then = func() { do(t, m, &evaluate.Compact{Revision: 5}) }

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestLargeDeletesWaitForProgress: who waits for something large does so until nobody works on it any
-// more, or that can't be known.
+// TestLargeDeletesWaitForProgress: a patient request waits until the sequencer makes no more progress, or
+// cannot be asked.
 func TestLargeDeletesWaitForProgress(t *testing.T) {
 	const first, step = 6 * time.Second, time.Second
 	for _, c := range []struct {

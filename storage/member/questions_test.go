@@ -50,8 +50,7 @@ func (c *deafConn) Close() error {
 	return c.Conn.Close()
 }
 
-// calls returns how many calls a member has sent to others that are not answered; 0 while one is still
-// to be sent.
+// calls returns the number of a member's unanswered calls, or 0 while one is still unsent.
 func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	t.Helper()
 	families, err := reg.Gather()
@@ -71,8 +70,8 @@ func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	return n
 }
 
-// TestQuestionsOutliveTheLeader: the leader ends after it was asked and before it has answered. The next leader
-// is asked then. A client whose lease could not be renewed takes that for the loss of its lock.
+// TestQuestionsOutliveTheLeader: the leader stops between a request and its answer, and the next leader is
+// asked. Otherwise a client would take a failed renewal for the loss of its lock.
 func TestQuestionsOutliveTheLeader(t *testing.T) {
 	listeners, registries := map[string]*deafListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps

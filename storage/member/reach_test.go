@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestNoLeadDuringRestore: a member that is being restored could not be the sequencer, and is given no
-// lead: neither by request nor by a leader that stops.
+// TestNoLeadDuringRestore: a member that receives a snapshot cannot be the sequencer. It gets no lead,
+// neither by request nor from a stopping leader.
 func TestNoLeadDuringRestore(t *testing.T) {
 	fs, open := gate()
 	defer open()

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// lagging is a member as far as the line and compactions need it, with core and one more group. The test says what
-// the groups apply, and what the sequencer promises.
+// lagging is a member with only a revision line, compactions, core and one more group. The test decides
+// what the groups apply, and what the sequencer promises.
 type lagging struct {
 	*Member
 	applied [2]mvcc.Applied
@@ -63,7 +63,7 @@ func (l *lagging) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements revline.Sink.
 func (l *lagging) Restored(int64) {}
 
-// apply has the group at a place apply an entry with a revision.
+// apply makes the group at index place apply an entry with a revision.
 func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
 	a := &l.applied[place]
 	a.Index++
@@ -72,20 +72,20 @@ func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
 	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(place), *a, out)
 }
 
-// decide has core apply compactions.
+// decide makes core apply compactions.
 func (l *lagging) decide(revisions ...int64) {
 	for _, rev := range revisions {
 		l.apply(0, 0, &mvcc.Outcome{Compacted: rev})
 	}
 }
 
-// promise promises that everything up to a revision is what is applied now.
+// promise promises that the applied entries have everything up to a revision.
 func (l *lagging) promise(closed int64) {
 	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
 }
 
-// A member that was the sequencer until now, and has heard of no other, does not show less than what it
-// has answered: neither to serializable reads nor to new watches, which begin behind Revision.
+// A former sequencer that knows no successor still shows every write that it has answered, to serializable
+// reads and to new watches, which begin after Revision.
 func TestShownAfterTheEpoch(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)

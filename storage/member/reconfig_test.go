@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// hasty is a clock that stands, and can be put forward. Timers go by the real time.
+// hasty is a stopped clock that can be advanced. Its timers are real.
 type hasty struct {
 	clock.Real
 	by *atomic.Int64
@@ -22,8 +22,8 @@ type hasty struct {
 func (h hasty) Now() time.Time                  { return time.Unix(1e9, h.by.Load()) }
 func (h hasty) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
 
-// TestAddWhileOneIsDown holds additions to what etcd 3.7 asks for: so many voters have been
-// connected for five seconds as are a quorum with the new one; but one alone may always add.
+// TestAddWhileOneIsDown checks etcd 3.7's rule for additions: the voters that have been connected for five
+// seconds must be a quorum of the enlarged cluster. A single member may always add one.
 func TestAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
 		clk := hasty{by: new(atomic.Int64)}
@@ -59,8 +59,9 @@ func TestAddWhileOneIsDown(t *testing.T) {
 	}
 }
 
-// TestAddThatLosesTheQuorum: whoever has allowed it is answered at once, as by etcd, and can then start
-// the new member. To wait for a quorum would end this member's lead, and the answer with it.
+// TestAddThatLosesTheQuorum: without the strict checks such an addition is answered at once, as by etcd,
+// and the operator can start the new member. Waiting for a quorum would end this member's lead, and lose
+// the answer.
 func TestAddThatLosesTheQuorum(t *testing.T) {
 	// An election timeout of 12 s: the first election is over in time, and a leader without a quorum stays
 	// long enough to answer.
@@ -81,7 +82,7 @@ func TestAddThatLosesTheQuorum(t *testing.T) {
 	require.Len(t, members, 4)
 }
 
-// stopped is a clock that always shows the same.
+// stopped is a clock that always shows the same time.
 type stopped struct {
 	clock.Real
 	at time.Time
@@ -89,7 +90,7 @@ type stopped struct {
 
 func (s stopped) Now() time.Time { return s.at }
 
-// TestAddAgain adds a member, removes it, and adds it again at the same time, by the clocks.
+// TestAddAgain adds a member, removes it, and adds it again while the clocks stand still.
 func TestAddAgain(t *testing.T) {
 	at := clock.Real{}.Now()
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = stopped{at: at} })

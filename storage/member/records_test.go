@@ -45,7 +45,7 @@ func TestRecords(t *testing.T) {
 		version, err := c.nodes[i%3].WriteRecords(t.Context(), "of-test", int64(i), []mvcc.RecordWrite{w})
 		require.NoError(t, err)
 		require.EqualValues(t, i+1, version)
-		// Whoever has written has it; the others have it when they ask.
+		// The writer's member has the change at once, and the others when they ask for the latest.
 		_, rows, err := c.nodes[i%3].Records("of-test")
 		require.NoError(t, err)
 		require.Equal(t, want, rows)
@@ -78,8 +78,7 @@ func TestRecords(t *testing.T) {
 	}
 }
 
-// TestRecordsAreGuarded has several write at once: of those who have seen one version
-// one writes.
+// TestRecordsAreGuarded: of concurrent writers that have seen the same version, only one succeeds.
 func TestRecordsAreGuarded(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	const each = 20

@@ -20,14 +20,14 @@ import (
 // The members of the tests below.
 const stays, leaves, another = 1, 2, 3
 
-// removal is a member with the states of two groups, and no more.
+// removal is a member with only the states of two groups.
 type removal struct {
 	*Member
 	t       *testing.T
 	indexes [2]uint64
 }
 
-// newRemoval makes the states. It calls flushing when a flush has begun, which waits for it.
+// newRemoval creates the states. A flush calls flushing when it begins, and waits for it.
 func newRemoval(t *testing.T, flushing func()) *removal {
 	t.Helper()
 	r := &removal{Member: newMember(Config{}), t: t}
@@ -71,8 +71,8 @@ func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	require.NoError(r.t, err)
 }
 
-// TestRemovalsAtOnce: another group applies the removal of a member while core's removal is taken in, and has the state
-// flushed because of one more member. Both are refused.
+// TestRemovalsAtOnce: another group applies a member's removal while the member handles core's, and flushes
+// the state for a second removed member. Both members are refused.
 func TestRemovalsAtOnce(t *testing.T) {
 	var r *removal
 	var others sync.WaitGroup
@@ -96,8 +96,8 @@ func TestRemovalsAtOnce(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(leaves))
 }
 
-// TestNeededMemberIsNotForgotten: no flush makes core's removal of a member durable while another group needs the
-// member's vote. At the next start nothing else would say where the member is.
+// TestNeededMemberIsNotForgotten: no flush makes core's removal of a member durable while another group
+// needs the member's vote. After a restart nothing else would have the member's address.
 func TestNeededMemberIsNotForgotten(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })

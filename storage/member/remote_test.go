@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// TestRemoteErrors: what one member says another understands, also if it is an older one that counts a
-// lease's time no more: the next sequencer is to be asked. That another member stops does not mean that this one does.
+// TestRemoteErrors: errors survive the way between members, with two exceptions. An older member's
+// lease.ErrNotPrimary means that the next sequencer must be asked. Another member's stop is not this one's.
 func TestRemoteErrors(t *testing.T) {
 	for code, err := range remoteErrors {
 		want := err

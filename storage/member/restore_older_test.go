@@ -34,8 +34,8 @@ func unzip(t *testing.T, path string) []byte {
 	return content
 }
 
-// TestRestoreOfOlder restores snapshots of older etcds (testdata/etcd/make.sh), and
-// compares with what their clients saw.
+// TestRestoreOfOlder restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares them
+// with what their clients saw.
 func TestRestoreOfOlder(t *testing.T) {
 	files, err := filepath.Glob("testdata/etcd/*.db.gz")
 	require.NoError(t, err)

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScrubAfterRestore: rows that another member has sent may have what was deleted here
-// before. It is deleted again: at once, and when somebody waits for it.
+// TestScrubAfterRestore: a received snapshot may have versions that were already scrubbed here. They are
+// deleted again, both unprompted and when a caller waits for it.
 func TestScrubAfterRestore(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// silentHost is the listener of a host that can vanish: once it is closed, whoever connects
-// is neither refused nor answered.
+// silentHost is the listener of a host that can vanish. Once it is closed, new connections are neither
+// refused nor answered.
 type silentHost struct {
 	net.Listener
 	conns  chan net.Conn
@@ -52,8 +52,7 @@ func (s *silentHost) Close() error {
 	return nil
 }
 
-// A host that has vanished, and so refuses nobody, is no part of the quorum by which members
-// may be added and removed.
+// A vanished host, which refuses no connection, does not count for the quorum checks of membership changes.
 func TestVanishedHostIsNotConnected(t *testing.T) {
 	clk := hasty{by: new(atomic.Int64)}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -85,8 +84,8 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 	leader.put("k", "v")
 }
 
-// TestJoinsWithoutItsFlags: a member that has joined, and ended before it had anything of the cluster,
-// finds the others again although the flags do not name them any more.
+// TestJoinsWithoutItsFlags: a member that has joined, and stopped before it received any state, finds the
+// others again although the flags no longer name them.
 func TestJoinsWithoutItsFlags(t *testing.T) {
 	joined := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
@@ -102,8 +101,7 @@ func TestJoinsWithoutItsFlags(t *testing.T) {
 	c.open(added)
 }
 
-// With --discovery-srv the description of the cluster calls a member by its host, and not by
-// its name.
+// With --discovery-srv the initial cluster names a member by its host, and not by its name.
 func TestJoinsByAnotherName(t *testing.T) {
 	joins := false
 	c := newCluster(t, 1, func(cfg *member.Config) {

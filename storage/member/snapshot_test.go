@@ -59,7 +59,7 @@ func restoreConfig(t *testing.T, path string, fs engine.FS, routes *route.Table)
 	}
 }
 
-// restored starts a member over what is restored of a file.
+// restored restores a file, and starts a member on the result.
 func restored(t *testing.T, path string, routes *route.Table) *member.Member {
 	t.Helper()
 	fs := engine.NewMem()
@@ -79,13 +79,13 @@ func allChanges(t *testing.T, m *member.Member, to int64) (out []string) {
 	return out
 }
 
-// sameStore compares what two members have.
+// sameStore compares the data of two members.
 func sameStore(t *testing.T, want, got *member.Member) {
 	t.Helper()
 	ctx := t.Context()
 	require.Equal(t, want.Revision(), got.Revision())
 	require.Equal(t, want.Compacted(), got.Compacted())
-	// What a compaction frees may be seen until it is deleted.
+	// Compacted versions may be visible until they are deleted.
 	require.NoError(t, want.CompactWait(ctx, want.Compacted()))
 	require.NoError(t, got.CompactWait(ctx, got.Compacted()))
 	require.Equal(t, allChanges(t, want, want.Revision()), allChanges(t, got, want.Revision()))
@@ -100,7 +100,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 			require.True(t, proto.Equal(a.KVs[i], b.KVs[i]), "revision %d", rev)
 		}
 		if rev == want.Compacted() {
-			continue // a member knows what the hash was before its own compactions alone
+			continue // A member knows the earlier hash only for its own compactions.
 		}
 		x, err := want.HashKV(ctx, rev)
 		require.NoError(t, err)
@@ -124,7 +124,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 	require.Equal(t, want.Bytes() > 0, got.Bytes() > 0)
 }
 
-// fillMember does random requests.
+// fillMember runs random requests.
 func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	t.Helper()
 	model, gen := sim.NewModel(), sim.NewGenerator(seed)
@@ -138,7 +138,7 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 			continue
 		}
 		if g, ok := op.(*evaluate.LeaseGrant); ok {
-			g.TTL = 1000 // no lease ends meanwhile
+			g.TTL = 1000 // No lease expires during the test.
 		}
 		_, want := model.Do(op)
 		_, err := m.Do(t.Context(), op, member.TableVersion{})
@@ -146,7 +146,7 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	}
 }
 
-// goesOn works with again, which is what m was.
+// goesOn checks that again, which was restored from m, continues to work.
 func goesOn(t *testing.T, m, again *member.Member) {
 	t.Helper()
 	for _, id := range []int64{1 << 40, 1 << 41} {
@@ -172,7 +172,7 @@ func goesOn(t *testing.T, m, again *member.Member) {
 	require.NoError(t, again.CompactWait(t.Context(), again.Revision()))
 }
 
-// TestSnapshot takes the state there and back, also into other groups.
+// TestSnapshot saves and restores the state, also into other groups.
 func TestSnapshot(t *testing.T) {
 	seed := *snapshotSeed
 	if seed == 0 {
@@ -198,7 +198,7 @@ func TestSnapshot(t *testing.T) {
 	})
 }
 
-// TestSnapshotAlarms keeps the alarms, but for those of groups' quotas.
+// TestSnapshotAlarms: a restore keeps the alarms, except those of the groups' quotas.
 func TestSnapshotAlarms(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	_, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{
@@ -223,7 +223,7 @@ func TestSnapshotEmpty(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestSnapshotBump raises the revision: what clients knew before is compacted.
+// TestSnapshotBump raises the revision, and compacts the revisions that clients have seen.
 func TestSnapshotBump(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
@@ -246,7 +246,7 @@ func TestSnapshotBump(t *testing.T) {
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, len(groupKeys)-1)
-		// And from there once more: no row has that revision.
+		// Restore once more. No row has the bumped revision.
 		third := restored(t, save(t, again), routes)
 		sameStore(t, again, third)
 		require.Equal(t, res.Revision+1, do(t, third, &evaluate.Put{Key: []byte("k")}).Revision)
@@ -256,7 +256,7 @@ func TestSnapshotBump(t *testing.T) {
 	})
 }
 
-// histories returns how many of n random histories a test goes through: a fifth with -short.
+// histories returns the number of random histories to test: n, or a fifth of that with -short.
 func histories(n int) int {
 	if testing.Short() {
 		return n / 5
@@ -264,8 +264,8 @@ func histories(n int) int {
 	return n
 }
 
-// besideWrites has copies made of a member while requests change, compact and revoke;
-// each must be what there was at its revision.
+// besideWrites copies a member while requests write, compact and revoke. Each copy must equal the state at
+// its revision.
 func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -289,7 +289,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 			}
 			compared++
 		}
-		// Whatever has a lease goes with it.
+		// The copy has the lease of every key that has one.
 		for _, kv := range got.KVs {
 			info, err := again.LeaseTimeToLive(t.Context(), kv.Lease, true)
 			require.NoError(t, err, "key %s", kv.Key)
@@ -320,7 +320,7 @@ func churn(ctx context.Context, m *member.Member) error {
 		if _, err := m.Do(all, &evaluate.LeaseRevoke{ID: i}, member.TableVersion{}); err != nil {
 			return err
 		}
-		// Not so soon that what was copied can't be read any more.
+		// Compact late enough that the copied revision can still be read.
 		if rev := m.Revision() - 3000; i%10 == 0 && rev > 0 {
 			if _, err := m.Do(all, &evaluate.Compact{Revision: rev}, member.TableVersion{}); err != nil {
 				return err
@@ -341,7 +341,7 @@ func TestSnapshotBesideWrites(t *testing.T) {
 // TestSnapshotStops closes the member while a snapshot is being read.
 func TestSnapshotStops(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
-	for i := range 5000 { // A snapshot holds some 3,000 ahead.
+	for i := range 5000 { // A snapshot reads some 3,000 ahead.
 		do(t, m, &evaluate.Put{Key: fmt.Appendf(nil, "%d", i), Value: make([]byte, 1000)})
 	}
 	r, w := io.Pipe()
@@ -355,7 +355,7 @@ func TestSnapshotStops(t *testing.T) {
 	require.NoError(t, err)
 	closed := make(chan error, 1)
 	go func() { closed <- m.Close() }()
-	for !errors.Is(err, group.ErrStopped) { // Reads are refused by what ends the snapshot, too.
+	for !errors.Is(err, group.ErrStopped) { // The stop that refuses reads also ends the snapshot.
 		_, err = m.Previous([]byte("k"), 2)
 	}
 	_, err = io.Copy(io.Discard, r)
@@ -365,7 +365,7 @@ func TestSnapshotStops(t *testing.T) {
 	require.ErrorIs(t, m.Snapshot(t.Context(), "", "", nil), group.ErrStopped)
 }
 
-// TestRestoreRefuses leaves nothing behind.
+// TestRestoreRefuses: a failed restore leaves nothing behind.
 func TestRestoreRefuses(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	for i := range 100 {
@@ -424,7 +424,7 @@ func TestRestoreRefuses(t *testing.T) {
 
 	// A disk that fails at any write.
 	full := &os.PathError{Op: "write", Path: "file", Err: syscall.ENOSPC}
-	const other = 5 // the one beside which somebody else makes a directory
+	const other = 5 // the attempt during which another process creates a directory
 	for at := int64(1); ; at++ {
 		var n atomic.Int64
 		var over atomic.Bool
@@ -433,7 +433,7 @@ func TestRestoreRefuses(t *testing.T) {
 			case op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpRemoveAll || op.Kind == errorfs.OpRemove:
 				return nil
 			case over.Load():
-				select {} // a database that has failed would try again and again
+				select {} // A failed database would retry for ever.
 			case n.Add(1) >= at:
 				if at == other {
 					_ = fs.MkdirAll(fmt.Sprintf("f%d/other", at), 0o700)
@@ -442,7 +442,7 @@ func TestRestoreRefuses(t *testing.T) {
 			}
 			return nil
 		}))
-		// One that has failed keeps its lock.
+		// A failed attempt keeps its lock.
 		cfg.Dir = fmt.Sprintf("f%d/data", at)
 		_, err := member.Restore(t.Context(), cfg)
 		over.Store(true)

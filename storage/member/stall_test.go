@@ -24,7 +24,7 @@ func TestStallCounter(t *testing.T) {
 	}
 }
 
-// TestSlowWriteIsReportedOnce: also where many ticks see the same write.
+// TestSlowWriteIsReportedOnce: a slow write is logged once, even if many ticks see it.
 func TestSlowWriteIsReportedOnce(t *testing.T) {
 	var out strings.Builder
 	m := newMember(Config{Logger: slog.New(slog.NewTextHandler(&out, nil))})

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestTableVersion has every member do and read what was checked against a table that
-// another has changed, of which it may not know yet.
+// TestTableVersion sends every member writes and reads that were checked against an outdated table. The
+// member may not know the newer version yet.
 func TestTableVersion(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	b := member.TableVersion{Table: "of-test"}

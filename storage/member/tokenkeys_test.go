@@ -7,12 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestTokenKeysAreRenewed: a member signs with another key every day. The others hear of each
-// before it does, and nobody takes one a day after the next is used.
+// TestTokenKeysAreRenewed: a member signs with a new key every day. The others learn each key before its
+// use, and no member accepts a key a day after its successor came into use.
 func TestTokenKeysAreRenewed(t *testing.T) {
 	var k tokenKeys
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	used := map[string]time.Time{} // when each was signed with last
+	used := map[string]time.Time{} // the last use of each key
 	told := map[string]time.Time{}
 	for range 5 * 24 * 6 {
 		k.renew(now)

@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestTrace follows requests through the rooms: which steps they pass, and that
-// they do so in order.
+// TestTrace checks which steps requests pass, and in which order.
 func TestTrace(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -58,7 +57,7 @@ func TestTrace(t *testing.T) {
 	}
 }
 
-// requireSteps holds that a request has passed want, in that order, and no others.
+// requireSteps requires that a request has passed exactly the steps want, in that order.
 func requireSteps(t *testing.T, r *tracing.Request, want ...tracing.Step) {
 	t.Helper()
 	var before time.Time

@@ -24,7 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// metricOf returns what a registry says of a group, or of all if it is "".
+// metricOf returns a metric of a group, or of all groups if the name is empty.
 func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum float64) {
 	t.Helper()
 	families, err := reg.Gather()
@@ -46,8 +46,8 @@ func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum f
 	return sum
 }
 
-// TestSnapshotCount: a few small changes have the log truncated, though they fill no
-// memtable, so that a member that was away for them needs a snapshot.
+// TestSnapshotCount: a few small changes truncate the log although they fill no memtable. So a member that
+// has missed them needs a snapshot.
 func TestSnapshotCount(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -74,15 +74,14 @@ func TestSnapshotCount(t *testing.T) {
 	c.same()
 }
 
-// lagging is a cluster whose third member was away while the log of pods was truncated, and
-// is to start again.
+// lagging is a cluster whose third member is stopped, and has missed a truncation of the log of pods.
 type lagging struct {
 	*cluster
 	registries map[string]*prometheus.Registry
 	lags       *node
 }
 
-// newLagging makes one. fs is what the third member stands on once it is back.
+// newLagging creates such a cluster. fs is the third member's file system after its restart.
 func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*member.Config)) *lagging {
 	t.Helper()
 	l := &lagging{registries: map[string]*prometheus.Registry{}}
@@ -113,13 +112,13 @@ func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*memb
 	return l
 }
 
-// metric returns what a member says of pods.
+// metric returns a member's metric of the group pods.
 func (l *lagging) metric(n *node, name string) float64 {
 	l.t.Helper()
 	return metricOf(l.t, l.registries[n.name], name, "pods")
 }
 
-// write changes pods so many times, to values that can't be compressed.
+// write changes pods the given number of times, to incompressible values.
 func (l *lagging) write(times, size int) {
 	l.t.Helper()
 	value := make([]byte, size)
@@ -135,7 +134,7 @@ func (l *lagging) truncated(n *node, index float64) {
 	l.eventually(func() bool { return l.metric(n, "pebbledash_group_log_first_index") > index+1 }, "a log is not truncated")
 }
 
-// gate holds up the rows of snapshots until it is opened.
+// gate blocks the rows of snapshots until it is opened.
 func gate() (fs func(engine.FS) engine.FS, open func()) {
 	opened := make(chan struct{})
 	return func(fs engine.FS) engine.FS {
@@ -148,8 +147,8 @@ func gate() (fs func(engine.FS) engine.FS, open func()) {
 	}, sync.OnceFunc(func() { close(opened) })
 }
 
-// TestLogIsHeld: what is written while a snapshot is on its way is still in the leader's log
-// when it arrives, so that it is the only one.
+// TestLogIsHeld: the leader keeps the entries that are written during a snapshot's transfer, so one
+// snapshot is enough.
 func TestLogIsHeld(t *testing.T) {
 	fs, open := gate()
 	defer open()
@@ -159,7 +158,7 @@ func TestLogIsHeld(t *testing.T) {
 	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 1000)
-	// The other one, which sends nothing, does not wait.
+	// The other follower sends no snapshot, and truncates at once.
 	l.truncated(l.nodes[1-slices.Index(l.nodes, leader)], at)
 	require.Greater(t, l.metric(leader, "pebbledash_member_held_log_bytes"), 100_000.0)
 	require.LessOrEqual(t, l.metric(leader, "pebbledash_group_log_first_index"), at+1)
@@ -167,15 +166,15 @@ func TestLogIsHeld(t *testing.T) {
 	l.lags.ready()
 	l.same()
 	require.Equal(t, 1, l.lags.log.count("receiving a snapshot"))
-	// It is let go once nobody needs it.
+	// The log is released once no replica needs it.
 	l.write(100, 1000)
 	l.truncated(leader, at+200)
 	// The leader truncates behind a member that is still catching up, and releases the rest at a later check.
 	l.eventually(func() bool { return l.metric(leader, "pebbledash_member_held_log_bytes") == 0 }, "the log is still held")
 }
 
-// TestHeldLogIsBounded: a replica that would have too much of the log kept is given up, and
-// restored by another snapshot.
+// TestHeldLogIsBounded: the leader stops keeping the log for a replica that needs too much of it, and sends
+// another snapshot.
 func TestHeldLogIsBounded(t *testing.T) {
 	fs, open := gate()
 	defer open()
@@ -194,7 +193,7 @@ func TestHeldLogIsBounded(t *testing.T) {
 	l.same()
 }
 
-// farLogs say that the entries up to one of them keep too much.
+// farLogs reports that keeping the entries up to some index costs too much.
 type farLogs struct {
 	*raftlog.Files
 	first, upTo uint64
@@ -207,8 +206,7 @@ func (l *farLogs) Behind(_ mvcc.GroupID, index uint64) int64 {
 	return member.MaxCatchUpBytes + 1
 }
 
-// TestIdleLogKeepsLittle: the log of a group that is seldom written to is truncated again and
-// again, as the others write.
+// TestIdleLogKeepsLittle: the log of a quiet group is truncated repeatedly while the others write.
 func TestIdleLogKeepsLittle(t *testing.T) {
 	files, err := raftlog.Open(raftlog.Config{FS: engine.NewMem(), Fatal: func(err error) { t.Error(err) }})
 	require.NoError(t, err)
@@ -245,8 +243,8 @@ func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (
 	return s, true, err
 }
 
-// TestLargeEntriesInDatabase: a log in a database, too, keeps only so many bytes for replicas that are
-// a little behind.
+// TestLargeEntriesInDatabase: a log in a database also bounds the bytes that it keeps for slightly lagging
+// replicas.
 func TestLargeEntriesInDatabase(t *testing.T) {
 	log, err := group.OpenLog(largeRows{}, 1)
 	require.NoError(t, err)
@@ -255,8 +253,8 @@ func TestLargeEntriesInDatabase(t *testing.T) {
 	require.EqualValues(t, 50, cfg.CatchUpBehind(log, 50), "what is behind is kept in any case")
 }
 
-// TestNoRoom: a snapshot that does not fit is offered with growing pauses, which is logged
-// once, and taken when there is room.
+// TestNoRoom: a snapshot that does not fit is retried with backoff, logged once, and accepted when there is
+// room.
 func TestNoRoom(t *testing.T) {
 	disk := &smallDisk{}
 	l := newLagging(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)
@@ -271,7 +269,7 @@ func TestNoRoom(t *testing.T) {
 	l.lags.ready()
 	l.same()
 	require.Equal(t, 1, leader.log.count("could not send a snapshot; retrying with backoff"))
-	// The leader hears of it after the member has begun to serve.
+	// The leader learns of the success after the member has begun to serve.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") == 1 }, "the leader says nothing")
 	require.Equal(t, 1, l.lags.log.count("cannot accept a snapshot"))
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestMessagesThatWait: nobody waits for them, or what they say is not new.
+// TestMessagesThatWait: a message may be delayed if nothing waits for it, or it has no news.
 func TestMessagesThatWait(t *testing.T) {
 	message := func(typ raftpb.MessageType, change func(*raftpb.Message)) *raftpb.Message {
 		m := &raftpb.Message{Type: typ.Enum()}
@@ -33,6 +33,6 @@ func TestMessagesThatWait(t *testing.T) {
 	))
 	require.Equal(t, []bool{true, false}, member.CanWait(false,
 		message(raftpb.MsgHeartbeat, nil),
-		message(raftpb.MsgApp, nil), // The sequencer has requests to answer when it knows.
+		message(raftpb.MsgApp, nil), // The sequencer needs it to answer requests.
 	))
 }

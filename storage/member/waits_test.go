@@ -134,7 +134,7 @@ func TestVanishedLeader(t *testing.T) {
 	require.Empty(t, leader.get("sent"))
 }
 
-// TestAllLeadsMoveBeforeTheStop: a member that has stopped has seen others take over all groups.
+// TestAllLeadsMoveBeforeTheStop: a member stops only after others lead all groups.
 func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 	t.Parallel()
 	for name, spread := range map[string]bool{"together": false, "spread": true} {
@@ -161,7 +161,7 @@ func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 	}
 }
 
-// TestFailedChangeStaysUndone: a change of the members whose caller has given up does not happen later.
+// TestFailedChangeStaysUndone: a membership change whose caller has given up does not happen later.
 func TestFailedChangeStaysUndone(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
@@ -221,8 +221,8 @@ func TestNoLeadForLeavingMember(t *testing.T) {
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), leaving.id()), member.ErrUnhealthy)
 }
 
-// TestStrangerIsLoggedOnce: a member of another cluster runs at a member's address, and both sides try again
-// and again.
+// TestStrangerIsLoggedOnce: a member of another cluster runs at a member's address, and both sides keep
+// retrying.
 func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestWriteBatchDeletesNoRanges: who may delete many keys is waited for by Do.
+// TestWriteBatchDeletesNoRanges: a request that may delete many keys needs Do.
 func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	add := func(op evaluate.Op) bool {
@@ -31,7 +31,7 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	require.False(t, add(&evaluate.Txn{Failure: []evaluate.Op{one, many}}))
 }
 
-// tally counts how often each request was told of: its Caller does.
+// tally counts the outcomes. Each proposal's Caller counts how often that one has finished.
 type tally struct{ done, failed atomic.Int64 }
 
 func (a *tally) Finished(ps []*group.Proposal) {
@@ -45,8 +45,8 @@ func (a *tally) Finished(ps []*group.Proposal) {
 	}
 }
 
-// TestEachWriteFinishesOnce: a member of several groups that closes under load has told each caller once
-// when it is closed, whichever group has answered.
+// TestEachWriteFinishesOnce: when a member with several groups has closed under load, every write has
+// finished exactly once.
 func TestEachWriteFinishesOnce(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
