@@ -54,6 +54,9 @@ var fanoutSheet = sheet{
 // same memory.
 func runFanouts(ctx context.Context, t *turn) error {
 	for _, shape := range fanoutShapes {
+		if t.watchers != 0 && shape.watchers != t.watchers {
+			continue
+		}
 		if err := runFanout(ctx, t, shape); err != nil {
 			return fmt.Errorf("watchers %s: %w", shape, err)
 		}

@@ -53,6 +53,8 @@ type plan struct {
 	growing []growing
 	// leases is how many are kept alive.
 	leases int
+	// watchers selects the rows of fanout; 0 selects all.
+	watchers int
 	// revisions is how many versions of keys are compacted, and puts how many there
 	// are in the long run.
 	revisions, puts int
@@ -217,6 +219,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		p.ways, err = workload.Pick("way", bulks, bulk.flag, s)
 		return err
 	})
+	flags.IntVar(&p.watchers, "watchers", 0, "run only the rows of fanout with this `number` of watchers")
 	flags.IntVar(&p.leases, "leases", p.leases, "how many leases are kept alive in leases")
 	flags.IntVar(&p.revisions, "revisions", p.revisions, "how many versions of keys compaction compacts")
 	flags.IntVar(&p.puts, "puts", p.puts, "the number of puts with which compaction measures write amplification")

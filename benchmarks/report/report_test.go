@@ -25,9 +25,9 @@ func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record
 }
 
 var (
-	less     = Goal{"CPU", single, "put256", "8/64", ours, "CPU µs/op", 0.5, false, false}
-	more     = Goal{"rate", single, "put256", "8/64", ours, "ops/s", 1.7, true, false}
-	absolute = Goal{"memory", []string{"large"}, "large", "10M", ours, "idle RSS MiB", 1024, false, true}
+	less     = Goal{"CPU", single, "put256", "8/64", ours, "CPU µs/op", 0.5, false, false, ""}
+	more     = Goal{"rate", single, "put256", "8/64", ours, "ops/s", 1.7, true, false, ""}
+	absolute = Goal{"memory", []string{"large"}, "large", "10M", ours, "idle RSS MiB", 1024, false, true, ""}
 )
 
 func TestJudge(t *testing.T) {
@@ -51,6 +51,11 @@ func TestJudge(t *testing.T) {
 	} {
 		require.Equal(t, c.want, Judge([]Goal{c.goal}, []*record.File{c.file})[0].Word(), c.name)
 	}
+	groups := file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60}, []float64{1000})
+	groups.Rows = append(groups.Rows, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{100}, []float64{1000}).Rows...)
+	against := less
+	against.Against = "1/1"
+	require.InDelta(t, 0.6, Judge([]Goal{against}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
 	// The latest that has it counts, and one without it takes nothing away.
 	files := []*record.File{
 		file("1", "full", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
