@@ -6,6 +6,7 @@
 # out: all members are on one machine.
 #
 #   MEMBERS  how many, 1 to 5; 3 if not set
+#   ADDRESS  the loopback address to listen on; 127.0.0.1 if not set
 #   DATA     a folder for the members' data and logs; data/cluster if not set.
 #            An existing cluster there is started again.
 #
@@ -16,22 +17,24 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 members=${MEMBERS:-3}
+address=${ADDRESS:-127.0.0.1}
 data=${DATA:-data/cluster}
 
 [[ $members =~ ^[1-5]$ ]] || { echo "cluster: MEMBERS is '$members' and must be 1 to 5" >&2; exit 2; }
+[[ $address == 127.* ]] || { echo "cluster: ADDRESS is '$address' and must begin with 127." >&2; exit 2; }
 [[ -x bin/pebbledash ]] || { echo 'cluster: there is no bin/pebbledash; use make build' >&2; exit 2; }
 
-client() { echo "http://127.0.0.1:$((2379 + 10000 * ($1 - 1)))"; }
-peer() { echo "http://127.0.0.1:$((2380 + 10000 * ($1 - 1)))"; }
-operators() { echo "http://127.0.0.1:$((2383 + 10000 * ($1 - 1)))"; }
+client() { echo "http://$address:$((2379 + 10000 * ($1 - 1)))"; }
+peer() { echo "http://$address:$((2380 + 10000 * ($1 - 1)))"; }
+operators() { echo "http://$address:$((2383 + 10000 * ($1 - 1)))"; }
 join() { local IFS=,; echo "$*"; }
 
 # ready succeeds if a member serves clients.
 ready() {
 	local status=
 	{
-		exec 3<>"/dev/tcp/127.0.0.1/$((2379 + 10000 * ($1 - 1)))" &&
-			printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && read -r _ status _ <&3
+		exec 3<>"/dev/tcp/$address/$((2379 + 10000 * ($1 - 1)))" &&
+			printf 'GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3 && read -r _ status _ <&3
 		exec 3>&-
 	} 2>/dev/null
 	[[ $status == 200 ]]
@@ -58,7 +61,7 @@ for ((i = 1; i <= members; i++)); do
 	: >"$log"
 	bin/pebbledash --log-format=console --name="m$i" --data-dir="$data/m$i" \
 		--listen-client-urls="$(client "$i")" --advertise-client-urls="$(client "$i")" \
-		--cors="$(client "$i")" --host-whitelist=localhost,127.0.0.1 \
+		--cors="$(client "$i")" --host-whitelist="localhost,$address" \
 		--listen-operators-urls="$(operators "$i")" --console \
 		--listen-peer-urls="$(peer "$i")" --initial-advertise-peer-urls="$(peer "$i")" \
 		--initial-cluster="$(join "${initial[@]}")" --initial-cluster-token=local "$@" >"$log" 2>&1 &

@@ -61,7 +61,7 @@ var kinds = []kind{
 // unchecked are files that no such check is for.
 var unchecked = map[string]string{
 	".md": "for reading; the pages with commands are run by gateway/conformance/operations",
-	".sh": "make cluster runs it",
+	".sh": "TestClusterScript runs it",
 }
 
 // files returns the names, below manifests/, of the files of a kind.
