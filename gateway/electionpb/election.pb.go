@@ -28,11 +28,11 @@ const (
 
 type CampaignRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is which election.
+	// name identifies the election.
 	Name []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// lease ends the candidacy with it; 0 makes one of a minute.
+	// lease ends the candidacy when it ends; 0 grants a lease of one minute.
 	Lease int64 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
-	// value is proclaimed with the victory.
+	// value is proclaimed when the candidate wins.
 	Value         []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -141,12 +141,12 @@ func (x *CampaignResponse) GetLeader() *LeaderKey {
 	return nil
 }
 
-// LeaderKey shows that somebody leads.
+// LeaderKey is the proof of leadership.
 type LeaderKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is which election.
+	// name identifies the election.
 	Name []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// key is there as long as its owner leads.
+	// key exists as long as its owner leads.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// rev is the revision that made the key, for transactions that compare it.
 	Rev int64 `protobuf:"varint,3,opt,name=rev,proto3" json:"rev,omitempty"`
@@ -216,7 +216,7 @@ func (x *LeaderKey) GetLease() int64 {
 
 type LeaderRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is which election.
+	// name identifies the election.
 	Name          []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -262,7 +262,7 @@ func (x *LeaderRequest) GetName() []byte {
 type LeaderResponse struct {
 	state  protoimpl.MessageState       `protogen:"open.v1"`
 	Header *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// kv is the leader's key and what it has proclaimed.
+	// kv is the leader's key and its proclaimed value.
 	Kv            *mvccpb.KeyValue `protobuf:"bytes,2,opt,name=kv,proto3" json:"kv,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -32,17 +32,17 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Election elects one of those who stand for a name.
+// Election elects a leader among the candidates for a name.
 type ElectionClient interface {
-	// Campaign waits until the caller leads, and returns what shows it.
+	// Campaign waits until the caller is the leader, and returns its LeaderKey.
 	Campaign(ctx context.Context, in *CampaignRequest, opts ...grpc.CallOption) (*CampaignResponse, error)
-	// Proclaim gives the leader another value.
+	// Proclaim updates the leader's value.
 	Proclaim(ctx context.Context, in *ProclaimRequest, opts ...grpc.CallOption) (*ProclaimResponse, error)
-	// Leader says who leads and with which value.
+	// Leader returns the current leader's key and value.
 	Leader(ctx context.Context, in *LeaderRequest, opts ...grpc.CallOption) (*LeaderResponse, error)
-	// Observe tells what leaders proclaim, in order.
+	// Observe streams the values that leaders proclaim, in order.
 	Observe(ctx context.Context, in *LeaderRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LeaderResponse], error)
-	// Resign lets the next one lead.
+	// Resign passes the leadership to the next candidate.
 	Resign(ctx context.Context, in *ResignRequest, opts ...grpc.CallOption) (*ResignResponse, error)
 }
 
@@ -117,17 +117,17 @@ func (c *electionClient) Resign(ctx context.Context, in *ResignRequest, opts ...
 // All implementations must embed UnimplementedElectionServer
 // for forward compatibility.
 //
-// Election elects one of those who stand for a name.
+// Election elects a leader among the candidates for a name.
 type ElectionServer interface {
-	// Campaign waits until the caller leads, and returns what shows it.
+	// Campaign waits until the caller is the leader, and returns its LeaderKey.
 	Campaign(context.Context, *CampaignRequest) (*CampaignResponse, error)
-	// Proclaim gives the leader another value.
+	// Proclaim updates the leader's value.
 	Proclaim(context.Context, *ProclaimRequest) (*ProclaimResponse, error)
-	// Leader says who leads and with which value.
+	// Leader returns the current leader's key and value.
 	Leader(context.Context, *LeaderRequest) (*LeaderResponse, error)
-	// Observe tells what leaders proclaim, in order.
+	// Observe streams the values that leaders proclaim, in order.
 	Observe(*LeaderRequest, grpc.ServerStreamingServer[LeaderResponse]) error
-	// Resign lets the next one lead.
+	// Resign passes the leadership to the next candidate.
 	Resign(context.Context, *ResignRequest) (*ResignResponse, error)
 	mustEmbedUnimplementedElectionServer()
 }

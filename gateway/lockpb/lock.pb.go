@@ -27,10 +27,10 @@ const (
 
 type LockRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// name is which lock.
+	// name identifies the lock.
 	Name []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// lease ends the caller's hold with it; 0 makes one of a minute. A lease has
-	// a lock once, however often it asks.
+	// lease releases the lock when it ends; 0 grants a lease of one minute. Repeated calls
+	// with the same lease count as one acquisition.
 	Lease         int64 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -83,7 +83,7 @@ func (x *LockRequest) GetLease() int64 {
 type LockResponse struct {
 	state  protoimpl.MessageState       `protogen:"open.v1"`
 	Header *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// key is there as long as the lock is held.
+	// key exists as long as the lock is held.
 	Key           []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -135,7 +135,7 @@ func (x *LockResponse) GetKey() []byte {
 
 type UnlockRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// key is what Lock has returned.
+	// key is the key that Lock returned.
 	Key           []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

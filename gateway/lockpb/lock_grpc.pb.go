@@ -31,10 +31,10 @@ const (
 //
 // Lock hands out named locks.
 type LockClient interface {
-	// Lock waits until the caller has the lock and returns the key that says so.
-	// The lock is held until Unlock, or as long as the lease lives.
+	// Lock waits until the caller holds the lock, and returns the key that represents it.
+	// The lock is held until Unlock is called or the lease ends.
 	Lock(ctx context.Context, in *LockRequest, opts ...grpc.CallOption) (*LockResponse, error)
-	// Unlock gives a lock to who waits for it next.
+	// Unlock releases a lock. The next waiter acquires it.
 	Unlock(ctx context.Context, in *UnlockRequest, opts ...grpc.CallOption) (*UnlockResponse, error)
 }
 
@@ -72,10 +72,10 @@ func (c *lockClient) Unlock(ctx context.Context, in *UnlockRequest, opts ...grpc
 //
 // Lock hands out named locks.
 type LockServer interface {
-	// Lock waits until the caller has the lock and returns the key that says so.
-	// The lock is held until Unlock, or as long as the lease lives.
+	// Lock waits until the caller holds the lock, and returns the key that represents it.
+	// The lock is held until Unlock is called or the lease ends.
 	Lock(context.Context, *LockRequest) (*LockResponse, error)
-	// Unlock gives a lock to who waits for it next.
+	// Unlock releases a lock. The next waiter acquires it.
 	Unlock(context.Context, *UnlockRequest) (*UnlockResponse, error)
 	mustEmbedUnimplementedLockServer()
 }

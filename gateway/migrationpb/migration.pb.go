@@ -24,9 +24,9 @@ const (
 
 type Source struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// cluster_id is the source's, by which it is told from others.
+	// cluster_id identifies the source.
 	ClusterId uint64 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// name is what people call it: its endpoints.
+	// name is the source's endpoints, for messages.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -79,8 +79,8 @@ func (x *Source) GetName() string {
 type BeginRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Source *Source                `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
-	// base is the compacted revision of the snapshot that the mirror begins with: below
-	// it, it has gaps.
+	// base is the compacted revision of the initial snapshot. The history below it has
+	// gaps.
 	Base          int64 `protobuf:"varint,2,opt,name=base,proto3" json:"base,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -168,15 +168,15 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 
 type StatusResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The header's revision is how far the cluster is.
+	// The header's revision is the last one mirrored.
 	Header *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// on says that a migration is on: from source, begun with base.
+	// on is set while a migration is in progress, from source and begun with base.
 	On              bool    `protobuf:"varint,2,opt,name=on,proto3" json:"on,omitempty"`
 	Source          *Source `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	Base            int64   `protobuf:"varint,4,opt,name=base,proto3" json:"base,omitempty"`
 	CompactRevision int64   `protobuf:"varint,5,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
-	// finished_revision is that at which the last migration from source has ended; 0 for
-	// none.
+	// finished_revision is the revision at which the last migration from source ended, or
+	// 0.
 	FinishedRevision int64 `protobuf:"varint,6,opt,name=finished_revision,json=finishedRevision,proto3" json:"finished_revision,omitempty"`
 	// no_room says why this member would soon refuse writes if the migration were finished
 	// now. It is empty if there is room.
@@ -269,18 +269,18 @@ type MirrorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// cluster_id is the source's.
 	ClusterId uint64 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// more says that the next request goes on with this one: with the last revision, if
-	// it has the same number. Only that one's revisions count then, and what it says
-	// beside them.
+	// more is set if the next request continues this one. If its first revision has the
+	// number of this one's last, the two are joined. Only revisions and more are read from
+	// a continuation.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	// after is the revision that these follow on.
+	// after is the revision that precedes these.
 	After int64 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
-	// grants are leases that there are; only id and ttl count.
+	// grants are leases that exist. Only id and ttl are used.
 	Grants    []*Lease    `protobuf:"bytes,4,rep,name=grants,proto3" json:"grants,omitempty"`
 	Revisions []*Revision `protobuf:"bytes,5,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	// revokes are leases that are gone.
 	Revokes []int64 `protobuf:"varint,6,rep,packed,name=revokes,proto3" json:"revokes,omitempty"`
-	// compact_revision is where the source is compacted; 0 says nothing.
+	// compact_revision is the source's compacted revision, or 0 to leave it unchanged.
 	CompactRevision int64 `protobuf:"varint,7,opt,name=compact_revision,json=compactRevision,proto3" json:"compact_revision,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -565,7 +565,7 @@ func (x *Change) GetDeleted() bool {
 
 type MirrorResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// revision is how far the cluster is.
+	// revision is the last one mirrored.
 	Revision      int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -611,7 +611,7 @@ func (x *MirrorResponse) GetRevision() int64 {
 type FinishRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// revision is where the cluster must be.
+	// revision is the revision that the cluster must be at.
 	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// users are those of the source, as a table of records.
 	Users         []*Row `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`

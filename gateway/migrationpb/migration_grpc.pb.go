@@ -30,20 +30,19 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Migration has a cluster mirror another one, its source, revision by revision. While
-// it does, it takes nobody else's writes, and no lease runs out.
+// Migration makes a cluster mirror another one, its source, revision by revision.
+// Meanwhile the cluster refuses other writes, and no lease expires.
 type MigrationClient interface {
-	// Begin begins a migration into a cluster that has nothing yet, or goes on with the
-	// one that is on.
+	// Begin starts a migration into an empty cluster, or resumes the one in progress.
 	Begin(ctx context.Context, in *BeginRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Status tells how far the migration is.
+	// Status reports the migration's progress.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
-	// Mirror takes over what the source has done. Each request is answered before the
-	// next is read.
+	// Mirror applies the source's changes. Each request is answered before the next is
+	// read.
 	Mirror(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[MirrorRequest, MirrorResponse], error)
-	// Finish ends the migration: the cluster goes on by itself.
+	// Finish ends the migration, and the cluster accepts writes.
 	Finish(ctx context.Context, in *FinishRequest, opts ...grpc.CallOption) (*FinishResponse, error)
-	// Abort gives a migration up. What has come stays.
+	// Abort cancels a migration. The mirrored data stays.
 	Abort(ctx context.Context, in *AbortRequest, opts ...grpc.CallOption) (*AbortResponse, error)
 }
 
@@ -112,20 +111,19 @@ func (c *migrationClient) Abort(ctx context.Context, in *AbortRequest, opts ...g
 // All implementations must embed UnimplementedMigrationServer
 // for forward compatibility.
 //
-// Migration has a cluster mirror another one, its source, revision by revision. While
-// it does, it takes nobody else's writes, and no lease runs out.
+// Migration makes a cluster mirror another one, its source, revision by revision.
+// Meanwhile the cluster refuses other writes, and no lease expires.
 type MigrationServer interface {
-	// Begin begins a migration into a cluster that has nothing yet, or goes on with the
-	// one that is on.
+	// Begin starts a migration into an empty cluster, or resumes the one in progress.
 	Begin(context.Context, *BeginRequest) (*StatusResponse, error)
-	// Status tells how far the migration is.
+	// Status reports the migration's progress.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
-	// Mirror takes over what the source has done. Each request is answered before the
-	// next is read.
+	// Mirror applies the source's changes. Each request is answered before the next is
+	// read.
 	Mirror(grpc.BidiStreamingServer[MirrorRequest, MirrorResponse]) error
-	// Finish ends the migration: the cluster goes on by itself.
+	// Finish ends the migration, and the cluster accepts writes.
 	Finish(context.Context, *FinishRequest) (*FinishResponse, error)
-	// Abort gives a migration up. What has come stays.
+	// Abort cancels a migration. The mirrored data stays.
 	Abort(context.Context, *AbortRequest) (*AbortResponse, error)
 	mustEmbedUnimplementedMigrationServer()
 }
