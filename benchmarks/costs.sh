@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 #
-# costs.sh PROFILE MICROSECONDS: where the CPU of a put goes, of a CPU profile (-profiles)
-# of pebbledash and the microseconds that a put has cost in that run. What is of none of
-# these is left out.
+# costs.sh PROFILE MICROSECONDS: splits the CPU time of a put by stage. It takes a CPU
+# profile of pebbledash (-profiles) and the microseconds that a put cost in that run.
+# Samples that match no stage are left out.
 
 set -euo pipefail
 

@@ -1,4 +1,4 @@
-# What to scrape. Take one of the two jobs; rules.yaml and the dashboard go by the label
+# Scrape targets. Take one of the two jobs; rules.yaml and the dashboard go by the label
 # job="pebbledash".
 rule_files:
   - rules.yaml

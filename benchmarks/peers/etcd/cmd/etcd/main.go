@@ -1,4 +1,3 @@
-// Command etcd is upstream's etcd server, unchanged.
 package main
 
 import (

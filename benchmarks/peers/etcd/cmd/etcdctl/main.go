@@ -1,4 +1,3 @@
-// Command etcdctl is upstream's etcd client, unchanged.
 package main
 
 import "go.etcd.io/etcd/etcdctl/v3/ctlv3"

@@ -1,0 +1,2 @@
+// Command etcd is upstream's etcd server, unchanged.
+package main

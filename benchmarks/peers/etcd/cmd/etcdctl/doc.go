@@ -1,0 +1,2 @@
+// Command etcdctl is upstream's etcd client, unchanged.
+package main
