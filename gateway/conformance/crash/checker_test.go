@@ -40,7 +40,7 @@ func (c *checker) advance(rev int64) {
 		c.revision(r)
 	}
 	for _, r := range sortedKeys(c.writes) {
-		c.violation("%v is not in the history, which has come to %d", c.writes[r], rev)
+		c.Violation("%v is not in the history, which has come to %d", c.writes[r], rev)
 		delete(c.writes, r)
 	}
 	for _, o := range c.open {
@@ -70,7 +70,7 @@ func (c *checker) unattached(o *op) []item {
 // look compares the result of a read with the model.
 func (c *checker) look(l look) {
 	if want := c.model.scan(l.key, l.end, l.rev); !slices.Equal(want, l.shown) {
-		c.violation("%s: [%q, %q) at revision %d was %s", l.what, l.key, l.end, l.rev, difference(want, l.shown))
+		c.Violation("%s: [%q, %q) at revision %d was %s", l.what, l.key, l.end, l.rev, difference(want, l.shown))
 		return
 	}
 	c.counts.looks++
@@ -83,7 +83,7 @@ func (c *checker) revision(rev int64) {
 		if c.mayBeMissing(rev) {
 			c.counts.gaps++
 		} else {
-			c.violation("revision %d is missing in the history", rev)
+			c.Violation("revision %d is missing in the history", rev)
 		}
 		return // A write that was acknowledged at this revision is found in c.writes later.
 	}
@@ -139,7 +139,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 		}
 	}
 	if !c.expiry(rev, seen) {
-		c.violation("revision %d is %v, and nobody asked for that", rev, seen.events)
+		c.Violation("revision %d is %v, and nobody asked for that", rev, seen.events)
 	}
 	return nil
 }
@@ -149,15 +149,15 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	o := c.open[idIn(e.Value)]
 	switch {
 	case o == nil:
-		c.violation("revision %d has %v, of a write that nobody sent or that had its revision already", rev, e)
+		c.Violation("revision %d has %v, of a write that nobody sent or that had its revision already", rev, e)
 		return nil
 	case o.outcome != unanswered:
-		c.violation("revision %d has %v of %v", rev, e, o)
+		c.Violation("revision %d has %v of %v", rev, e, o)
 	case !c.inTime(o, rev):
-		c.violation("revision %d has %v of %v, which was sent before a kill; the first write after that is %d",
+		c.Violation("revision %d has %v of %v, which was sent before a kill; the first write after that is %d",
 			rev, e, o, c.lives[o.life+1].mark)
 	case !c.model.holds(o):
-		c.violation("revision %d has %v of %v, whose guard did not hold", rev, e, o)
+		c.Violation("revision %d has %v of %v, whose guard did not hold", rev, e, o)
 	default:
 		c.counts.late++
 	}
@@ -173,17 +173,17 @@ func (c *checker) inTime(o *op, rev int64) bool {
 func (c *checker) compare(o *op, rev int64, got []event) {
 	events, was := c.model.effects(o, rev)
 	if !slices.Equal(events, got) {
-		c.violation("revision %d, of %v, is %s", rev, o, difference(events, got))
+		c.Violation("revision %d, of %v, is %s", rev, o, difference(events, got))
 	}
 	if o.outcome != applied {
 		return
 	}
 	if !c.model.holds(o) {
-		c.violation("%v, and its guard did not hold", o)
+		c.Violation("%v, and its guard did not hold", o)
 	}
 	for i, before := range was {
 		if !slices.Equal(before, o.was[i]) {
-			c.violation("%v: before step %d there was, by its answer, %s", o, i, difference(before, o.was[i]))
+			c.Violation("%v: before step %d there was, by its answer, %s", o, i, difference(before, o.was[i]))
 		}
 	}
 }
@@ -196,7 +196,7 @@ func (c *checker) expiry(rev int64, seen account) bool {
 			continue
 		}
 		if after := seen.when.Sub(l.asked); after < time.Duration(l.ttl)*time.Second {
-			c.violation("revision %d is the end of lease %d, of %d s, %v after it was asked for", rev, id, l.ttl, after)
+			c.Violation("revision %d is the end of lease %d, of %d s, %v after it was asked for", rev, id, l.ttl, after)
 		}
 		c.counts.expired++
 		return true

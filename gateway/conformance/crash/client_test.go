@@ -214,7 +214,7 @@ func (c *client) hash(ctx context.Context, rev int64) (hash, error) {
 		return hash{}, err
 	}
 	if r.HashRevision != rev {
-		c.ledger.violation("HashKV up to revision %d is said to be of revision %d", rev, r.HashRevision)
+		c.ledger.Violation("HashKV up to revision %d is said to be of revision %d", rev, r.HashRevision)
 	}
 	return hash{rev: rev, compacted: r.CompactRevision, sum: r.Hash}, nil
 }
@@ -230,7 +230,7 @@ func (c *client) grant(ctx context.Context, l *lease) error {
 	}
 	c.ledger.heard(r.Header)
 	if r.ID != l.id || r.TTL < l.ttl {
-		c.ledger.violation("lease %d of %d s was granted as %d of %d s", l.id, l.ttl, r.ID, r.TTL)
+		c.ledger.Violation("lease %d of %d s was granted as %d of %d s", l.id, l.ttl, r.ID, r.TTL)
 	}
 	c.ledger.granted(l, r.TTL)
 	return nil
@@ -252,7 +252,7 @@ func (c *client) keepAlive(ctx context.Context, l *lease) error {
 		return err
 	}
 	if r.ID != l.id || r.TTL != l.ttl {
-		c.ledger.violation("lease %d of %d s was kept alive as %d of %d s", l.id, l.ttl, r.ID, r.TTL)
+		c.ledger.Violation("lease %d of %d s was kept alive as %d of %d s", l.id, l.ttl, r.ID, r.TTL)
 	}
 	return nil
 }

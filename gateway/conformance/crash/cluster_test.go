@@ -74,7 +74,7 @@ func TestKillCluster(t *testing.T) {
 	}
 	s.report(t.Output(), seed)
 	t.Logf("%+v", s.cluster.figures)
-	if n, lines := s.violations(); n > 0 {
+	if n, lines := s.Violations(); n > 0 {
 		for _, line := range lines {
 			t.Error(line)
 		}
@@ -112,7 +112,7 @@ func (s *session) clusterRound(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*requestTimeout)
 	defer cancel()
 	if err := s.changeMembers(ctx, t); err != nil {
-		s.violation("a change of members: %v", err)
+		s.Violation("a change of members: %v", err)
 		return
 	}
 	size := len(c.others) + 1
@@ -145,7 +145,7 @@ func (s *session) clusterRound(t *testing.T) {
 	now := max(0, enough-len(first))
 	starting = append(starting, c.start(ctx, rest[:now]...))
 	if err := s.server.Restart(ctx); err != nil {
-		s.violation("a majority is up, %d of %d: %v", size/2+1, size, err)
+		s.Violation("a majority is up, %d of %d: %v", size/2+1, size, err)
 		return
 	}
 	s.started()
@@ -154,7 +154,7 @@ func (s *session) clusterRound(t *testing.T) {
 	starting = append(starting, c.start(ctx, rest[now:]...))
 	for _, started := range starting {
 		if err := <-started; err != nil {
-			s.violation("%v", err)
+			s.Violation("%v", err)
 		}
 	}
 	s.verify(t)

@@ -22,7 +22,7 @@ type scene struct {
 
 func newScene() *scene {
 	clk := clock.NewManual(time.Unix(0, 0))
-	l := newLedger(newVerdict())
+	l := newLedger(&verdict{})
 	c := newChecker(l, newHistory(clk))
 	w := &watcher{
 		name: "watch", key: everything, end: everything, prev: true, ledger: l, history: c.history,
@@ -91,7 +91,7 @@ func is(id, key string, create, mod, version int64) item {
 func (s *scene) judge(upTo int64) string {
 	s.checker.advance(upTo)
 	s.watcher.check(s.checker, 1, upTo)
-	_, lines := s.violations()
+	_, lines := s.Violations()
 	return strings.Join(lines, "\n")
 }
 
@@ -217,7 +217,7 @@ func TestJudge(t *testing.T) {
 		"a history that changes": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
 			if err := s.checker.history.add(2, []event{{Item: is("b", "/k", 2, 2, 1)}}); err != nil {
-				s.violation("%v", err)
+				s.Violation("%v", err)
 			}
 		}, 2, "and was"},
 		"an event twice": {func(s *scene) {

@@ -8,37 +8,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// verdict collects violations of the rules in doc.go. It is safe for concurrent use.
-type verdict struct {
-	// first is closed at the first violation, which ends the session.
-	first chan struct{}
-
-	mu    sync.Mutex
-	lines []string // guarded by mu; the first maxLines
-	count int      // guarded by mu
-}
-
-const maxLines = 20
-
-func newVerdict() *verdict { return &verdict{first: make(chan struct{})} }
-
-func (v *verdict) violation(format string, args ...any) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.count++; v.count == 1 {
-		close(v.first)
-	}
-	if len(v.lines) < maxLines {
-		v.lines = append(v.lines, fmt.Sprintf(format, args...))
-	}
-}
-
-func (v *verdict) violations() (int, []string) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.count, v.lines
-}
-
 // life is one run of the server, from a start that ended in "ready".
 type life struct {
 	// mark is the revision of the first write of this life. Nothing that was
@@ -139,20 +108,20 @@ func (l *ledger) done(o *op) {
 		atLeast++
 	}
 	if o.rev < atLeast {
-		l.violation("%v, and before it was sent revision %d was told by %s", o, o.told, o.toldBy)
+		l.Violation("%v, and before it was sent revision %d was told by %s", o, o.told, o.toldBy)
 	}
 	l.tellLocked(o.rev, o.String)
 	switch {
 	case o.outcome == refused:
 		l.looks = append(l.looks, look{"the else branch of " + o.String(), o.guard.key, "", o.rev, o.found})
 		if len(o.found) > 0 && o.found[0].Mod == o.guard.mod || len(o.found) == 0 && o.guard.mod == 0 {
-			l.violation("%v, but its guard holds for %v", o, o.found)
+			l.Violation("%v, but its guard holds for %v", o, o.found)
 		}
 	case o.revoke != 0:
 		l.revokes[o.rev] = append(l.revokes[o.rev], o)
 	case o.changed():
 		if other := l.writes[o.rev]; other != nil {
-			l.violation("%v and %v were told the same revision", other, o)
+			l.Violation("%v and %v were told the same revision", other, o)
 		}
 		l.writes[o.rev] = o
 	default:
@@ -168,7 +137,7 @@ func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Header.Revision < toldBefore {
-		l.violation("%s of %s is answered at revision %d, and before it was sent revision %d was told by %s",
+		l.Violation("%s of %s is answered at revision %d, and before it was sent revision %d was told by %s",
 			what, req.Key, r.Header.Revision, toldBefore, toldBy)
 	}
 	l.tellLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", what, req.Key) })
@@ -177,7 +146,7 @@ func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, 
 		at = r.Header.Revision
 	}
 	if r.Count != int64(len(r.Kvs)) {
-		l.violation("%s of %s counts %d keys and shows %d", what, req.Key, r.Count, len(r.Kvs))
+		l.Violation("%s of %s counts %d keys and shows %d", what, req.Key, r.Count, len(r.Kvs))
 	}
 	l.looks = append(l.looks, look{what, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
 }
@@ -190,10 +159,10 @@ func (l *ledger) heard(h *pb.ResponseHeader) {
 		l.cluster, l.member = h.ClusterId, h.MemberId
 	}
 	if h.ClusterId != l.cluster || h.MemberId != l.member {
-		l.violation("the ids in a header were %x and %x, now they are %x and %x", l.cluster, l.member, h.ClusterId, h.MemberId)
+		l.Violation("the ids in a header were %x and %x, now they are %x and %x", l.cluster, l.member, h.ClusterId, h.MemberId)
 	}
 	if h.RaftTerm < l.term && !l.clustered { // Answers may overtake each other while it changes.
-		l.violation("the term in a header was %d, now it is %d", l.term, h.RaftTerm)
+		l.Violation("the term in a header was %d, now it is %d", l.term, h.RaftTerm)
 	}
 	l.term = h.RaftTerm
 }

@@ -55,7 +55,7 @@ func TestKill(t *testing.T) {
 			t.Errorf("the server was never killed in a %s", task.name)
 		}
 	}
-	if n, lines := s.violations(); n > 0 {
+	if n, lines := s.Violations(); n > 0 {
 		for _, line := range lines {
 			t.Error(line)
 		}

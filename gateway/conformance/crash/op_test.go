@@ -10,8 +10,9 @@ import (
 )
 
 type (
-	item  = keystate.Item
-	event = keystate.Event
+	item    = keystate.Item
+	event   = keystate.Event
+	verdict = keystate.Verdict
 )
 
 const everything = keystate.Everything

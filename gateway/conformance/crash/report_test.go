@@ -6,6 +6,8 @@ import (
 	"slices"
 	"text/tabwriter"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 // figures are the session's counts for the closing table.
@@ -22,7 +24,7 @@ type figures struct {
 
 // report prints the closing table.
 func (s *session) report(w io.Writer, seed uint64) {
-	violations, _ := s.violations()
+	violations, _ := s.Violations()
 	counts, starts := s.checker.counts, s.figures.starts
 	streams, progress := 0, 0
 	for _, watch := range s.watches {
@@ -61,27 +63,9 @@ func median(all []time.Duration) time.Duration {
 	return sorted[len(sorted)/2]
 }
 
-const maxDifferences = 3
-
-// difference describes the first difference of two lists.
-func difference[T fmt.Stringer](want, got []T) string {
-	s := fmt.Sprintf("%d, want %d", len(got), len(want))
-	shown := 0
-	for i := range max(len(want), len(got)) {
-		a, b := "nothing", "nothing"
-		if i < len(want) {
-			a = want[i].String()
-		}
-		if i < len(got) {
-			b = got[i].String()
-		}
-		if a == b && i < len(want) && i < len(got) && any(want[i]) == any(got[i]) {
-			continue
-		}
-		if shown++; shown > maxDifferences {
-			return s + "; ..."
-		}
-		s += fmt.Sprintf("; [%d] is %s, want %s", i, b, a)
-	}
-	return s
+func difference[T interface {
+	comparable
+	fmt.Stringer
+}](want, got []T) string {
+	return keystate.Difference(want, got, T.String)
 }

@@ -76,7 +76,7 @@ func serverConfig(t *testing.T) server.Config {
 
 // newIdleSession makes a session without a server.
 func newIdleSession(seed uint64) *session {
-	v := newVerdict()
+	v := &verdict{}
 	s := &session{
 		verdict: v, ledger: newLedger(v), clk: clock.Real{},
 		random: rand.New(rand.NewPCG(seed, 0)), seed: seed, verified: firstRevision - 1,
@@ -88,7 +88,7 @@ func newIdleSession(seed uint64) *session {
 
 // over reports whether the session should stop.
 func (s *session) over() bool {
-	n, _ := s.violations()
+	n, _ := s.Violations()
 	return n > 0
 }
 
@@ -121,7 +121,7 @@ func (s *session) begin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r.Header.Revision != firstRevision-1 {
-		s.violation("a new store is at revision %d, not %d", r.Header.Revision, firstRevision-1)
+		s.Violation("a new store is at revision %d, not %d", r.Header.Revision, firstRevision-1)
 	}
 	all := s.checker.history
 	s.watches = []*watcher{
@@ -257,7 +257,7 @@ func (s *session) kill(ctx context.Context, t *testing.T) {
 	select {
 	case <-s.clk.After(delay):
 	case <-s.server.Exited():
-		s.violation("the server has ended by itself; its log ends:\n%s", s.server.LogTail())
+		s.Violation("the server has ended by itself; its log ends:\n%s", s.server.LogTail())
 	}
 	s.ledger.goingDown()
 	if err := s.server.Kill(); err != nil {
@@ -272,10 +272,10 @@ func (s *session) afterAcks(ctx context.Context, n int) {
 	defer cancel()
 	select {
 	case <-s.ledger.afterAcks(n):
-	case <-s.first:
+	case <-s.Violated():
 	case <-s.server.Exited():
 	case <-ctx.Done():
-		s.violation("no %d answers in %v", n, requestTimeout)
+		s.Violation("no %d answers in %v", n, requestTimeout)
 	}
 }
 
@@ -292,13 +292,13 @@ func (s *session) restart(t *testing.T) bool {
 			return true
 		}
 		if !errors.Is(err, context.DeadlineExceeded) {
-			s.violation("%v", err)
+			s.Violation("%v", err)
 			return false
 		}
 		s.figures.startKills++
 	}
 	if err := s.server.Restart(t.Context()); err != nil {
-		s.violation("%v", err)
+		s.Violation("%v", err)
 		return false
 	}
 	s.started()
@@ -317,12 +317,12 @@ func (s *session) finish(t *testing.T) {
 	s.verifyBackups(t.Context())
 	s.ledger.goingDown()
 	if _, err := s.server.Stop(); err != nil {
-		s.violation("%v", err)
+		s.Violation("%v", err)
 		return
 	}
 	s.ledger.endLife()
 	if err := s.server.Restart(t.Context()); err != nil {
-		s.violation("%v", err)
+		s.Violation("%v", err)
 		return
 	}
 	s.started()
@@ -346,7 +346,7 @@ func (s *session) waitForLeases(t *testing.T) {
 			return
 		}
 		if err := s.watches[0].wait(ctx, s.checker.model.revision+1); err != nil {
-			s.violation("the leases of %v do not end: %v", left, err)
+			s.Violation("the leases of %v do not end: %v", left, err)
 			return
 		}
 		s.verifyUpTo(t, s.watches[0].at())

@@ -78,7 +78,7 @@ func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	case early = <-over:
 	}
 	if early != nil {
-		s.violation("a %s fails before the kill: %v", task.name, early)
+		s.Violation("a %s fails before the kill: %v", task.name, early)
 	}
 	s.ledger.goingDown()
 	if err := s.server.Kill(); err != nil {
@@ -114,14 +114,14 @@ func (s *session) verifyBackups(ctx context.Context) {
 		return
 	}
 	if err := s.backup(ctx); err != nil {
-		s.violation("a backup fails: %v", err)
+		s.Violation("a backup fails: %v", err)
 		return
 	}
 	out, err := exec.CommandContext(ctx, target.Path, "backup", "verify", "--repository="+s.repository()).CombinedOutput()
 	if err != nil {
-		s.violation("the backups are damaged: %v: %s", err, out)
+		s.Violation("the backups are damaged: %v: %s", err, out)
 	}
 	if err := os.RemoveAll(s.repository()); err != nil {
-		s.violation("%v", err)
+		s.Violation("%v", err)
 	}
 }

@@ -37,7 +37,7 @@ func (s *session) verify(t *testing.T) {
 		s.verifyHistory, s.verifyStates, s.verifyCompacted, s.verifyHashes, s.verifyLeases,
 	} {
 		if err := verify(t.Context(), c, upTo); err != nil {
-			s.violation("%v", err)
+			s.Violation("%v", err)
 		}
 	}
 	s.figures.verified++
@@ -50,7 +50,7 @@ func (s *session) verifyUpTo(t *testing.T, upTo int64) {
 	defer cancel()
 	for _, w := range s.watches {
 		if err := w.wait(ctx, upTo); err != nil {
-			s.violation("%v", err)
+			s.Violation("%v", err)
 			return
 		}
 	}
@@ -66,14 +66,14 @@ func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) erro
 	from := s.ledger.compactedAtLeast()
 	same := func(rev int64, events []event) {
 		if err := s.checker.history.add(rev, events); err != nil {
-			s.violation("after a restart: %v", err)
+			s.Violation("after a restart: %v", err)
 		}
 	}
 	next := max(from, firstRevision)
 	whole := func(rev int64, events []event) {
 		for ; next < rev; next++ {
 			if seen, ok := s.checker.history.at(next); ok {
-				s.violation("after a restart revision %d, %v, is not in the history", next, seen.events)
+				s.Violation("after a restart revision %d, %v, is not in the history", next, seen.events)
 			}
 		}
 		next = rev + 1
@@ -139,7 +139,7 @@ func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error
 		return fmt.Errorf("HashKV up to %d: %w", upTo, err)
 	}
 	if at := s.ledger.compactedAtLeast(); first.compacted != at && (at > 0 || first.compacted > 0) {
-		s.violation("HashKV says that revision %d is compacted, and %d is", first.compacted, at)
+		s.Violation("HashKV says that revision %d is compacted, and %d is", first.compacted, at)
 	}
 	s.ledger.hashes = append(s.ledger.hashes, first)
 	before := s.ledger.hashes[max(0, len(s.ledger.hashes)-lastHashes):]
@@ -152,7 +152,7 @@ func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error
 		case err != nil:
 			return fmt.Errorf("HashKV up to %d: %w", was.rev, err)
 		case is != was:
-			s.violation("HashKV was %+v, and is %+v", was, is)
+			s.Violation("HashKV was %+v, and is %+v", was, is)
 		}
 		s.figures.hashes++
 	}
@@ -171,7 +171,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 	for _, l := range r.Leases {
 		there[l.ID] = true
 		if known := s.ledger.leases[l.ID]; known == nil || known.revoked {
-			s.violation("lease %d is there, and should not: %+v", l.ID, known)
+			s.Violation("lease %d is there, and should not: %+v", l.ID, known)
 		}
 	}
 	var alive []*lease
@@ -181,7 +181,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 			continue
 		}
 		if !there[id] {
-			s.violation("lease %+v is gone", *l)
+			s.Violation("lease %+v is gone", *l)
 		}
 		alive = append(alive, l)
 	}
@@ -209,10 +209,10 @@ func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int
 	}
 	slices.Sort(got)
 	if !slices.Equal(want, got) {
-		s.violation("lease %d has the keys %q, want %q", l.id, got, want)
+		s.Violation("lease %d has the keys %q, want %q", l.id, got, want)
 	}
 	if r.GrantedTTL != l.ttl || r.TTL <= 0 || r.TTL > l.ttl+spreadSeconds {
-		s.violation("lease %d has %d of %d s left, it was granted for %d s", l.id, r.TTL, r.GrantedTTL, l.ttl)
+		s.Violation("lease %d has %d of %d s left, it was granted for %d s", l.id, r.TTL, r.GrantedTTL, l.ttl)
 	}
 	s.figures.leases++
 	return c.keepAlive(ctx, l)

@@ -56,7 +56,7 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 	if len(events) == 0 {
 		w.progress++
 		if header < w.reached {
-			w.ledger.violation("%s is told of progress to %d after %d", w.name, header, w.reached)
+			w.ledger.Violation("%s is told of progress to %d after %d", w.name, header, w.reached)
 		}
 		w.reached = max(w.reached, header)
 	}
@@ -81,7 +81,7 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 // REQUIRES: mu.
 func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
 	if rev <= w.reached {
-		w.ledger.violation("%s is told of revision %d (%v ...) after everything up to %d (last event: %d)",
+		w.ledger.Violation("%s is told of revision %d (%v ...) after everything up to %d (last event: %d)",
 			w.name, rev, keystate.EventOf(events[0]), w.reached, w.events)
 		return
 	}
@@ -94,7 +94,7 @@ func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
 	w.pending = append(w.pending, n)
 	if w.history != nil {
 		if err := w.history.add(rev, n.events); err != nil {
-			w.ledger.violation("%s: %v", w.name, err)
+			w.ledger.Violation("%s: %v", w.name, err)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func (w *watcher) check(c *checker, above, upTo int64) {
 			got, w.pending = w.pending[0], w.pending[1:]
 		}
 		if !slices.Equal(want, got.events) {
-			c.violation("%s: revision %d is %s", w.name, rev, difference(want, got.events))
+			c.Violation("%s: revision %d is %s", w.name, rev, difference(want, got.events))
 			return
 		}
 		for i, e := range got.events {
@@ -144,9 +144,9 @@ func (w *watcher) checkPrev(c *checker, e event, prev *mvccpb.KeyValue) {
 	existed = existed && w.prev
 	switch {
 	case existed != (prev != nil):
-		c.violation("%s: %v has the previous state %v, want one: %t", w.name, e, prev, existed)
+		c.Violation("%s: %v has the previous state %v, want one: %t", w.name, e, prev, existed)
 	case existed && keystate.ItemOf(prev) != want:
-		c.violation("%s: %v has the previous state %v, want %v", w.name, e, keystate.ItemOf(prev), want)
+		c.Violation("%s: %v has the previous state %v, want %v", w.name, e, keystate.ItemOf(prev), want)
 	}
 }
 
@@ -161,13 +161,13 @@ func (w *watcher) watchLibrary(ctx context.Context, client *clientv3.Client) {
 	}
 	for r := range client.Watch(ctx, w.key, opts...) {
 		if err := r.Err(); err != nil {
-			w.ledger.violation("%s is cancelled: %v", w.name, err)
+			w.ledger.Violation("%s is cancelled: %v", w.name, err)
 			return
 		}
 		w.take(r.Header.Revision, r.Events)
 	}
 	if ctx.Err() == nil {
-		w.ledger.violation("%s has ended", w.name)
+		w.ledger.Violation("%s has ended", w.name)
 	}
 }
 
@@ -177,7 +177,7 @@ func (w *watcher) watchOwn(ctx context.Context, conn *grpc.ClientConn) {
 		err := w.watchOnce(ctx, conn)
 		// gRPC reports Internal for a stream that was cut in the middle of a message.
 		if code := status.Code(err); ctx.Err() == nil && code != codes.Unavailable && code != codes.Internal {
-			w.ledger.violation("%s: %v", w.name, err)
+			w.ledger.Violation("%s: %v", w.name, err)
 			return
 		}
 	}

@@ -155,7 +155,7 @@ func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) 
 	defer s.recorder.mu.Unlock()
 	for i := len(s.recorder.ops) - 1; i >= 0 && s.recorder.ops[i].call > since; i-- {
 		if o := s.recorder.ops[i]; o.ret != 0 && o.outcome == answered && !o.serializable {
-			s.violation("%v, though only %d of %d members ran", o, some, all)
+			s.Violation("%v, though only %d of %d members ran", o, some, all)
 		}
 	}
 	return nil

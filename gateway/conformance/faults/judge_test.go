@@ -5,6 +5,8 @@ import (
 	"sort"
 	"strings"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
 // history is all that is known when a session is over.
@@ -95,7 +97,7 @@ func (j *judge) sort() {
 		switch {
 		case o.changes():
 			if other := j.changes[o.rev]; other != nil {
-				j.violation("revision %d was given twice: to %v and to %v", o.rev, other, o)
+				j.Violation("revision %d was given twice: to %v and to %v", o.rev, other, o)
 			}
 			j.changes[o.rev] = o
 		case o.revoke != 0 && o.outcome != refused, o.outcome == unknown && !o.puts():
@@ -125,13 +127,13 @@ func (j *judge) replay() {
 	for _, rev := range j.truth.revs {
 		before := j.model.revision
 		if rev <= before {
-			j.violation("revision %d comes after %d in the history", rev, before)
+			j.Violation("revision %d comes after %d in the history", rev, before)
 			return
 		}
 		if rev > before+1 {
 			j.counts.gaps += int(rev - before - 1)
 			if !j.mayLeaveGaps {
-				j.violation("there is no revision between %d and %d", before, rev)
+				j.Violation("there is no revision between %d and %d", before, rev)
 			}
 		}
 		events := plain(j.truth.at[rev])
@@ -165,11 +167,11 @@ func (j *judge) explain(rev int64, events []event) *op {
 		o := j.byID[idIn(e.Value)]
 		switch {
 		case o == nil:
-			j.violation("revision %d has %v, which nobody asked for", rev, e)
+			j.Violation("revision %d has %v, which nobody asked for", rev, e)
 		case o.place != 0:
-			j.violation("revision %d has %v, and so has revision %d: %v", rev, e, o.place, o)
+			j.Violation("revision %d has %v, and so has revision %d: %v", rev, e, o.place, o)
 		case o.outcome != unknown:
-			j.violation("revision %d has %v, of %v", rev, e, o)
+			j.Violation("revision %d has %v, of %v", rev, e, o)
 		default:
 			return o
 		}
@@ -212,10 +214,10 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	switch {
 	case best < 0 && tooLate >= 0:
 		o := j.removers[tooLate]
-		j.violation("revision %d is %v, which could only be of %v; but %d was known before that was sent", rev, events, o, j.floor(o.call).rev)
+		j.Violation("revision %d is %v, which could only be of %v; but %d was known before that was sent", rev, events, o, j.floor(o.call).rev)
 		return nil
 	case best < 0:
-		j.violation("revision %d is %v, which nobody asked for", rev, events)
+		j.Violation("revision %d is %v, which nobody asked for", rev, events)
 		return nil
 	}
 	o := j.removers[best]
@@ -230,7 +232,7 @@ func (j *judge) place(o *op, rev int64, events []event) {
 	}
 	x := execute(past{j.model, j.model.revision}, &o.request, rev)
 	if !slices.Equal(x.events, events) {
-		j.violation("revision %d, of %v, is %s", rev, o, difference(x.events, events, event.String))
+		j.Violation("revision %d, of %v, is %s", rev, o, keystate.Difference(x.events, events, event.String))
 	}
 	if o.outcome == unknown {
 		j.counts.late++
@@ -245,7 +247,7 @@ func (j *judge) place(o *op, rev int64, events []event) {
 // compare checks a response against the expected one.
 func (j *judge) compare(o *op, x execution) {
 	if x.held != o.held {
-		j.violation("%v: the guards held: %t, want %t", o, o.held, x.held)
+		j.Violation("%v: the guards held: %t, want %t", o, o.held, x.held)
 		return
 	}
 	for i, want := range x.parts {
@@ -254,7 +256,7 @@ func (j *judge) compare(o *op, x execution) {
 			if i < len(o.parts) {
 				got = o.parts[i]
 			}
-			j.violation("%v: the answer of step %d is %v, want %v", o, i, got, want)
+			j.Violation("%v: the answer of step %d is %v, want %v", o, i, got, want)
 			return
 		}
 	}
@@ -272,7 +274,7 @@ func (j *judge) attach(rev int64, events []event) {
 	})
 	for _, e := range events {
 		if at, gone := j.revokedAt[e.Lease]; gone && e.Lease != 0 {
-			j.violation("revision %d has %v, whose lease was revoked at %d", rev, e, at)
+			j.Violation("revision %d has %v, whose lease was revoked at %d", rev, e, at)
 		}
 	}
 }
@@ -281,7 +283,7 @@ func (j *judge) attach(rev int64, events []event) {
 func (j *judge) lost() {
 	for _, rev := range sortedKeys(j.changes) {
 		if o := j.changes[rev]; o.place == 0 {
-			j.violation("lost: %v is not in the history, which ends at %d", o, j.truth.last())
+			j.Violation("lost: %v is not in the history, which ends at %d", o, j.truth.last())
 		}
 	}
 }
@@ -295,15 +297,15 @@ func (j *judge) answers() {
 		case o.outcome != answered || o.grant || o.changes():
 		case o.revoke != 0:
 			if left := (past{j.model, o.rev}).attached(o.revoke); len(left) > 0 {
-				j.violation("%v: at that revision %v is still attached", o, left[0].Value())
+				j.Violation("%v: at that revision %v is still attached", o, left[0].Value())
 			}
 		case o.rev > j.truth.last():
-			j.violation("%v: the history ends at %d", o, j.truth.last())
+			j.Violation("%v: the history ends at %d", o, j.truth.last())
 		default:
 			at := o.rev
 			if old := o.then[0].rev; old != 0 {
 				if at = old; old > o.rev {
-					j.violation("%v: that revision is still to come", o)
+					j.Violation("%v: that revision is still to come", o)
 				}
 			}
 			j.compare(o, execute(past{j.model, at}, &o.request, 0))
@@ -328,7 +330,7 @@ func (j *judge) refusal(o *op) {
 			}
 		}
 	}
-	j.violation("%v: nobody had revoked it", o)
+	j.Violation("%v: nobody had revoked it", o)
 }
 
 // realTime checks that the order of revisions agrees with real time.
@@ -344,9 +346,9 @@ func (j *judge) realTime() {
 		floor := j.floor(o.call)
 		switch isChange := o.place != 0; {
 		case isChange && o.place <= floor.rev:
-			j.violation("%v is revision %d, but before it was sent %d was told to %s", o, o.place, floor.rev, floor.who())
+			j.Violation("%v is revision %d, but before it was sent %d was told to %s", o, o.place, floor.rev, floor.who())
 		case !isChange && at < floor.rev:
-			j.violation("%v: before it was sent %d was told to %s", o, floor.rev, floor.who())
+			j.Violation("%v: before it was sent %d was told to %s", o, floor.rev, floor.who())
 		}
 	}
 	j.future()
@@ -371,7 +373,7 @@ func (j *judge) future() {
 	check := func(s sighting) {
 		i := sort.Search(len(j.truth.revs), func(i int) bool { return j.truth.revs[i] > s.rev })
 		if i > 0 && latest[i-1] > s.at {
-			j.violation("%s was told revision %d at %v, before all that is in it had been sent, at %v", s.who(), s.rev, s.at, latest[i-1])
+			j.Violation("%s was told revision %d at %v, before all that is in it had been sent, at %v", s.who(), s.rev, s.at, latest[i-1])
 		}
 	}
 	for _, s := range j.sightings {

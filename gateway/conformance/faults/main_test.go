@@ -134,10 +134,10 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	for _, m := range s.members {
 		// etcd panics when its disk is full.
 		if broken := m.witness.panicked(); broken != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
-			s.violation("%s has panicked: %s", m.name, broken)
+			s.Violation("%s has panicked: %s", m.name, broken)
 		}
 	}
-	n, lines := s.violations()
+	n, lines := s.Violations()
 	for _, line := range lines {
 		t.Error(line)
 	}
@@ -175,10 +175,10 @@ func (s *session) judge(t *testing.T, r *row) {
 			r.unknown++
 		}
 		if o.outcome == refused && strings.Contains(o.failure, compactedText) && o.then[0].rev >= s.recorder.compacting.Load() {
-			s.violation("%v", o)
+			s.Violation("%v", o)
 		}
 		if strange(o) || s.fault.calm && o.outcome != answered && !strings.Contains(o.failure, leaseNotFound) {
-			s.violation("%v", o)
+			s.Violation("%v", o)
 		}
 	}
 	t.Logf("%+v", j.counts)

@@ -14,8 +14,9 @@ import (
 )
 
 type (
-	item  = keystate.Item
-	event = keystate.Event
+	item    = keystate.Item
+	event   = keystate.Event
+	verdict = keystate.Verdict
 )
 
 const everything = keystate.Everything
@@ -38,6 +39,8 @@ func storedAll(kvs []*mvccpb.KeyValue) []stored {
 type told = unique.Handle[event]
 
 func toldOf(e *mvccpb.Event) told { return unique.Make(keystate.EventOf(e)) }
+
+func showTold(e told) string { return e.Value().String() }
 
 // verb is the kind of a step.
 type verb int

@@ -89,7 +89,7 @@ func (s *scene) verdicts() (string, string, string) {
 	passWatch(&v[2], s.watch, s.truth, j.model, s.truth.last())
 	var said [3]string
 	for i := range v {
-		_, lines := v[i].violations()
+		_, lines := v[i].Violations()
 		said[i] = strings.Join(lines, "\n")
 	}
 	return said[0], said[1], said[2]
@@ -531,7 +531,7 @@ func TestCrowd(t *testing.T) {
 		var v verdict
 		j := pass(&v, &s.history)
 		require.Greater(t, linearize(&v, &s.history, j.model, 10), 3)
-		_, lines := v.violations()
+		_, lines := v.Violations()
 		require.Empty(t, lines, "seed %d", seed)
 	}
 }
@@ -636,6 +636,6 @@ func TestWindow(t *testing.T) {
 	var v verdict
 	j := pass(&v, &s.history)
 	require.Greater(t, linearize(&v, &s.history, j.model, windowOps), 1)
-	n, lines := v.violations()
+	n, lines := v.Violations()
 	require.Zero(t, n, fmt.Sprint(lines))
 }

@@ -115,9 +115,9 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 		switch porcupine.CheckOperationsTimeout(storeModel(all[:n], past{m, begin}), operations(all[:n], end, last), porcupineTimeout) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
-			v.violation("porcupine finds no order of revisions %d to %d (%d requests)", begin, end, n)
+			v.Violation("porcupine finds no order of revisions %d to %d (%d requests)", begin, end, n)
 		default:
-			v.violation("porcupine has not come to an end in %v with revisions %d to %d (%d requests)", porcupineTimeout, begin, end, n)
+			v.Violation("porcupine has not come to an end in %v with revisions %d to %d (%d requests)", porcupineTimeout, begin, end, n)
 		}
 		if all = all[n:]; len(all) == 0 {
 			return windows

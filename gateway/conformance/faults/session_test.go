@@ -15,6 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -415,12 +416,12 @@ func (s *session) revision(ctx context.Context) (int64, error) {
 func (s *session) sameTruth(m *member, want, got *truth) {
 	for _, rev := range want.revs {
 		if a, b := want.at[rev], got.at[rev]; !slices.Equal(a, b) {
-			s.violation("revision %d of %s is, other than of %s: %s", rev, m.name, s.members[0].name, difference(a, b, showTold))
+			s.Violation("revision %d of %s is, other than of %s: %s", rev, m.name, s.members[0].name, keystate.Difference(a, b, showTold))
 			return
 		}
 	}
 	if len(want.revs) != len(got.revs) {
-		s.violation("%s has %d revisions, and %s %d", m.name, len(got.revs), s.members[0].name, len(want.revs))
+		s.Violation("%s has %d revisions, and %s %d", m.name, len(got.revs), s.members[0].name, len(want.revs))
 	}
 }
 
@@ -431,11 +432,11 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 		r, err := pb.NewMaintenanceClient(m.lib.ActiveConnection()).HashKV(ctx, &pb.HashKVRequest{Revision: rev})
 		switch {
 		case err != nil:
-			s.violation("%s: HashKV of revision %d: %v", m.name, rev, err)
+			s.Violation("%s: HashKV of revision %d: %v", m.name, rev, err)
 		case first == nil:
 			first = r
 		case first.Hash != r.Hash || first.CompactRevision != r.CompactRevision:
-			s.violation("%s has the hash %d up to revision %d (compacted at %d), %s has %d (%d)",
+			s.Violation("%s has the hash %d up to revision %d (compacted at %d), %s has %d (%d)",
 				m.name, r.Hash, rev, r.CompactRevision, s.members[0].name, first.Hash, first.CompactRevision)
 		}
 	}

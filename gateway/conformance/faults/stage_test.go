@@ -402,7 +402,7 @@ func (s *session) stop(m *member) error {
 		return fmt.Errorf("%s: %v", m.name, state)
 	}
 	if state.Exited() && !state.Success() && !m.full.Load() {
-		s.violation("%s was stopped, and ended with %v; its log ends:\n%s", m.name, state, m.srv.LogTail())
+		s.Violation("%s was stopped, and ended with %v; its log ends:\n%s", m.name, state, m.srv.LogTail())
 	}
 	return nil
 }
@@ -527,7 +527,7 @@ func (s *session) snapshot(ctx context.Context, m *member) error {
 		return nil
 	}
 	if out, err := exec.CommandContext(ctx, s.program, "snapshot", "status", path).CombinedOutput(); err != nil {
-		s.violation("a snapshot that was taken whole can not be read: %v: %s", err, out)
+		s.Violation("a snapshot that was taken whole can not be read: %v: %s", err, out)
 	}
 	return nil
 }
@@ -553,7 +553,7 @@ func (s *session) verifyBackups(ctx context.Context) {
 	}
 	out, err := exec.CommandContext(ctx, s.program, "backup", "verify", "--repository="+s.repository()).CombinedOutput()
 	if err != nil {
-		s.violation("the backups are damaged: %v: %s", err, out)
+		s.Violation("the backups are damaged: %v: %s", err, out)
 	}
 }
 

@@ -80,14 +80,14 @@ func (s *stream) once(ctx context.Context) {
 
 // tooLate checks a cancellation for compaction: at least one of the watches must have needed a compacted
 // revision.
-func (v *verdict) tooLate(r *recorder, logs []*watchLog, compacted int64) {
+func tooLate(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 	asked := r.compacting.Load()
 	for _, l := range logs {
 		if !l.whole && l.at() <= asked {
 			return
 		}
 	}
-	v.violation("%s is cancelled because %d is compacted; it was at %d, and nobody has asked for more than %d",
+	v.Violation("%s is cancelled because %d is compacted; it was at %d, and nobody has asked for more than %d",
 		logs[0].name, compacted, logs[0].at(), asked)
 }
 
@@ -110,7 +110,7 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	now := s.recorder.now()
 	if r.Canceled {
 		if r.CompactRevision != 0 {
-			s.tooLate(s.recorder, s.logs, r.CompactRevision)
+			tooLate(s.verdict, s.recorder, s.logs, r.CompactRevision)
 		}
 		return false
 	}
@@ -125,7 +125,7 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	}
 	i := r.WatchId - 1
 	if i < 0 || i >= int64(len(s.logs)) {
-		s.violation("a stream with watches 1 to %d is told of watch %d", len(s.logs), r.WatchId)
+		s.Violation("a stream with watches 1 to %d is told of watch %d", len(s.logs), r.WatchId)
 		return false
 	}
 	if r.Created {
@@ -155,7 +155,7 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 		for w := range library.Watch(once, l.key, opts...) {
 			switch {
 			case w.CompactRevision != 0:
-				v.tooLate(r, []*watchLog{l}, w.CompactRevision)
+				tooLate(v, r, []*watchLog{l}, w.CompactRevision)
 			case w.Err() != nil || w.Canceled:
 			case len(w.Events) == 0 && !w.IsProgressNotify():
 			default:

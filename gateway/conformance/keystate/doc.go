@@ -1,3 +1,3 @@
-// Package keystate has the comparable forms of keys and events with which the crash and faults tests
-// record and check their histories. It has no state.
+// Package keystate has the parts that the crash and faults tests share: comparable forms of keys and events
+// for their histories, and a [Verdict] for the violations that they find.
 package keystate
