@@ -779,8 +779,8 @@ func TestIngestFailsWithItsDisk(t *testing.T) {
 	require.Greater(t, failed, 20)
 }
 
-// TestBigIngest sends 200 MB from one database on disk to another, and measures
-// what memory that takes: it must not grow with the group.
+// TestBigIngest sends 200 MB from one database on disk to another, and measures the memory, which must not
+// grow with the group.
 func TestBigIngest(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes 400 MB to the disk")

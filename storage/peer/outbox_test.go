@@ -71,8 +71,8 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 	require.Empty(t, o.frames())
 }
 
-// TestNoticeIsNotPutOffForEver has newer notices come whenever a frame has gone, and
-// always more to send than one frame takes.
+// TestNoticeIsNotPutOffForEver sends a newer notice after every frame, and always queues more than one
+// frame takes.
 func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)

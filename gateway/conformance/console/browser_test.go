@@ -32,10 +32,10 @@ const (
 	height = 900
 )
 
-// patience is how long a page may take to show something. A good page takes no tenth of it.
+// patience is how long a page may take to show something. It normally takes less than a tenth of that.
 const patience = 30 * time.Second
 
-// browser is a window of Chromium. Whatever goes wrong in it fails the test.
+// browser is a window of Chromium. Any error in it fails the test.
 type browser struct {
 	t    *testing.T
 	ctx  context.Context
@@ -132,7 +132,7 @@ func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
 
-// click follows a link, or presses a button, and waits for what is seen then.
+// click follows a link or presses a button, and waits for the text seen.
 func (b *browser) click(text, seen string) {
 	b.t.Helper()
 	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
@@ -176,7 +176,7 @@ func (b *browser) fill(seen string, fields ...string) {
 	b.see(seen)
 }
 
-// look checks what holds for every page, and takes pictures if they are wanted.
+// look runs the checks that apply to every page, and takes pictures if asked to.
 func (b *browser) look(name string) {
 	b.t.Helper()
 	require.Contains(b.t, get(b, chromedp.Title()), " · Pebbledash", name)
@@ -198,7 +198,7 @@ func (b *browser) look(name string) {
 		b.prefer(scheme)
 		b.judge(name + ", " + scheme)
 	}
-	// What does not fit makes the reader scroll sideways.
+	// Content that does not fit would make the reader scroll sideways.
 	b.do(chromedp.EmulateViewport(narrow, height))
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`document.documentElement.scrollWidth - document.documentElement.clientWidth`)), name)
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`[...document.querySelectorAll(".diff td")].filter((e) => e.getBoundingClientRect().right > innerWidth).length`)), name)
@@ -219,7 +219,7 @@ func (b *browser) look(name string) {
 	b.do(chromedp.EmulateViewport(wide, height))
 }
 
-// prefer has the browser ask for dark pages, or light ones.
+// prefer makes the browser ask for dark or light pages.
 func (b *browser) prefer(scheme string) {
 	b.t.Helper()
 	call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{
@@ -227,7 +227,8 @@ func (b *browser) prefer(scheme string) {
 	})
 }
 
-// judge has axe-core look for what people with a screen reader, a keyboard or weak eyes stumble over.
+// judge runs axe-core, which finds barriers for users of screen readers and keyboards, and for users with
+// low vision.
 func (b *browser) judge(name string) {
 	b.t.Helper()
 	yes := true
@@ -242,7 +243,7 @@ func (b *browser) judge(name string) {
 	}
 }
 
-// without has pages shown without their script.
+// without runs fn with scripts disabled.
 func (b *browser) without(fn func()) {
 	b.t.Helper()
 	call(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})

@@ -48,7 +48,7 @@ func TestConsole(t *testing.T) {
 	b.see("events")                                                           // a group
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // two points
 	b.look("overview")
-	// Numbers change all the time, and what a screen reader reads aloud only with the news.
+	// Numbers change all the time, but the text for screen readers changes only when there is news.
 	get(b, chromedp.Evaluate[bool](`(window.news = 0, new MutationObserver(() => news++).observe(document.getElementById("health"), {childList: true, subtree: true}), true)`))
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*="L56 "]`))) // five points
 	require.Zero(t, get(b, chromedp.Evaluate[int](`news`)))
@@ -80,7 +80,7 @@ func TestConsole(t *testing.T) {
 	b.click("script>", planted)
 	b.look("planted")
 
-	// An object, what it was, and what changed.
+	// An object, its earlier versions, and their differences.
 	b.click("Keys", "configmaps/")
 	b.look("folders")
 	b.click("configmaps/", "shop/")
@@ -97,7 +97,7 @@ func TestConsole(t *testing.T) {
 	b.click("In one column", "colour: red")
 	b.look("diff-lines")
 
-	// Secrets are covered until they are asked for, now and then.
+	// Secrets are hidden until the user asks for them, in the present and in the past.
 	b.click("Keys", "secrets/")
 	b.click("secrets/", "shop/")
 	b.click("shop/", "password")
@@ -111,7 +111,7 @@ func TestConsole(t *testing.T) {
 	b.hides("aHVudGVy")
 	b.click("Show it", "aHVudGVyMg")
 
-	// What changed in a namespace.
+	// The changes in a namespace.
 	b.click("History", "secrets/shop/password")
 	b.see("endpointslices/default/kubernetes")
 	b.fill("deployments/shop/web", "of", "shop")
@@ -149,7 +149,7 @@ func TestConsole(t *testing.T) {
 	b.see("Bring it back")
 	b.click("Back to now", "colour: green")
 
-	// What changes now. kube-apiserver renews its leases meanwhile.
+	// Live changes. kube-apiserver renews its leases meanwhile.
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
@@ -158,7 +158,7 @@ func TestConsole(t *testing.T) {
 	b.click("Pause", "/registry/secrets/shop/password")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#pause[aria-pressed=true]`)))
 
-	// Without scripts there is everything but what moves.
+	// Without scripts, everything works except live updates.
 	b.without(func() {
 		b.click("Live", "/registry/secrets/shop/password")
 		b.click("Overview", "Last backup")

@@ -52,7 +52,7 @@ func startConsole(t *testing.T) (*clientv3.Client, string) {
 
 func pageOf(key string) string { return "object?key=" + url.QueryEscape(key) }
 
-// The pages show what there is, as text.
+// The pages show the stored data, as text.
 func TestConsole(t *testing.T) {
 	_, port := startConsole(t)
 	base := "http://127.0.0.1:" + port + "/console/"
@@ -89,7 +89,7 @@ func TestConsole(t *testing.T) {
 	require.Contains(t, body, `"kind":"created","key":"/registry/secrets/one/s"`)
 }
 
-// What changed is the same before and after a compaction, which has it read in another way.
+// The list of changes is the same after a compaction, although it is then read in another way.
 func TestConsoleAfterCompaction(t *testing.T) {
 	c, port := startConsole(t)
 	put(t, c, "/registry/example.com/widgets/one/w", `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},"spec":{"size":4}}`)
@@ -123,8 +123,8 @@ func TestConsoleAfterCompaction(t *testing.T) {
 	require.NotContains(t, body, "widgets", "now is not the beginning")
 }
 
-// TestConsoleRights has what users get of each route: one who may read config maps only, of these and
-// of others; and who does not say who they are, nothing.
+// TestConsoleRights checks each route with a user who may read only config maps, and with an anonymous
+// caller, who gets nothing.
 func TestConsoleRights(t *testing.T) {
 	c, port := startConsole(t)
 	local := "http://127.0.0.1:" + port + "/console/"
