@@ -381,7 +381,7 @@ func (d *DataDir) inspectNew(names []string) error {
 		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.holds(name); err != nil || len(data) > 0 {
-				return fmt.Errorf("data directory %s has no %s, but %s/ is not empty (%s): it cannot be opened; empty the directory if you no longer need the data", d.dir, versionName, name, enumerate(data))
+				return fmt.Errorf("data directory %s has no %s, but there is something in %s/ (%s): it cannot be opened; empty the directory if you no longer need the data", d.dir, versionName, name, enumerate(data))
 			}
 		default:
 			d.others = append(d.others, name)

@@ -203,7 +203,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"etcd's WAL", "it has member/wal", map[string]string{"member/wal/0.tmp": ""}},
 		{"etcd's WAL beside others' files", "it has member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
-			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but log/ is not empty (000002.log): it cannot be opened; empty the directory if you no longer need the data",
+			"a log without VERSION", "data directory /var/lib/pebbledash has no VERSION, but there is something in log/ (000002.log): it cannot be opened; empty the directory if you no longer need the data",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
 		},
 		{
@@ -234,8 +234,8 @@ func TestDataDirRefuses(t *testing.T) {
 		{"no format", "there is no format 0", map[string]string{"VERSION": "{}"}},
 		{"format below", "there is no format -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
 		{"unknown field", `unknown field "shape"`, map[string]string{"VERSION": version("{", `{"shape": "round",`)}},
-		{"another member", `its checksum is bf45474a, it says "46bebc5b"`, map[string]string{"VERSION": version("4694d", "4694e")}},
-		{"no checksum", `it says ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
+		{"another member", `its checksum is bf45474a, but it records "46bebc5b"`, map[string]string{"VERSION": version("4694d", "4694e")}},
+		{"no checksum", `but it records ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := engine.NewMem()
