@@ -55,7 +55,7 @@ func (r *rig) pass(t *testing.T, d time.Duration) []int64 {
 }
 
 func TestPeriodic(t *testing.T) {
-	// What is older than the period goes, once in a period.
+	// History older than the period is compacted, once per period.
 	r := newRig(10*time.Minute, 0)
 	require.Empty(t, r.pass(t, 9*time.Minute))
 	require.Empty(t, r.pass(t, time.Minute), "the first revision is none to compact at")
@@ -89,7 +89,7 @@ func TestFailures(t *testing.T) {
 	r.fails = nil
 	require.Equal(t, []int64{211}, r.pass(t, time.Minute), "it does not try again at once")
 
-	// What somebody else has compacted is done.
+	// A revision that a client has already compacted counts as done.
 	r.fails = mvcc.ErrCompacted
 	r.pass(t, 10*time.Minute)
 	r.fails = nil

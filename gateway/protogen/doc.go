@@ -6,6 +6,6 @@
 //
 //	cd gateway/protogen && go run .
 //
-// What the .proto files import is taken from the Go packages of the same content,
-// so neither protoc nor a copy of other people's files is needed.
+// The imports of the .proto files come from the Go packages with the same content, so neither
+// protoc nor copies of third-party files are needed.
 package main

@@ -256,7 +256,7 @@ func TestFilesAreFollowed(t *testing.T) {
 	require.Positive(t, s.log.count("loaded changed certificates"))
 }
 
-// What connects follows the files too.
+// Outgoing connections follow the files too.
 func TestDialFollows(t *testing.T) {
 	s := newSide(t, nil)
 	s.follow(t)
