@@ -16,9 +16,9 @@ func Look(cfg Config) (*Store, error) {
 	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {
 		return nil, err
 	}
-	a := newArchive(cfg)
+	a := newStore(cfg)
 	err := a.do(func() (err error) {
-		a.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, CacheBytes: cacheBytes, Fatal: a.fail})
+		a.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, CacheBytes: cacheBytes, Fatal: a.fuse.Fatal})
 		return err
 	})
 	if err != nil {

@@ -3,6 +3,7 @@ package history
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -49,6 +50,32 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	return since, ok
 }
 
+// Horizon returns the time before which changes of a key are not kept, or Latest if none are.
+func (a *Store) Horizon(key []byte) time.Time {
+	c := a.classes.all[a.classes.pieces[a.classes.pieceOf(key)].class]
+	if !c.keeps() {
+		return Latest
+	}
+	horizon := a.cfg.Clock.Now().Add(-c.Retention)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if forgotten := a.forgotten[c.name]; forgotten.After(horizon) {
+		return forgotten
+	}
+	return horizon
+}
+
+// ShortestRetention returns the shortest retention of the resources that have a history.
+func (a *Store) ShortestRetention() time.Duration {
+	shortest := time.Duration(math.MaxInt64)
+	for _, c := range a.classes.all {
+		if c.keeps() {
+			shortest = min(shortest, c.Retention)
+		}
+	}
+	return shortest
+}
+
 // ErrNextSlot is what the function that Read calls returns to see nothing more of a slot.
 var ErrNextSlot = errors.New("archive: go on with the next slot")
 
@@ -60,8 +87,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how much earlier than a version was replaced it may lie at most. The clocks of sequencers
-// differ. And earlier builds have put a version that was replaced within an hour where it was made.
+// slack is how far a read looks before its first time. A sequencer whose clock is behind puts versions
+// into earlier slots.
 const slack = time.Hour + slotSpan
 
 // ReadSince is Read of the versions that were current at a time, and of all that were made

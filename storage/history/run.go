@@ -18,8 +18,8 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes a run: to tables that do not overlap. What has limits of its own is not in one table
-// with others, so that its room is free when it is forgotten.
+// runWriter writes a run to tables that do not overlap. A table has one slot and one class, so its file
+// is deleted when these expire.
 type runWriter struct {
 	a *Store
 	run
@@ -69,13 +69,13 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 			return err
 		}
 	}
-	if class := w.a.classes.near(key, &w.piece); w.table == nil || class != w.class {
+	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
+	if class := w.a.classes.near(key, &w.piece); w.table == nil || class != w.class || isNew {
 		w.class = class
 		if err := w.next(); err != nil {
 			return err
 		}
 	}
-	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
 	if isNew {
 		w.slots = append(w.slots, s)
 	}

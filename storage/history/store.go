@@ -64,9 +64,7 @@ type Store struct {
 	classes *classes
 	db      *engine.DB
 
-	// failure is set, and failed closed, when the database has given up.
-	failure atomic.Pointer[error]
-	failed  chan struct{}
+	fuse *engine.Fuse
 
 	// stores are those of the groups: they know when a change was made, and what is newer.
 	stores []*mvcc.Store
@@ -111,10 +109,14 @@ func Open(cfg Config) (*Store, error) {
 	return open(cfg)
 }
 
-func newArchive(cfg Config) *Store {
+func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cfg.Prefix, cfg.Limits, cfg.Resources),
-		failed: make(chan struct{}), forgotten: map[string]time.Time{},
+		forgotten: map[string]time.Time{},
+		fuse: engine.NewFuse(func(err error) error {
+			cfg.Logger.Error("the history has failed: nothing is added to it until the member starts again; everything else goes on", "error", err)
+			return fmt.Errorf("%w: %w", ErrFailed, err)
+		}),
 	}
 }
 
@@ -130,7 +132,7 @@ func (a *Store) load() (err error) {
 }
 
 func open(cfg Config) (*Store, error) {
-	a := newArchive(cfg)
+	a := newStore(cfg)
 	// What was being written when a process ended.
 	if err := cfg.FS.RemoveAll(a.incoming()); err != nil {
 		return nil, fmt.Errorf("archive: %w", err)
@@ -138,7 +140,7 @@ func open(cfg Config) (*Store, error) {
 	err := a.do(func() (err error) {
 		a.db, err = engine.Open(engine.Config{
 			Dir: cfg.Dir, FS: cfg.FS, Log: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
-			Logger: cfg.Logger, Fatal: a.fail, Clock: cfg.Clock,
+			Logger: cfg.Logger, Fatal: a.fuse.Fatal, Clock: cfg.Clock,
 		})
 		return err
 	})
@@ -160,56 +162,20 @@ func open(cfg Config) (*Store, error) {
 // incoming is where tables are written before they are ingested.
 func (a *Store) incoming() string { return a.cfg.FS.PathJoin(a.cfg.Dir, "incoming") }
 
-// fail is told when the database gives up.
-func (a *Store) fail(err error) {
-	if a.failure.CompareAndSwap(nil, &err) {
-		close(a.failed)
-		a.cfg.Logger.Error("the history has failed: nothing is added to it until the member starts again; everything else goes on", "error", err)
-	}
-}
+// Err returns the failure of the database, or nil.
+func (a *Store) Err() error { return a.fuse.Err() }
 
-// Err returns what the archive has failed of, nil if it has not.
-func (a *Store) Err() error {
-	if err := a.failure.Load(); err != nil {
-		return fmt.Errorf("%w: %w", ErrFailed, *err)
-	}
-	return nil
-}
+// do calls fn, which uses the database. NB: fn may still run after do has returned an error.
+func (a *Store) do(fn func() error) error { return a.fuse.Do(fn) }
 
-// do calls fn, which uses the database, on a goroutine of its own: a database that gives up
-// ends the goroutine, or never comes back. What fn uses must not be used after an error.
-func (a *Store) do(fn func() error) error {
-	if err := a.Err(); err != nil {
-		return err
-	}
-	done := make(chan error, 1)
-	go func() {
-		err := ErrFailed
-		defer func() {
-			if p := recover(); p != nil {
-				a.fail(fmt.Errorf("archive: %v", p))
-			}
-			done <- err
-		}()
-		err = fn()
-	}()
-	select {
-	case err := <-done:
-		if failure := a.Err(); failure != nil {
-			return failure
-		}
-		return err
-	case <-a.failed:
-		return a.Err()
-	}
-}
+// trimInterval is how often Run looks for slots that have expired.
+const trimInterval = time.Minute
 
 // Run forgets what is too old until ctx is done.
 func (a *Store) Run(ctx context.Context) {
-	ticker := a.cfg.Clock.NewTicker(slotSpan)
+	ticker := a.cfg.Clock.NewTicker(trimInterval)
 	defer ticker.Stop()
 	for {
-		// The member may not run for as long as a slot is.
 		for !a.tryTrim(ctx) {
 			soon := a.cfg.Clock.NewTimer(againBehind)
 			select {

@@ -392,7 +392,7 @@ func (m *retaining) have(key string, ago time.Duration) {
 		require.True(m.t, since.IsZero())
 	}
 	for _, v := range m.h.want(func(v *version) bool {
-		return v.key == key && !v.gone.IsZero() && v.gone.Before(since.Add(-2*time.Hour))
+		return v.key == key && !v.gone.IsZero() && v.gone.Before(m.h.time.Add(-ago-11*time.Minute))
 	}) {
 		require.NotContains(m.t, got, v)
 	}

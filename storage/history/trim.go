@@ -15,6 +15,10 @@ import (
 // kept. Resources that had limits of their own go on having one: when they get some again it says what is
 // missing.
 
+// retentionMargin keeps a slot slightly past its retention, because the times of revisions are exact only
+// to a second, and the clocks of sequencers differ.
+const retentionMargin = time.Minute
+
 // readForgotten reads the 'd' rows.
 func (a *Store) readForgotten() error {
 	return each(a.db, tableForgotten, func(key, row []byte) error {
@@ -116,7 +120,7 @@ func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	for i, c := range a.classes.all {
 		until[i] = slots[len(slots)-1] + 1 // nothing stays
 		if c.keeps() {
-			until[i] = min(until[i], slotOf(now.Add(-c.Retention-slack)))
+			until[i] = min(until[i], slotOf(now.Add(-c.Retention-retentionMargin)))
 		}
 	}
 	var next *cut
