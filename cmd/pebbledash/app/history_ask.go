@@ -65,8 +65,9 @@ type target struct {
 	namespace string
 	// otherwise is where to look if there is nothing.
 	otherwise *target
-	// custom says that the resource is none of Kubernetes' own: what it is called is to be looked up.
-	custom bool
+	// custom means that the resource is none of Kubernetes' own, so its name must be looked up. defined
+	// means that it has a definition, or that the user may not read definitions.
+	custom, defined bool
 	// named says that the resource was asked for by its name, shallow that keys with a further
 	// slash are none of it.
 	named, shallow bool
@@ -295,6 +296,14 @@ func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []targe
 			}
 		}
 	}
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err == nil {
+		err = a.checkNames(prefix, targets)
+	}
+	if err != nil {
+		a.close()
+		return nil, err
+	}
 	return a, nil
 }
 
@@ -343,7 +352,8 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		return nil // It may be right as it is.
+		t.defined = true // The name may be right as it is.
+		return nil
 	case isForbidden(err):
 		return fmt.Errorf("%q is none of Kubernetes' own resources, and you may not read the definitions of others: name it in the plural, with its group, as widgets.example.com: %w", t.resource, err)
 	case err != nil || len(all) == 0:
@@ -362,6 +372,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 	c := all[0]
 	*t = f.target(prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
 	t.setResource(c.String())
+	t.defined = true
 	return nil
 }
 
@@ -446,7 +457,7 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 		case status.Code(err) == codes.Unimplemented:
 			return found, fmt.Errorf("this is no Pebbledash that tells its history: %w", err)
 		case err != nil:
-			return found, err
+			return found, memberError{err}
 		}
 		if msg.Head != nil {
 			a.settle(msg.Head)

@@ -153,6 +153,9 @@ them.`
 		}
 		defer a.close()
 		a.authors = true
+		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
+			return err
+		}
 		a.changed = true
 		var all []*historyclient.Record
 		left := 0

@@ -52,7 +52,8 @@ func (f *kubeFlags) namespace() (string, error) {
 func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	config, err := f.load().ClientConfig()
 	if clientcmd.IsEmptyConfig(err) {
-		return nil, errors.New("this command needs kube-apiserver, and there is no kubeconfig: set --kubeconfig or $KUBECONFIG")
+		return nil, errors.New("this command goes through kube-apiserver, but there is no kubeconfig: set --kubeconfig or $KUBECONFIG as for kubectl.\n" +
+			"Without kube-apiserver, \"pebbledash history manifests\" with --endpoints prints the objects as they were")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("kubeconfig: %w", err)

@@ -44,6 +44,9 @@ differs.
 			return err
 		}
 		defer a.close()
+		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
+			return err
+		}
 		a.changed = true
 		return output(cmd, environ, func(out io.Writer) error {
 			d := differ{a: a, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
@@ -74,6 +77,9 @@ differs.
 				if err != nil {
 					return err
 				}
+			}
+			if a.head != nil && a.head.To <= 1 {
+				fmt.Fprintln(cmd.ErrOrStderr(), "note: nothing had been written to the store by then")
 			}
 			if note := a.lacks(); note != "" {
 				return errors.New(note) // Nothing has changed as far as it goes back.

@@ -28,6 +28,8 @@ const (
 	// deletionPatience is how long the deletion of a namespace may make no progress. Pods get 30 seconds
 	// to end by default.
 	deletionPatience = 90 * time.Second
+	// failurePatience replaces deletionPatience if the conditions of a namespace say that its deletion fails.
+	failurePatience = 10 * time.Second
 )
 
 var (
@@ -97,8 +99,13 @@ func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaini
 	}
 	progressed := time.Now()
 	err := wait.PollUntilContextCancel(ctx, pollInterval, true, func(ctx context.Context) (bool, error) {
+		limit := failurePatience
 		for ref, before := range left {
-			switch obj, err := p.get(ctx, ref); {
+			obj, err := p.get(ctx, ref)
+			if obj != nil && !isStuck(obj) {
+				limit = deletionPatience
+			}
+			switch {
 			case err != nil:
 				return false, fmt.Errorf("%s: %w", ref, err)
 			case obj == nil || obj.GetDeletionTimestamp() == nil:
@@ -109,9 +116,19 @@ func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaini
 				waiting(ref, left[ref])
 			}
 		}
-		return len(left) == 0 || time.Since(progressed) > deletionPatience, nil
+		return len(left) == 0 || time.Since(progressed) > limit, nil
 	})
 	return len(p.deleting) > 0, err
+}
+
+// isStuck reports whether the namespace controller cannot list the resources that it has to delete.
+func isStuck(obj *unstructured.Unstructured) bool {
+	for _, c := range itemsAt(obj, "status", "conditions") {
+		if text(c, "status") == "True" && matchesAny([]string{"NamespaceDeletionDiscoveryFailure", "NamespaceDeletionGroupVersionParsingFailure"}, text(c, "type")) {
+			return true
+		}
+	}
+	return false
 }
 
 // remaining returns kube-apiserver's account of the things that delay a deletion.

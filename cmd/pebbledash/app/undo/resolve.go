@@ -108,10 +108,14 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	return retry.RetryOnConflict(conflicts, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
-		case apierrors.IsNotFound(err), err == nil && is.GetDeletionTimestamp() != nil:
+		case apierrors.IsNotFound(err):
 			return errLeaving
 		case err != nil:
 			return err
+		case is.GetDeletionTimestamp() != nil && remaining(is) != "":
+			return fmt.Errorf("%w. Its conditions say: %s", errLeaving, remaining(is))
+		case is.GetDeletionTimestamp() != nil:
+			return errLeaving
 		}
 		s.is = is
 		if p.prepareUpdate(s); !s.Writes() || s.awaitsDefinition() {

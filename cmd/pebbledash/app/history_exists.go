@@ -1,0 +1,97 @@
+package app
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// mayExist reports whether the history has any version of a target, or the user may not know.
+func (a *askHistory) mayExist(t target) (bool, error) {
+	ask, errFound := *a, errors.New("found")
+	ask.from, ask.to, ask.changed, ask.authors = nil, nil, false, false
+	err := ask.versions(t, func(*historypb.Version) error { return errFound })
+	if errors.Is(err, errFound) || isForbidden(err) {
+		return true, nil
+	}
+	return false, err
+}
+
+// checkNames refuses resources and namespaces that the history does not know. So a typing error does
+// not look like a time without changes.
+func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
+	checked := map[string]bool{"": true, "default": true}
+	for _, t := range targets {
+		// A resource without a definition may be of an aggregated API server.
+		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.defined && !objects.IsOwn(path) {
+			all := below(prefix.Join(path) + "/")
+			all.resource = t.resource
+			if err := a.require(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
+				return err
+			}
+		}
+		if checked[t.in] {
+			continue
+		}
+		checked[t.in] = true
+		// The objects of a namespace may be in the history for longer than the namespace itself.
+		namespace, contents := ofKey(prefix, prefix.Join("namespaces/"+t.in)), below(strings.TrimSuffix(string(prefix), "/")+"/")
+		contents.namespace, contents.in, contents.named = t.in, t.in, false
+		namespace.otherwise = &contents
+		if err := a.require(namespace, fmt.Errorf("no such namespace: %q", t.in)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkObjects writes a note for each named object that the history does not know. It fails if no target is left.
+func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
+	var missing []string
+	for _, t := range targets {
+		if t.end != "" {
+			continue
+		}
+		if ok, err := a.mayExist(t); err != nil {
+			return err
+		} else if !ok {
+			missing = append(missing, t.String())
+		}
+	}
+	if len(missing) == len(targets) {
+		return fmt.Errorf("no such object: %s", strings.Join(missing, ", "))
+	}
+	for _, name := range missing {
+		fmt.Fprintln(notes, "note: no such object: "+name)
+	}
+	return nil
+}
+
+// require returns missing if a target does not exist.
+func (a *askHistory) require(t target, missing error) error {
+	if ok, err := a.mayExist(t); ok || err != nil {
+		return err
+	}
+	return missing
+}
+
+// memberError is an error of the History service without gRPC's preamble.
+type memberError struct{ error }
+
+func (e memberError) Unwrap() error { return e.error }
+
+func (e memberError) Error() string {
+	s := status.Convert(e.error)
+	if s.Code() == codes.OutOfRange && strings.Contains(s.Message(), "future revision") {
+		return "the store has not reached that revision; a number without a unit is a revision, and 10m is ten minutes ago"
+	}
+	return strings.TrimPrefix(s.Message(), "pebbledash: ")
+}
