@@ -38,7 +38,7 @@ var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benc
 // stand later in the request's path.
 var before = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
-	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/backup", "storage/route",
+	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
 	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/auth",
 	"storage/alarm",
 }

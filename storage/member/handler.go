@@ -72,6 +72,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		reply = m.tokenKeys.serve()
 	case method == methodReport:
 		reply = m.serveReport(ctx)
+	case method == methodAudit:
+		reply, err = m.history.serveAudit(payload)
 	case method == methodLeaving:
 		err = m.handover.serveLeaving(ctx, from)
 	case !m.seq.isLocal.Load():

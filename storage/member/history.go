@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/auditlog"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -29,6 +31,8 @@ type keyHistory struct {
 
 	// store is nil if the member keeps no history.
 	store *history.Store
+	// auditLog is set by OpenAuditLog.
+	auditLog atomic.Pointer[auditlog.Log]
 }
 
 // open opens the history, or deletes it if none is configured. The member starts even if the history cannot
@@ -94,7 +98,7 @@ func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	case at.Time.IsZero():
 		return unset, nil
 	}
-	rev, known := head, false
+	rev, known := head, head <= 1 // A new store has made no revision that could have a time.
 	for _, r := range kh.backend.replicas {
 		// All groups share one revision line, so the first later change in any group bounds the revision.
 		after, later, err := r.store.MomentAfter(at.Time)

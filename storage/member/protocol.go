@@ -40,6 +40,8 @@ const (
 	methodLeaving
 	// methodReport goes to any member.
 	methodReport
+	// methodAudit is asked of any member.
+	methodAudit
 )
 
 // isForSequencer reports whether only the sequencer answers a method. It must agree with serveAsSequencer.

@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/authors"
 	"github.com/pebbledash/pebbledash/gateway/autocompact"
 	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/console"
@@ -41,6 +42,7 @@ type joined struct {
 	gateway *gateway.Server
 	// operators is nil if the operators' API has no listeners.
 	operators *operators.Server
+	audit     audit
 	traces    *traces
 	// serving holds gateway for callbacks that may run before it exists.
 	serving atomic.Pointer[gateway.Server]
@@ -115,6 +117,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	}
 	j.hub.Start(j.member, j.member.Closed())
 	j.search = search.New(j.member, prefix, env.Clock)
+	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
 	// The gateway has missed the changes before this point.
@@ -141,15 +144,20 @@ func (j *joined) openOperators(prefix route.Prefix) (err error) {
 	j.operators, err = operators.New(operators.Config{
 		Source: j.member, HistoryTurn: j.gateway.HistoryTurn, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
 		Search: j.search.Find, Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
+		Authors: j.audit.authors,
 	})
-	if err != nil || !c.Console {
+	if err != nil {
 		return err
+	}
+	j.operators.Handle(authors.Path, j.audit.webhook)
+	if !c.Console {
+		return nil
 	}
 	pages, err := console.New(console.Config{
 		Source: j.member, API: j.operators.API(), Caller: j.operators.Caller, Prefix: prefix, Name: c.Name,
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
 		Find: j.gateway.Find, Resources: j.search.Resources, Shares: j.operators.Shares, Checkup: j.checkup.Load().Cluster,
-		History: j.gateway.History, Logger: env.Logger, Clock: env.Clock,
+		History: j.gateway.History, Authors: j.audit.authors, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {
 		return err
@@ -230,6 +238,7 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 		Hub:                   j.hub,
 		Prefix:                prefix,
 		Search:                j.search.Find,
+		Authors:               j.audit.authors,
 		Admission:             limits,
 		Tokens:                tokens,
 		BcryptCost:            c.BcryptCost,
@@ -411,5 +420,5 @@ func (j *joined) Stop(ctx context.Context) error {
 	wg.Wait()
 	j.background.Wait()
 	j.traces.stop(ctx)
-	return j.member.Close()
+	return errors.Join(j.audit.close(), j.member.Close())
 }

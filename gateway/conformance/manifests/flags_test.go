@@ -108,7 +108,8 @@ func checkServerFlags(t *testing.T, content string) error {
 func serverFlagsByName(t *testing.T, args []string) error {
 	t.Helper()
 	t.Log("there is no kube-apiserver; make kube builds it")
-	known := regexp.MustCompile(`^--(etcd-(servers|servers-overrides|cafile|certfile|keyfile)=.+|storage-backend=etcd3|version)$`)
+	known := regexp.MustCompile(`^--(etcd-(servers|servers-overrides|cafile|certfile|keyfile)=.+|storage-backend=etcd3|version|` +
+		`audit-(policy-file|webhook-(config-file|mode|batch-max-wait|initial-backoff|truncate-enabled))=.+)$`)
 	for _, arg := range args {
 		if !known.MatchString(arg) {
 			return fmt.Errorf("%s is not known", arg)

@@ -38,6 +38,9 @@ var kinds = []kind{
 	{"kube-apiserver/overrides.pebbledash.flags", checkFlags, []string{"--group-listen-client-urls", "--group-listen-urls", "=events=", "=event=", "--client-cert-auth=true", "--client-cert-auth=yes"}},
 	{"kube-apiserver/one-endpoint.flags", checkServerFlags, []string{"--etcd-cafile", "--etcd-ca-file", "--etcd-servers=", "--etcd-server="}},
 	{"kube-apiserver/overrides.flags", checkServerFlags, []string{"--etcd-cafile", "--etcd-ca-file", "--etcd-servers-overrides=", "--etcd-server-overrides=", "coordination.k8s.io/leases#", "leases.coordination.k8s.io#", ";https://10.0.0.2:2479", "|https://10.0.0.2:2479"}},
+	{"audit/*.flags", checkServerFlags, []string{"--audit-policy-file", "--audit-policy"}},
+	{"audit/policy.yaml", checkAuditPolicy, []string{"level: Metadata", "level: Meta", "userGroups:", "groups:"}},
+	{"audit/webhook.kubeconfig", checkAuditKubeconfig, []string{"client-key:", "client-keyfile:", "2383/audit", "2383"}},
 	{"operators/*.yaml", checkObjects, []string{
 		"versionPriority:", "versionPriorities:", "name: v1alpha1.", "name: v1.", "addressType:", "addressTypes:", "caBundle: Q0E=", "caBundle: a certificate",
 		"verbs:", "verb:",

@@ -36,7 +36,7 @@ type caller struct {
 // TestTable sends the requests of testdata/table.txt as each caller.
 func TestTable(t *testing.T) {
 	t.Parallel()
-	m := start(t, newAuthority(t), server.Config{})
+	m := start(t, newAuthority(t), server.Config{Args: []string{auditFlag}})
 	for _, o := range objects {
 		m.put(t, o.key, `{"apiVersion":"v1","kind":"Thing","metadata":{"name":"x"},"spec":"value-of-`+o.name+`"}`)
 	}

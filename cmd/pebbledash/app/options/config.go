@@ -69,8 +69,10 @@ type CompletedConfig struct {
 	ListenMetricsURLs   []url.URL
 	ListenOperatorsURLs []url.URL
 	OperatorsKubeconfig string
-	Console             bool
-	EnablePprof         bool
+	// AuditWebhookAllowedCN are the common names that may send audit events.
+	AuditWebhookAllowedCN []string
+	Console               bool
+	EnablePprof           bool
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
 	// TLS is for serving clients. With AutoTLS it does not name its files yet.

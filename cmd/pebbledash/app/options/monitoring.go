@@ -3,6 +3,7 @@ package options
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/pflag"
 )
@@ -17,6 +18,8 @@ type MonitoringOptions struct {
 	ListenOperatorsURLs URLs
 	OperatorsKubeconfig string
 	Console             bool
+	// AuditWebhookAllowedCN switches the audit webhook on.
+	AuditWebhookAllowedCN []string
 }
 
 func newMonitoringOptions() *MonitoringOptions { return &MonitoringOptions{Metrics: basicMetrics} }
@@ -38,6 +41,9 @@ func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Console, "console", o.Console, "Serve pages that show the store, below /console/ of --listen-operators-urls.")
 	fs.StringVar(&o.OperatorsKubeconfig, "operators-kubeconfig", o.OperatorsKubeconfig,
 		"Kubeconfig of a kube-apiserver that has an APIService for the operators' API. Its users and their permissions then apply.")
+	ListVar(fs, &o.AuditWebhookAllowedCN, "audit-webhook-allowed-cn", o.AuditWebhookAllowedCN,
+		"Common names of the client certificates that may post kube-apiserver's audit events to /audit of --listen-operators-urls, comma-separated. "+
+			"The history then names the user of each change. Set it on all members.")
 }
 
 // Validate returns all errors.
@@ -53,6 +59,20 @@ func (o *MonitoringOptions) Validate() []error {
 	return errs
 }
 
+// validateAuditWebhook checks the flags of other sections that the audit webhook needs.
+func (c CompletedOptions) validateAuditWebhook() (errs []error) {
+	if len(c.o.Monitoring.AuditWebhookAllowedCN) == 0 {
+		return nil
+	}
+	if !slices.ContainsFunc(c.o.Monitoring.ListenOperatorsURLs.list(), Secure) || c.o.Security.Client.TrustedCAFile == "" {
+		errs = append(errs, errors.New("--audit-webhook-allowed-cn needs an https URL in --listen-operators-urls, and --trusted-ca-file"))
+	}
+	if !c.o.History.Enabled {
+		errs = append(errs, errors.New("--audit-webhook-allowed-cn cannot be used with --history=false"))
+	}
+	return errs
+}
+
 // applyTo must run after that of SecurityOptions.
 func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.ListenMetricsURLs = o.ListenMetricsURLs.list()
@@ -63,7 +83,7 @@ func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 				"--listen-operators-urls=%s refuses every request: with --trusted-ca-file clients need a certificate, so use https", u.String()))
 		}
 	}
-	c.Console = o.Console
+	c.Console, c.AuditWebhookAllowedCN = o.Console, o.AuditWebhookAllowedCN
 	c.EnablePprof = o.EnablePprof
 	c.ExtensiveMetrics = o.Metrics == extensiveMetrics
 	if o.Metrics != basicMetrics && !c.ExtensiveMetrics {

@@ -163,6 +163,7 @@ func (c CompletedOptions) Validate() []error {
 	errs = append(errs, c.o.Checks.Validate()...)
 	errs = append(errs, c.o.Inherited.Validate()...)
 	errs = append(errs, c.validateListeners()...)
+	errs = append(errs, c.validateAuditWebhook()...)
 	return errs
 }
 

@@ -1,0 +1,45 @@
+package app
+
+import (
+	"net/http"
+
+	"github.com/pebbledash/pebbledash/gateway/authors"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// audit joins kube-apiserver's audit webhook with the history.
+type audit struct {
+	// log and authors are nil without an audit log. webhook then refuses every request.
+	log     *auditlog.Log
+	authors historyclient.AuthorsFunc
+	webhook http.Handler
+}
+
+// openAudit opens the audit log if the flags ask for it. The member also runs if that fails.
+func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
+	refuse := func(code int, reason string) audit {
+		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}
+	}
+	metrics := auditlog.NewMetrics(env.Registry)
+	if len(env.Config.AuditWebhookAllowedCN) == 0 {
+		return refuse(http.StatusNotFound, "this member takes no audit events; set --audit-webhook-allowed-cn")
+	}
+	log, err := m.OpenAuditLog(metrics)
+	if err != nil {
+		env.Logger.Error("cannot open the audit log; the history shows no users", "error", err)
+		return refuse(http.StatusServiceUnavailable, "the member cannot open its audit log")
+	}
+	return audit{log: log, authors: authors.Finder{Source: log}.Authors, webhook: authors.NewWebhook(authors.WebhookConfig{
+		Sink: log, Verify: env.VerifyClient, AllowedNames: env.Config.AuditWebhookAllowedCN, Prefix: prefix, Clock: env.Clock, Logger: env.Logger,
+	})}
+}
+
+func (a audit) close() error {
+	if a.log == nil {
+		return nil
+	}
+	return a.log.Close()
+}

@@ -1,0 +1,220 @@
+package authors
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+)
+
+// noon is the time of every change, in milliseconds since 1970. The change has revision 20.
+const noon = 1767268800000
+
+// memoryLog is a Sink and a Source.
+type memoryLog struct {
+	requests []*auditlog.Request
+	dropped  []error
+}
+
+func (l *memoryLog) Add(r *auditlog.Request)  { l.requests = append(l.requests, r) }
+func (l *memoryLog) Drop(_ int, reason error) { l.dropped = append(l.dropped, reason) }
+
+func (l *memoryLog) Find(key string, from, to time.Time) (found []*auditlog.Request, err error) {
+	for _, r := range l.requests {
+		if r.Key == key && r.End >= from.UnixMilli() && r.Start <= to.UnixMilli() {
+			found = append(found, r)
+		}
+	}
+	return found, nil
+}
+
+// post sends a body to a webhook with a verified certificate of the name, or with none.
+func (l *memoryLog) post(name, body string) *httptest.ResponseRecorder {
+	r, w := httptest.NewRequest(http.MethodPost, Path, strings.NewReader(body)), httptest.NewRecorder()
+	if name != "" {
+		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: name}}}}}
+	}
+	NewWebhook(WebhookConfig{
+		Sink: l, Verify: func(*http.Request) error { return nil }, AllowedNames: []string{"apiserver"}, Prefix: "/registry",
+		Clock: clock.NewManual(time.UnixMilli(noon)), Logger: slog.New(slog.DiscardHandler),
+	}).ServeHTTP(w, r)
+	return w
+}
+
+// call describes an audit event for the pod shop/web. Empty fields have the usual values.
+type call struct {
+	user, verb, sub, query, agent string
+	unnamed                       bool
+	code                          int
+	after                         time.Duration
+	// requestVersion is the resource version in an update's body, and removed the UID in a status.
+	requestVersion, removed string
+	request, response       string
+}
+
+func (c call) String() string {
+	at, name := time.UnixMilli(noon).Add(c.after).Format(time.RFC3339Nano), "web"
+	if c.unnamed {
+		name = ""
+	}
+	text := fmt.Sprintf(`{"stage":"ResponseComplete","auditID":"id","verb":%q,"requestURI":"/x?%s","user":{"username":%q},"userAgent":"%s/1",
+		"objectRef":{"resource":"pods","namespace":"shop","name":%q,"subresource":%q,"resourceVersion":%q},
+		"responseStatus":{"code":%d,"details":{"uid":%q}},"requestReceivedTimestamp":%[10]q,"stageTimestamp":%[10]q`,
+		c.verb, c.query, c.user, cmp.Or(c.agent, "tool"), name, c.sub, c.requestVersion, cmp.Or(c.code, http.StatusOK), c.removed, at)
+	if c.request != "" {
+		text += `,"requestObject":` + c.request
+	}
+	if c.response != "" {
+		text += `,"responseObject":` + c.response
+	}
+	return text + "}"
+}
+
+func list(calls ...call) string {
+	var items []string
+	for _, c := range calls {
+		items = append(items, c.String())
+	}
+	return `{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":[` + strings.Join(items, ",") + `]}`
+}
+
+// pod returns the pod with further fields of its metadata.
+func pod(metadata ...string) string {
+	return `{"apiVersion":"v1","kind":"Pod","metadata":{` + strings.Join(append(metadata, `"name":"web","uid":"u"`), ",") + `}}`
+}
+
+func TestAuthors(t *testing.T) {
+	const (
+		v19, v20, v21 = `"resourceVersion":"19"`, `"resourceVersion":"20"`, `"resourceVersion":"21"`
+		labelled      = `"labels":{"a":"b"}`
+		managed       = labelled + `,"managedFields":[{"manager":"edit","operation":"Update","time":"2026-01-01T12:00:00Z"}]`
+		marked        = `"deletionTimestamp":"2026-01-01T12:00:00Z"`
+		graceful      = marked + `,"deletionGracePeriodSeconds":30`
+		immediate     = marked + `,"deletionGracePeriodSeconds":0`
+		finalizer     = `"finalizers":["f"]`
+		encrypted     = "k8s:enc:aescbc:v1:key:x"
+		status        = `{"kind":"Status"}`
+	)
+	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
+	for _, c := range []struct {
+		// An empty before is a creation, and an empty after a deletion.
+		name, before, after string
+		calls               []call
+		want                string
+	}{
+		{"no event", pod(), pod(labelled), nil, ""},
+		{"twice", pod(), pod(labelled), []call{alice, alice}, "probably alice"},
+		{"two without bodies", pod(), pod(labelled), []call{alice, bob}, "probably alice or bob"},
+		{"two with bodies", pod(), pod(labelled), []call{{user: "alice", verb: "patch", response: pod(v20)}, {user: "bob", verb: "patch", response: pod(v21)}}, "alice"},
+		{"only the other's event", pod(), pod(labelled), []call{{user: "bob", verb: "patch", response: pod(v21)}}, ""},
+		{"two tools", pod(), pod(managed), []call{{user: "alice", verb: "patch", query: "fieldManager=edit"}, bob}, "probably alice"},
+		{"manager of the agent", pod(), pod(managed), []call{alice, {user: "bob", verb: "patch", agent: "edit"}}, "probably bob"},
+		{"status", pod(), pod(managed), []call{{user: "bob", verb: "patch", agent: "edit", sub: "status"}}, ""},
+		{"another time", pod(), pod(labelled), []call{{user: "bob", verb: "patch", after: 3 * time.Second, response: pod(v20)}}, ""},
+		{"refused", pod(), pod(labelled), []call{{user: "bob", verb: "patch", code: http.StatusConflict}}, ""},
+		{"dry run", pod(), pod(labelled), []call{{user: "bob", verb: "patch", query: "dryRun=All"}}, ""},
+		{"no write", pod(), pod(labelled), []call{{user: "bob", verb: "get"}, {user: "bob", verb: "create", sub: "exec"}, {user: "bob", verb: "patch", sub: "proxy"}}, ""},
+		{"update without effect", pod(), pod(labelled), []call{{user: "bob", verb: "update", requestVersion: "20", response: pod(v20)}}, ""},
+		{"patch without effect", pod(), pod(labelled), []call{alice, {user: "bob", verb: "patch", response: pod(v20)}}, "alice or bob"},
+		{"delete beside an update", pod(), pod(labelled), []call{alice, {user: "bob", verb: "delete"}}, "probably alice"},
+		{"encrypted", encrypted, encrypted, []call{alice, {user: "bob", verb: "delete", removed: "u"}}, "probably alice"},
+
+		{"created", "", pod(), []call{{user: "alice", verb: "create", response: pod(v20)}, {user: "bob", verb: "create"}}, "alice"},
+		{"created by apply", "", pod(), []call{{user: "alice", verb: "patch", code: http.StatusCreated}, bob}, "probably alice"},
+		{"created again", "", pod(), []call{{user: "bob", verb: "create", response: pod(v19)}}, ""},
+		{"generated name", "", pod(`"generateName":"w"`), []call{{user: "alice", verb: "create", unnamed: true}}, "probably alice"},
+		{"generated name in a body", "", pod(`"generateName":"w"`), []call{{user: "alice", verb: "create", unnamed: true, response: pod(v20)}}, "alice"},
+		{"another's generated name", "", pod(), []call{{user: "bob", verb: "create", unnamed: true}}, ""},
+
+		{"deleted", pod(), "", []call{{user: "alice", verb: "delete", removed: "u", response: status}, bob}, "alice"},
+		{"deleted without bodies", pod(), "", []call{{user: "alice", verb: "delete", removed: "u"}, bob}, "probably alice"},
+		{"encrypted and deleted", encrypted, "", []call{{user: "alice", verb: "delete", removed: "u", response: `{"metadata":{` + v20 + `}}`}}, "alice"},
+		{"namesake deleted", pod(), "", []call{{user: "bob", verb: "delete", removed: "old", response: status}}, ""},
+		{"dry delete", pod(), "", []call{{user: "bob", verb: "delete", removed: "u", request: `{"dryRun":["All"]}`, response: status}}, ""},
+		{"a body overrides the query", pod(), "", []call{{user: "bob", verb: "delete", query: "dryRun=All", removed: "u", request: `{}`, response: status}}, "bob"},
+		{"collection", pod(labelled), "", []call{{user: "alice", verb: "deletecollection", query: "labelSelector=a%3Db"}, {user: "bob", verb: "deletecollection", query: "labelSelector=c"}}, "probably alice"},
+		{"collection with bodies", pod(), "", []call{{user: "alice", verb: "deletecollection", response: `{"items":[` + pod(v19) + `]}`}, {user: "bob", verb: "deletecollection", response: `{"items":[]}`}}, "alice"},
+		{"marked", pod(), pod(graceful), []call{{user: "alice", verb: "delete", response: pod(graceful, v20)}, {user: "node", verb: "delete", response: pod(immediate, v21)}, bob}, "alice"},
+		{"removed after its grace period", pod(immediate), "", []call{{user: "alice", verb: "delete", response: pod(graceful, v19)}, {user: "node", verb: "delete", response: pod(immediate, v20)}}, "node"},
+		{"marked and removed at once", pod(), pod(immediate), []call{{user: "alice", verb: "delete", response: pod(immediate, v21)}}, "probably alice"},
+		{"evicted", pod(), pod(graceful), []call{{user: "alice", verb: "create", sub: "eviction"}, {user: "bob", verb: "create", sub: "eviction", request: `{"deleteOptions":{"dryRun":["All"]}}`}}, "probably alice"},
+		{"finalized", pod(marked, finalizer), "", []call{{user: "alice", verb: "delete"}, {user: "bob", verb: "patch", response: pod(marked, v19)}}, "bob"},
+		{"finalized without bodies", pod(marked, finalizer), "", []call{{user: "alice", verb: "delete"}, bob}, "probably bob"},
+		{"before the finalizer went", pod(marked, finalizer), pod(marked, finalizer, labelled), []call{{user: "bob", verb: "patch", response: pod(marked, v20)}}, ""},
+	} {
+		var log memoryLog
+		require.Equal(t, http.StatusOK, log.post("apiserver", list(c.calls...)).Code, c.name)
+		key := []byte("/registry/pods/shop/web")
+		before := &historypb.Version{Key: key, Revision: 19, Version: 1, Value: []byte(c.before)}
+		after := &historypb.Version{Key: key, Revision: 20, Version: 2, Value: []byte(c.after), Deleted: c.after == "", Time: noon}
+		if c.before == "" {
+			before, after.Version = nil, 1
+		}
+		require.Equal(t, c.want, historyclient.Byline(Finder{&log}.Authors(before, after), nil), c.name)
+	}
+}
+
+func TestWebhookKeepsNoBodies(t *testing.T) {
+	body := `{"metadata":{"name":"web","annotations":{"a":"hunter2"}},"data":{"p":"hunter2"}}`
+	good := list(call{user: "alice", verb: "update", query: "x=hunter2", request: body, response: body})
+	var log memoryLog
+	require.Equal(t, http.StatusOK, log.post("apiserver", good).Code)
+	refusal := log.post("apiserver", strings.Replace(good, `"stageTimestamp":"`, `"stageTimestamp":"hunter2`, 1))
+	require.Equal(t, http.StatusBadRequest, refusal.Code)
+	require.Len(t, log.requests, 1)
+	kept, err := json.Marshal(log.requests)
+	require.NoError(t, err)
+	require.NotContains(t, fmt.Sprint(string(kept), refusal.Body, log.dropped), "hunter2")
+}
+
+func TestWebhookRefusals(t *testing.T) {
+	small := call{user: "alice", verb: "patch"}
+	large, huge := small, small
+	large.request, huge.request = `"`+strings.Repeat("x", maxEventBytes*5/8)+`"`, `"`+strings.Repeat("x", 2*maxEventBytes)+`"`
+	for _, c := range []struct {
+		name, body          string
+		code, kept, dropped int
+	}{
+		{"", list(small), http.StatusUnauthorized, 0, 0},
+		{"stranger", list(small), http.StatusForbidden, 0, 0},
+		{"apiserver", "", http.StatusBadRequest, 0, 1},
+		{"apiserver", "{}", http.StatusBadRequest, 0, 1},
+		{"apiserver", strings.Replace(list(small), "/v1", "/v2", 1), http.StatusBadRequest, 0, 1},
+		{"apiserver", `{"kind":"EventList","items":null}`, http.StatusOK, 0, 0},
+		{"apiserver", list(call{verb: "patch", after: time.Hour}, small), http.StatusOK, 1, 1},
+		{"apiserver", list(large, large), http.StatusOK, 2, 0},
+		{"apiserver", list(small, huge), http.StatusRequestEntityTooLarge, 1, 1},
+	} {
+		var log memoryLog
+		code := log.post(c.name, c.body).Code
+		require.Equal(t, []int{c.code, c.kept, c.dropped}, []int{code, len(log.requests), len(log.dropped)}, "%s: %.200s", c.name, c.body)
+	}
+}
+
+func FuzzWebhook(f *testing.F) {
+	f.Add(list(call{user: "alice", verb: "patch", response: pod(`"resourceVersion":"20"`)}))
+	f.Add(list(call{user: "alice", verb: "deletecollection", response: `{"items":[` + pod() + `]}`}))
+	f.Fuzz(func(t *testing.T, body string) {
+		var log memoryLog
+		log.post("apiserver", body)
+		for _, r := range log.requests {
+			require.True(t, strings.HasPrefix(r.Key, "/registry/"), r.Key)
+			require.LessOrEqual(t, len(r.User), maxTextBytes)
+		}
+	})
+}

@@ -1,0 +1,17 @@
+// Package authors finds the users behind the changes in the history, from kube-apiserver's audit events.
+//
+// [Webhook] receives the events, and reduces each successful write to an auditlog.Request (event.go).
+// [Finder] compares a version with the requests for its key at its time (match.go). It does so when the
+// history is read, so events may arrive late, twice, or in any order.
+//
+// # Invariants
+//
+//  1. Only a verified client certificate with an allowed common name may send events.
+//  2. Of the bodies in an event only an object's name, UID and resource version are kept. Nothing of
+//     them is logged or sent back.
+//  3. A request is an author unless something shows that it did not make the change. So two
+//     requests that fit equally are both shown.
+//  4. An author is exact only if the response to the request names the version or the deleted object.
+//
+// A Webhook and a Finder may be used concurrently.
+package authors

@@ -1,0 +1,257 @@
+package authors
+
+import (
+	"cmp"
+	"encoding/json"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	utiljson "k8s.io/apimachinery/pkg/util/json"
+
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+const (
+	// maxTextBytes bounds each name of a request, and maxGroups its groups.
+	maxTextBytes = 256
+	maxGroups    = 32
+	// maxKeyBytes bounds a key and a label selector.
+	maxKeyBytes = 2048
+	// maxManagerBytes is kube-apiserver's limit for a field manager.
+	maxManagerBytes = 128
+	// maxItems bounds the objects of a deletecollection that get a request of their own.
+	maxItems = 1000
+)
+
+// event has the fields of audit.k8s.io/v1's Event that are needed here.
+type event struct {
+	AuditID, Stage, RequestURI, Verb, UserAgent string
+
+	User             userInfo
+	ImpersonatedUser *userInfo
+	SourceIPs        []string
+	ObjectRef        struct{ APIGroup, Resource, Subresource, Namespace, Name, ResourceVersion string }
+	ResponseStatus   struct {
+		Code    int
+		Details struct{ UID string }
+	}
+	RequestObject, ResponseObject            json.RawMessage
+	RequestReceivedTimestamp, StageTimestamp time.Time
+}
+
+type userInfo struct {
+	Username string
+	Groups   []string
+}
+
+// response has the fields of a response body that are needed here.
+type response struct {
+	Metadata struct {
+		Name                       string   `json:"name"`
+		UID                        string   `json:"uid"`
+		ResourceVersion            string   `json:"resourceVersion"`
+		DeletionTimestamp          string   `json:"deletionTimestamp"`
+		DeletionGracePeriodSeconds int64    `json:"deletionGracePeriodSeconds"`
+		Finalizers                 []string `json:"finalizers"`
+	} `json:"metadata"`
+}
+
+// revision returns 0 if the response has none. A status has one only from Kubernetes 1.38 on.
+func (r response) revision() int64 {
+	revision, _ := strconv.ParseInt(r.Metadata.ResourceVersion, 10, 64)
+	return revision
+}
+
+// decodeBody returns the zero T for a body that is missing or has another shape. Users write the
+// bodies, so the case of field names counts, as it does for kube-apiserver.
+func decodeBody[T any](body []byte) T {
+	var decoded, zero T
+	if len(body) == 0 || utiljson.Unmarshal(body, &decoded) != nil {
+		return zero
+	}
+	return decoded
+}
+
+// requests returns the writes that an event reports, with one request for each object if possible.
+func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
+	_, rawQuery, _ := strings.Cut(e.RequestURI, "?")
+	query, _ := url.ParseQuery(rawQuery) // kube-apiserver also ignores malformed parameters.
+	verb := e.verb()
+	if verb == "" || e.Stage != "ResponseComplete" || e.ResponseStatus.Code/100 != 2 || e.isDryRun(query) {
+		return nil
+	}
+	folder, ok := e.folder(prefix)
+	if !ok {
+		return nil
+	}
+	r := e.caller()
+	r.Verb, r.Manager = verb, cmp.Or(clip(query.Get("fieldManager"), maxManagerBytes), managerOfAgent(e.UserAgent))
+	name := e.ObjectRef.Name
+	switch {
+	case e.Verb == "deletecollection":
+		return e.deletedItems(r, folder, query.Get("labelSelector"))
+	case verb == auditlog.Delete && e.ResponseStatus.Details.UID != "":
+		r.Verb, r.UID = auditlog.Remove, clip(e.ResponseStatus.Details.UID, maxTextBytes)
+		r.Revision = decodeBody[response](e.ResponseObject).revision()
+	default:
+		body := decodeBody[response](e.ResponseObject)
+		meta := body.Metadata
+		name, r.UID, r.Revision = cmp.Or(name, meta.Name), clip(meta.UID, maxTextBytes), body.revision()
+		if verb != auditlog.Update {
+			break
+		}
+		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.hasNamespaceFinalizers() {
+			r.Verb, r.Revision = auditlog.Finalize, 0 // The response has the revision before the deletion.
+		} else if r.Revision != 0 && meta.ResourceVersion == e.ObjectRef.ResourceVersion {
+			return nil // The update changed nothing.
+		}
+	}
+	if r.Key = folder + name; len(r.Key) > maxKeyBytes || name == "" && verb != auditlog.Create {
+		return nil
+	}
+	return []*auditlog.Request{r}
+}
+
+// verb returns "" for an event that cannot change a stored object.
+func (e *event) verb() auditlog.Verb {
+	ref := e.ObjectRef
+	if ref.APIGroup == "authentication.k8s.io" || ref.APIGroup == "authorization.k8s.io" || ref.Subresource == "proxy" {
+		return ""
+	}
+	switch e.Verb {
+	case "delete", "deletecollection":
+		return auditlog.Delete
+	case "update", "patch":
+		if e.ResponseStatus.Code == http.StatusCreated {
+			return auditlog.Create
+		}
+		return auditlog.Update
+	case "create":
+		switch {
+		case ref.Subresource == "binding", e.isBinding():
+			return auditlog.Update
+		case ref.Subresource == "eviction":
+			return auditlog.Delete
+		case ref.Subresource == "":
+			return auditlog.Create
+		}
+	}
+	return ""
+}
+
+// isBinding reports whether the request binds a pod by the resource bindings.
+func (e *event) isBinding() bool {
+	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "bindings"
+}
+
+func (e *event) isNamespace() bool {
+	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
+}
+
+func (e *event) hasNamespaceFinalizers() bool {
+	type namespace struct {
+		Spec struct {
+			Finalizers []string `json:"finalizers"`
+		} `json:"spec"`
+	}
+	return e.isNamespace() && len(decodeBody[namespace](e.ResponseObject).Spec.Finalizers) > 0
+}
+
+func (e *event) isDryRun(query url.Values) bool {
+	type options struct {
+		DryRun []string `json:"dryRun"`
+	}
+	type eviction struct {
+		DeleteOptions options `json:"deleteOptions"`
+	}
+	switch {
+	case e.ObjectRef.Subresource == "eviction":
+		return query.Has("dryRun") || len(decodeBody[eviction](e.RequestObject).DeleteOptions.DryRun) > 0
+	case e.verb() != auditlog.Delete:
+		return query.Has("dryRun")
+	case len(e.RequestObject) > 0:
+		return len(decodeBody[options](e.RequestObject).DryRun) > 0
+	}
+	// kube-apiserver ignores the query of a delete request with a body, which the event may lack.
+	return query.Has("dryRun") && len(e.ResponseObject) > 0
+}
+
+// folder returns the beginning of the keys of the request's collection.
+func (e *event) folder(prefix route.Prefix) (string, bool) {
+	ref := e.ObjectRef
+	if e.isBinding() {
+		ref.Resource = "pods"
+	}
+	path, err := route.PathOf(ref.APIGroup + "/" + ref.Resource)
+	if err != nil {
+		return "", false
+	}
+	folder := prefix.Join(path) + "/"
+	if ref.Namespace != "" && !e.isNamespace() {
+		folder += ref.Namespace + "/"
+	}
+	return folder, len(folder) <= maxKeyBytes
+}
+
+// caller returns a request with the event's user and times.
+func (e *event) caller() *auditlog.Request {
+	r := &auditlog.Request{
+		Subresource: clip(e.ObjectRef.Subresource, maxTextBytes), HadBodies: len(e.ResponseObject) > 0,
+		Start: e.RequestReceivedTimestamp.UnixMilli(), End: e.StageTimestamp.UnixMilli(),
+		UserAgent: clip(e.UserAgent, maxTextBytes), AuditID: clip(e.AuditID, maxTextBytes),
+	}
+	user := e.User
+	if e.ImpersonatedUser != nil {
+		r.Impersonator, user = clip(user.Username, maxTextBytes), *e.ImpersonatedUser
+	}
+	r.User = clip(user.Username, maxTextBytes)
+	for _, group := range user.Groups[:min(len(user.Groups), maxGroups)] {
+		r.Groups = append(r.Groups, clip(group, maxTextBytes))
+	}
+	// The other addresses are from headers, which any client can set.
+	if n := len(e.SourceIPs); n > 0 {
+		r.Address = clip(e.SourceIPs[n-1], maxTextBytes)
+	}
+	return r
+}
+
+// deletedItems returns a request for each object in the response to a deletecollection. Without such a
+// list it returns one request for the collection.
+func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all []*auditlog.Request) {
+	type list struct {
+		Items []response `json:"items"`
+	}
+	items := decodeBody[list](e.ResponseObject).Items
+	if items == nil || len(items) > maxItems {
+		if r.Key = folder; len(selector) <= maxKeyBytes {
+			r.Selector = selector
+		}
+		return []*auditlog.Request{r}
+	}
+	for _, item := range items {
+		one := *r
+		one.Key, one.UID = folder+clip(item.Metadata.Name, maxKeyBytes), clip(item.Metadata.UID, maxTextBytes)
+		all = append(all, &one)
+	}
+	return all
+}
+
+// managerOfAgent returns the field manager that kube-apiserver derives from a user agent.
+func managerOfAgent(agent string) string {
+	name, _, _ := strings.Cut(agent, "/")
+	name = strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return -1
+		}
+		return r
+	}, name)
+	return cmp.Or(clip(name, maxManagerBytes), "unknown")
+}
+
+// clip cuts text to at most n bytes, between characters.
+func clip(text string, n int) string { return strings.ToValidUTF8(text[:min(len(text), n)], "") }

@@ -1,0 +1,290 @@
+package authors
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+)
+
+const (
+	// timeStep is how long after its noted time a revision may have been made.
+	timeStep = time.Second
+	// maxSkew is how far the clocks of kube-apiserver and the members may be apart.
+	maxSkew = time.Second
+)
+
+// Source has the requests that the webhook has received. *auditlog.Log implements it.
+type Source interface {
+	Find(key string, from, to time.Time) ([]*auditlog.Request, error)
+}
+
+// Finder finds the authors of changes.
+type Finder struct{ Source Source }
+
+// Authors implements historyclient.AuthorsFunc. It returns none if it cannot read all requests that
+// may fit, because a part of them could name the wrong user.
+func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
+	if after.Time == 0 {
+		return nil
+	}
+	at, key := time.UnixMilli(after.Time), string(after.Key)
+	from, to := at.Add(-maxSkew), at.Add(timeStep+maxSkew)
+	requests, err := f.Source.Find(key, from, to)
+	if err != nil {
+		return nil
+	}
+	// A busy collection does not hide an exact request for the object.
+	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
+	if len(requests)+len(collection) == 0 {
+		return nil
+	}
+	c := newChange(before, after)
+	var fitting, proven []*historypb.Author
+	for _, r := range slices.Concat(requests, collection) {
+		if m := c.match(r); m == certain {
+			proven = append(proven, authorOf(r, true))
+		} else if m != no {
+			fitting = append(fitting, authorOf(r, m == named))
+		}
+	}
+	switch {
+	case len(proven) > 0:
+		return byUser(proven)
+	case err != nil && (c.Deleted || c.isMarked || c.after == nil || c.isCreation() && c.hasGeneratedName()):
+		return nil
+	}
+	return byUser(fitting)
+}
+
+// verdict is the answer to whether a request has made a change.
+type verdict int
+
+const (
+	no verdict = iota
+	// maybe means that the object, the verb, the field manager and the time fit.
+	maybe
+	// named means that the response names the version or the object. The request may still have
+	// changed nothing, and only found the change of another.
+	named
+	// certain means that the response shows that the request created or removed the object.
+	certain
+)
+
+// change is a version and its difference from the previous one.
+type change struct {
+	*historypb.Version
+	// before and after are nil if they are absent, unknown or encrypted.
+	before, after *unstructured.Unstructured
+	// managers have made the change. It is empty if they are unknown.
+	managers []objects.Manager
+	// isMarked means that a delete request has made the change, and the object still exists.
+	isMarked bool
+}
+
+func newChange(before, after *historypb.Version) *change {
+	c := &change{Version: after, after: decode(after)}
+	if before != nil && bytes.Equal(before.Key, after.Key) && !c.isCreation() {
+		c.before = decode(before)
+	}
+	if c.after != nil && (c.before != nil || c.isCreation()) {
+		c.managers = objects.Managers(c.before, c.after)
+		c.isMarked = c.before != nil && objects.IsMarked(c.before, c.after)
+	}
+	return c
+}
+
+func decode(v *historypb.Version) *unstructured.Unstructured {
+	if v.Deleted {
+		return nil
+	}
+	obj, err := objects.Decode(v.Value)
+	if err != nil && !errors.Is(err, objects.ErrPartly) {
+		return nil
+	}
+	return obj
+}
+
+func (c *change) isCreation() bool { return !c.Deleted && c.Version.Version == 1 }
+
+func (c *change) hasGeneratedName() bool { return c.after == nil || c.after.GetGenerateName() != "" }
+
+// wasMarked reports whether the object was being deleted before the change.
+func (c *change) wasMarked() bool { return c.before != nil && c.before.GetDeletionTimestamp() != nil }
+
+func (c *change) match(r *auditlog.Request) verdict {
+	if obj := cmp.Or(c.after, c.before); obj != nil && !selects(r, obj) {
+		return no
+	}
+	switch {
+	case c.isCreation():
+		return c.matchCreation(r)
+	case c.Deleted:
+		return c.matchRemoval(r)
+	case r.Verb == auditlog.Update:
+		return c.matchUpdate(r)
+	case r.Verb == auditlog.Delete:
+		return c.matchMark(r)
+	}
+	return no
+}
+
+// selects reports whether the UID and the label selector of a request allow the object.
+func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
+	if r.UID != "" && r.UID != string(obj.GetUID()) {
+		return false
+	}
+	selector, err := labels.Parse(r.Selector)
+	return err != nil || selector.Matches(labels.Set(obj.GetLabels()))
+}
+
+// byRevision compares the revision in the response, if there is one.
+func (c *change) byRevision(r *auditlog.Request) verdict {
+	switch {
+	case r.Revision == 0:
+		return maybe
+	case r.Revision != c.Revision:
+		return no
+	case c.isCreation() || c.Deleted:
+		return certain
+	}
+	return named
+}
+
+func (c *change) matchCreation(r *auditlog.Request) verdict {
+	isUnnamed := strings.HasSuffix(r.Key, "/")
+	if r.Verb != auditlog.Create || isUnnamed && (!c.hasGeneratedName() || !c.allowsManager(r)) {
+		return no
+	}
+	return c.byRevision(r)
+}
+
+func (c *change) matchUpdate(r *auditlog.Request) verdict {
+	if c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r) {
+		return no
+	}
+	return c.byRevision(r)
+}
+
+func (c *change) allowsManager(r *auditlog.Request) bool {
+	return len(c.managers) == 0 || slices.ContainsFunc(c.managers, func(m objects.Manager) bool {
+		return m.Name == r.Manager && m.Subresource == r.Subresource
+	})
+}
+
+// allowsSubresource reports whether the request's subresource can change the fields that differ.
+func (c *change) allowsSubresource(r *auditlog.Request) bool {
+	if c.before == nil || c.after == nil || len(c.managers) > 0 {
+		return true
+	}
+	changesSpec := slices.ContainsFunc(objects.Changes(c.before, c.after), func(d objects.Change) bool {
+		return d.Path == "spec" || strings.HasPrefix(d.Path, "spec.")
+	})
+	switch r.Subresource {
+	case "status":
+		return !changesSpec
+	case "scale", "binding":
+		return changesSpec
+	}
+	return true
+}
+
+// matchMark judges a delete request for a version in which the object still exists.
+func (c *change) matchMark(r *auditlog.Request) verdict {
+	switch {
+	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
+		return c.byRevision(r) // It is unknown whether the change is a mark.
+	case !c.isMarked:
+		// An eviction first adds a condition to the pod.
+		if r.Subresource == "eviction" && c.before != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.before, c.after)) {
+			return maybe
+		}
+		return no
+	case r.Revision > c.Revision:
+		// A request without a grace period marks a pod, and then removes it.
+		if grace := c.after.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
+			return maybe
+		}
+		return no
+	case c.isListedBy(r):
+		return named
+	}
+	return c.byRevision(r)
+}
+
+// isListedBy reports whether the response to a deletecollection has the object, which was not being deleted yet.
+func (c *change) isListedBy(r *auditlog.Request) bool {
+	return r.Revision == 0 && r.UID != "" && c.before != nil && !c.wasMarked()
+}
+
+func (c *change) matchRemoval(r *auditlog.Request) verdict {
+	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
+	switch r.Verb {
+	case auditlog.Remove, auditlog.Finalize:
+		// Without its body a dry run looks like a deletion. Without the UID the request may be for
+		// another object of the same name.
+		if r.HadBodies && c.before != nil || r.Revision == c.Revision {
+			return certain
+		}
+		return maybe
+	case auditlog.Update:
+		if r.Revision == 0 && c.wasMarked() && hadFinalizers {
+			return maybe
+		}
+	case auditlog.Delete:
+		switch {
+		case r.Revision != 0:
+			return c.byRevision(r)
+		case c.wasMarked() && hadFinalizers:
+			return no
+		case c.isListedBy(r):
+			return named
+		}
+		return maybe
+	case auditlog.Create:
+	}
+	return no
+}
+
+func hasNamespaceFinalizers(obj *unstructured.Unstructured) bool {
+	finalizers, _, _ := unstructured.NestedStringSlice(obj.Object, "spec", "finalizers")
+	return obj.GetKind() == "Namespace" && len(finalizers) > 0
+}
+
+func authorOf(r *auditlog.Request, exact bool) *historypb.Author {
+	return &historypb.Author{
+		User: r.User, Groups: r.Groups, Impersonator: r.Impersonator, Address: r.Address, UserAgent: r.UserAgent, AuditId: r.AuditID, Exact: exact,
+	}
+}
+
+// byUser merges the authors that are the same user, and clears the fields in which they differ.
+func byUser(authors []*historypb.Author) (merged []*historypb.Author) {
+	common := func(a, b string) string {
+		if a != b {
+			return ""
+		}
+		return a
+	}
+	for _, a := range authors {
+		i := slices.IndexFunc(merged, func(m *historypb.Author) bool { return m.User == a.User && m.Impersonator == a.Impersonator })
+		if i < 0 {
+			merged = append(merged, a)
+			continue
+		}
+		m := merged[i]
+		m.Address, m.UserAgent, m.AuditId = common(m.Address, a.Address), common(m.UserAgent, a.UserAgent), common(m.AuditId, a.AuditId)
+		if m.Exact = m.Exact || a.Exact; !slices.Equal(m.Groups, a.Groups) {
+			m.Groups = nil
+		}
+	}
+	return merged
+}

@@ -1,0 +1,193 @@
+package authors
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Path is the webhook's path on the operators' listener.
+const Path = "/audit"
+
+const (
+	// maxEventBytes bounds one event with its bodies. A batch is read event by event.
+	maxEventBytes = 8 << 20
+	// maxBatches bounds the batches that are read at once. Another one waits for at most maxWait.
+	maxBatches = 4
+	maxWait    = 2 * time.Second
+	// readTimeout is kube-apiserver's timeout for a batch.
+	readTimeout = 30 * time.Second
+	// maxAhead is how far in the future an event may end.
+	maxAhead = time.Minute
+)
+
+var (
+	errNoEventList   = errors.New("the body is not an EventList of audit.k8s.io/v1 in JSON")
+	errEventTooLarge = fmt.Errorf("an event is larger than %d MiB; set kube-apiserver's --audit-webhook-truncate-enabled", maxEventBytes>>20)
+	errBusy          = errors.New("too many batches of audit events at once")
+	errFuture        = errors.New("an event is from the future; synchronise the clocks of kube-apiserver and this member")
+)
+
+// Sink takes the requests that the webhook receives. *auditlog.Log implements it.
+type Sink interface {
+	Add(*auditlog.Request)
+	Drop(n int, reason error)
+}
+
+// WebhookConfig configures a Webhook. All fields are required.
+type WebhookConfig struct {
+	Sink Sink
+	// Verify checks the client's certificate, and adds the verified chains to the request.
+	Verify func(*http.Request) error
+	// AllowedNames are the common names that may send events.
+	AllowedNames []string
+	// Prefix is kube-apiserver's --etcd-prefix.
+	Prefix route.Prefix
+	Clock  clock.Clock
+	Logger *slog.Logger
+}
+
+// Webhook is the HTTP handler for kube-apiserver's audit webhook.
+type Webhook struct {
+	cfg WebhookConfig
+	// reading has a token for each batch that is being read.
+	reading chan struct{}
+	warned  throttle.Throttle
+}
+
+// NewWebhook returns a Webhook.
+func NewWebhook(cfg WebhookConfig) *Webhook {
+	return &Webhook{cfg: cfg, reading: make(chan struct{}, maxBatches)}
+}
+
+// ServeHTTP implements http.Handler. It answers before the events are on disk.
+func (h *Webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if code, err := h.authorize(r); err != nil {
+		if skipped, ok := h.warned.Allow(h.cfg.Clock.Now()); ok {
+			h.cfg.Logger.Warn("refused audit events", "client", r.RemoteAddr, "suppressed", skipped, "error", err)
+		}
+		http.Error(w, err.Error(), code)
+		return
+	}
+	if r.Method != http.MethodPost {
+		w.Header().Set("Allow", http.MethodPost)
+		http.Error(w, "audit events are sent with POST", http.StatusMethodNotAllowed)
+		return
+	}
+	if code, err := h.receive(w, r); err != nil {
+		h.cfg.Sink.Drop(1, err)
+		http.Error(w, err.Error(), code)
+	}
+}
+
+func (h *Webhook) authorize(r *http.Request) (code int, err error) {
+	if err := h.cfg.Verify(r); err != nil {
+		return http.StatusUnauthorized, err
+	}
+	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
+		return http.StatusUnauthorized, errors.New("audit events need a client certificate")
+	}
+	if name := r.TLS.VerifiedChains[0][0].Subject.CommonName; !slices.Contains(h.cfg.AllowedNames, name) {
+		return http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn", name)
+	}
+	return http.StatusOK, nil
+}
+
+func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err error) {
+	timer := h.cfg.Clock.NewTimer(maxWait)
+	defer timer.Stop()
+	select {
+	case h.reading <- struct{}{}:
+		defer func() { <-h.reading }()
+	case <-timer.C():
+		return http.StatusTooManyRequests, errBusy
+	}
+	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout)) // Only tests' writers lack deadlines.
+	err = readEvents(r.Body, func(e *event) {
+		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxAhead)) {
+			h.cfg.Sink.Drop(1, errFuture)
+			return
+		}
+		for _, request := range e.requests(h.cfg.Prefix) {
+			h.cfg.Sink.Add(request)
+		}
+	})
+	switch {
+	case err == nil:
+		return http.StatusOK, nil
+	case errors.Is(err, errEventTooLarge):
+		return http.StatusRequestEntityTooLarge, err
+	default:
+		return http.StatusBadRequest, errNoEventList // A decoder's error may quote a Secret.
+	}
+}
+
+// readEvents calls fn for each event of an EventList, and holds only one in memory.
+func readEvents(body io.Reader, fn func(*event)) error {
+	limited := &io.LimitedReader{R: body, N: maxEventBytes}
+	err := decodeList(json.NewDecoder(limited), func(e *event) {
+		limited.N = maxEventBytes
+		fn(e)
+	})
+	if err != nil && limited.N == 0 {
+		return errEventTooLarge
+	}
+	return err
+}
+
+func decodeList(dec *json.Decoder, fn func(*event)) error {
+	expect := func(want json.Token) error {
+		if got, err := dec.Token(); err != nil || got != want {
+			return errNoEventList
+		}
+		return nil
+	}
+	err, isList := expect(json.Delim('{')), false
+	for err == nil && dec.More() {
+		var field json.Token
+		if field, err = dec.Token(); err != nil {
+			return err
+		}
+		switch field {
+		case "apiVersion":
+			err = expect("audit.k8s.io/v1")
+		case "kind":
+			err, isList = expect("EventList"), true
+		case "items":
+			err = decodeItems(dec, fn)
+		default:
+			err = dec.Decode(new(json.RawMessage))
+		}
+	}
+	if err != nil || !isList {
+		return errNoEventList
+	}
+	return expect(json.Delim('}'))
+}
+
+func decodeItems(dec *json.Decoder, fn func(*event)) error {
+	if first, err := dec.Token(); err != nil || first == nil {
+		return err
+	} else if first != json.Delim('[') {
+		return errNoEventList
+	}
+	for dec.More() {
+		var e event
+		if err := dec.Decode(&e); err != nil {
+			return err
+		}
+		fn(&e)
+	}
+	_, err := dec.Token()
+	return err
+}

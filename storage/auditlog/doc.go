@@ -1,0 +1,28 @@
+// Package auditlog keeps the write requests that kube-apiserver reports by its audit webhook.
+// gateway/authors adds them, and matches them with the versions in the history.
+//
+// The log is a Pebble database of its own in the history's directory, and is not part of raft's
+// state. kube-apiserver posts to one member. That member also puts the requests into its outbox, from
+// which the other members copy them (follow.go).
+//
+// # Layout
+//
+//	key                                                               value
+//	'c' member (8)                                                    cursor (8): the last entry copied from its outbox
+//	'o' sequence (8)                                                  requests as JSON, one a line
+//	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
+//
+// resource is the common beginning of a resource's keys, and name the rest of a key. end is the end of
+// the request in milliseconds since 1970, and minute is that time in minutes. class is an index of
+// durationClasses. A sequence is about the time in nanoseconds, so it also grows across a loss of the
+// log. The layout is part of the file format, and should not be changed.
+//
+// # Invariants
+//
+//  1. A request that arrives again, by any way, is the same row.
+//  2. Add never waits for the disk. It drops and counts the requests that do not fit its queue.
+//  3. Find returns no request that ended before Config.Horizon.
+//  4. If the database fails, the member continues without it.
+//
+// A Log may be used concurrently.
+package auditlog

@@ -1,0 +1,133 @@
+package auditlog
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+const (
+	// followInterval is how often a member asks the others for new requests.
+	followInterval = time.Second
+	fetchTimeout   = 5 * time.Second
+	// maxFetches bounds the calls to one member before the next has its turn.
+	maxFetches = 32
+	cursorLen  = 8
+)
+
+var errBadCursor = errors.New("auditlog: a message between members has no cursor")
+
+// Outbox answers another member. The answer is a new cursor, followed by the requests that this member
+// has received from kube-apiserver between the two cursors.
+func (l *Log) Outbox(cursor []byte) ([]byte, error) {
+	if len(cursor) != cursorLen {
+		return nil, errBadCursor
+	}
+	answer := bytes.Clone(cursor)
+	next := numberKey(tableOutbox, binary.BigEndian.Uint64(cursor)+1)
+	err := l.do(func() (err error) {
+		it, err := l.db.NewIter(tableBounds(tableOutbox))
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, it.Close()) }()
+		for ok := it.SeekGE(next); ok && len(answer) < maxEntryBytes; ok = it.Next() {
+			entry, err := it.ValueAndErr()
+			if err != nil {
+				return err
+			}
+			copy(answer[:cursorLen], it.Key()[1:])
+			answer = append(answer, entry...)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return answer, nil
+}
+
+func (l *Log) runFollower(ctx context.Context) {
+	ticker := l.cfg.Clock.NewTicker(followInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C():
+		}
+		for _, member := range l.cfg.Peers() {
+			// A member without an audit log refuses. After any error the next round asks from the same cursor.
+			if err := l.follow(ctx, member); err != nil {
+				l.cfg.Logger.Debug("cannot copy audit events from a member", "member", fmt.Sprintf("%x", member), "error", err)
+			}
+		}
+	}
+}
+
+// follow copies the new requests in a member's outbox.
+func (l *Log) follow(ctx context.Context, member uint64) error {
+	key := numberKey(tableCursors, member)
+	cursor, err := l.readCursor(key)
+	if err != nil {
+		return err
+	}
+	for range maxFetches {
+		call, cancel := context.WithTimeout(ctx, fetchTimeout)
+		answer, err := l.cfg.Fetch(call, member, cursor)
+		cancel()
+		if err != nil {
+			return err
+		}
+		rows, err := l.decodeAnswer(answer)
+		if err != nil || len(answer) == cursorLen {
+			return err
+		}
+		cursor = answer[:cursorLen]
+		if err := l.commit(rows, key, cursor); err != nil {
+			return err
+		}
+		l.maybeTrim(ctx)
+	}
+	return nil
+}
+
+func (l *Log) readCursor(key []byte) ([]byte, error) {
+	cursor := make([]byte, cursorLen)
+	err := l.do(func() error {
+		value, closer, err := l.db.Get(key)
+		if errors.Is(err, engine.ErrNotFound) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		copy(cursor, value)
+		return closer.Close()
+	})
+	return cursor, err
+}
+
+// decodeAnswer returns the requests in an answer of Outbox whose keys have a history here.
+func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
+	if len(answer) < cursorLen {
+		return nil, errBadCursor
+	}
+	for line := range bytes.Lines(answer[cursorLen:]) {
+		var r Request
+		if err := json.Unmarshal(line, &r); err != nil {
+			return nil, fmt.Errorf("auditlog: %w", err)
+		}
+		// A member with another --etcd-prefix has keys that mean nothing here.
+		if row, err := newRow(l.cfg.Prefix, &r); err == nil && !time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
+			rows = append(rows, row)
+		}
+	}
+	return rows, nil
+}

@@ -1,0 +1,301 @@
+package auditlog
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Config of a Log. All fields are required.
+type Config struct {
+	Dir string
+	FS  engine.FS
+	// Prefix is kube-apiserver's --etcd-prefix.
+	Prefix route.Prefix
+	// Horizon returns the time at which the history of a key begins. It is in the future if the
+	// key has none.
+	Horizon func(key []byte) time.Time
+	// CatchUp is how long requests stay in the outbox.
+	CatchUp time.Duration
+	// MaxBytes bounds the size on disk. The oldest requests go first.
+	MaxBytes int64
+	// Peers returns the other members that are connected. Fetch calls Outbox at one of them.
+	Peers   func() []uint64
+	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)
+	Metrics *Metrics
+	Clock   clock.Clock
+	Logger  *slog.Logger
+}
+
+const (
+	cacheBytes    = 4 << 20
+	memTableBytes = 2 << 20
+	// maxQueuedBytes bounds the requests that wait for the disk.
+	maxQueuedBytes = 16 << 20
+	// maxEntryBytes is the size at which an entry of the outbox, or an answer to a member, is full.
+	maxEntryBytes = 512 << 10
+	// minFreeBytes is the disk space that the log leaves to the member.
+	minFreeBytes = 512 << 20
+	// maxFound bounds the requests that Find decodes.
+	maxFound = 512
+)
+
+var (
+	// ErrTooMany means that Find has found more requests than it returns.
+	ErrTooMany = errors.New("auditlog: too many requests for the key at that time")
+
+	errClosed    = errors.New("auditlog: closed")
+	errQueueFull = errors.New("auditlog: requests arrive faster than the disk takes them")
+	errNoSpace   = fmt.Errorf("auditlog: less than %d MiB are left on the disk", minFreeBytes>>20)
+)
+
+// Log is an open audit log.
+type Log struct {
+	cfg  Config
+	db   *engine.DB
+	fuse *engine.Fuse
+	// wake tells the writer that the queue has rows.
+	wake    chan struct{}
+	stop    context.CancelFunc
+	workers sync.WaitGroup
+	warned  throttle.Throttle
+	// untrimmed counts the bytes written since the last trim.
+	untrimmed atomic.Int64
+	// sequence is that of the last entry of the outbox. Only the writer uses it.
+	sequence uint64
+
+	open   sync.RWMutex // is held while db is in use; guards closed
+	closed bool
+
+	trimming sync.Mutex // is held by trim; may be taken under open
+
+	mu          sync.Mutex // guards the fields below; nothing is taken after it
+	queue       []row
+	queuedBytes int
+}
+
+// Open opens or creates a log, and starts its work in the background.
+func Open(cfg Config) (*Log, error) {
+	l, err := open(cfg)
+	if err != nil {
+		return nil, err
+	}
+	var ctx context.Context
+	ctx, l.stop = context.WithCancel(context.Background())
+	l.workers.Go(func() { l.runWriter(ctx) })
+	l.workers.Go(func() { l.runFollower(ctx) })
+	return l, nil
+}
+
+func open(cfg Config) (*Log, error) {
+	l := &Log{cfg: cfg, wake: make(chan struct{}, 1), stop: func() {}}
+	l.fuse = engine.NewFuse(func(err error) error {
+		cfg.Logger.Error("the audit log has failed; the history shows no users until the member restarts", "dir", cfg.Dir, "error", err)
+		return fmt.Errorf("auditlog: %w", err)
+	})
+	err := l.do(func() (err error) {
+		l.db, err = engine.Open(engine.Config{
+			Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
+			Logger: cfg.Logger, Fatal: l.fuse.Fatal, Clock: cfg.Clock,
+		})
+		if err != nil {
+			return err
+		}
+		it, err := l.db.NewIter(tableBounds(tableOutbox))
+		if err == nil {
+			if it.Last() {
+				l.sequence = binary.BigEndian.Uint64(it.Key()[1:])
+			}
+			err = it.Close()
+		}
+		if err != nil {
+			return errors.Join(err, l.db.Close())
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+// Close writes the queued requests and closes the log. Later calls of other methods fail.
+func (l *Log) Close() error {
+	l.stop()
+	l.workers.Wait()
+	l.open.Lock()
+	defer l.open.Unlock()
+	l.closed = true
+	if l.fuse.Err() != nil {
+		return nil // A failed database may never return from Close.
+	}
+	return l.fuse.Do(l.db.Close)
+}
+
+// do calls fn, which uses the database.
+func (l *Log) do(fn func() error) error {
+	l.open.RLock()
+	defer l.open.RUnlock()
+	if l.closed {
+		return errClosed
+	}
+	return l.fuse.Do(fn)
+}
+
+// Add queues a request, unless its key has no history. It does not block.
+func (l *Log) Add(r *Request) {
+	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
+		return
+	}
+	row, err := newRow(l.cfg.Prefix, r)
+	if err == nil {
+		err = l.enqueue(row)
+	}
+	if err != nil {
+		l.Drop(1, err)
+	}
+}
+
+func (l *Log) enqueue(r row) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.queuedBytes+len(r.value) > maxQueuedBytes {
+		return errQueueFull
+	}
+	l.queue, l.queuedBytes = append(l.queue, r), l.queuedBytes+len(r.value)
+	l.cfg.Metrics.queuedBytes.Set(float64(l.queuedBytes))
+	select {
+	case l.wake <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// Drop counts and logs requests that are lost.
+func (l *Log) Drop(n int, reason error) {
+	l.cfg.Metrics.dropped.Add(float64(n))
+	if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
+		l.cfg.Logger.Warn("dropped audit events; the history will not name their users", "events", n, "suppressed", skipped, "error", reason)
+	}
+}
+
+func (l *Log) runWriter(ctx context.Context) {
+	ticker := l.cfg.Clock.NewTicker(trimInterval)
+	defer ticker.Stop()
+	l.tryTrim(ctx)
+	for {
+		select {
+		case <-l.wake:
+			l.writeQueue()
+			l.maybeTrim(ctx)
+		case <-ticker.C():
+			l.tryTrim(ctx)
+		case <-ctx.Done():
+			l.writeQueue()
+			return
+		}
+	}
+}
+
+// writeQueue moves the queued requests to their table and to the outbox.
+func (l *Log) writeQueue() {
+	l.mu.Lock()
+	rows := l.queue
+	l.queue, l.queuedBytes = nil, 0
+	l.cfg.Metrics.queuedBytes.Set(0)
+	l.mu.Unlock()
+	for len(rows) > 0 {
+		var entry []byte
+		n := 0
+		for ; n < len(rows) && len(entry) < maxEntryBytes; n++ {
+			entry = append(append(entry, rows[n].value...), '\n')
+		}
+		l.sequence = max(l.sequence+1, uint64(l.cfg.Clock.Now().UnixNano()))
+		if err := l.commit(rows[:n], numberKey(tableOutbox, l.sequence), entry); err != nil {
+			l.Drop(n, err)
+		}
+		rows = rows[n:]
+	}
+}
+
+// commit writes requests and one further row, atomically and durably.
+func (l *Log) commit(rows []row, key, value []byte) error {
+	err := l.do(func() error {
+		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {
+			return errNoSpace
+		}
+		batch := l.db.NewBatch()
+		defer func() { _ = batch.Close() }()
+		for _, r := range append(rows[:len(rows):len(rows)], row{key: key, value: value}) {
+			if err := batch.Set(r.key, r.value, nil); err != nil {
+				return err
+			}
+		}
+		l.untrimmed.Add(int64(batch.Len()))
+		return batch.Commit(engine.Sync)
+	})
+	if err == nil {
+		l.cfg.Metrics.stored.Add(float64(len(rows)))
+	}
+	return err
+}
+
+// Find returns the requests for a key that were in progress at any time between from and to. It
+// returns none if the key's history begins after from, because some might be missing.
+func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
+	resource := l.cfg.Prefix.ResourcePath([]byte(key))
+	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {
+		return nil, nil
+	}
+	var found []*Request
+	err := l.do(func() (err error) {
+		it, err := l.db.NewIter(tableBounds(tableRequests))
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, it.Close()) }()
+		name, first, read := key[len(resource):], from.UnixMilli(), 0
+		for class, duration := range durationClasses {
+			last := to.Add(duration).UnixMilli()
+			for minute := minuteOf(first); minute <= minuteOf(last); minute++ {
+				it.SetBounds(engine.AppendPrefix(requestKey(resource, minute, name, class, first)),
+					engine.AppendPrefix(requestKey(resource, minute, name, class, last+1)))
+				for ok := it.First(); ok; ok = it.Next() {
+					if read++; read > maxFound {
+						return ErrTooMany
+					}
+					r := new(Request)
+					value, err := it.ValueAndErr()
+					if err == nil {
+						err = json.Unmarshal(value, r)
+					}
+					if err != nil {
+						return err
+					}
+					if r.Start <= to.UnixMilli() {
+						found = append(found, r)
+					}
+				}
+				if err := it.Error(); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}

@@ -1,0 +1,199 @@
+package auditlog
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+const (
+	pod    = "/registry/pods/shop/web"
+	secret = "/registry/secrets/shop/password"
+)
+
+// testConfig keeps pods for a day, secrets for an hour, and no events.
+func testConfig() (Config, *clock.Manual) {
+	now := clock.NewManual(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
+	return Config{
+		Dir: "audit", FS: engine.NewMem(), Prefix: "/registry", CatchUp: time.Hour, MaxBytes: 1 << 30,
+		Horizon: func(key []byte) time.Time {
+			retentions := map[string]time.Duration{"pods": 24 * time.Hour, "secrets": time.Hour, "events": -time.Hour}
+			return now.Now().Add(-retentions[strings.Split(string(key), "/")[2]])
+		},
+		Peers: func() []uint64 { return nil }, Metrics: NewMetrics(nil), Clock: now, Logger: slog.New(slog.DiscardHandler),
+	}, now
+}
+
+// openIdle opens a log without its goroutines, so that the test does their steps.
+func openIdle(t *testing.T, cfg Config) *Log {
+	t.Helper()
+	l, err := open(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, l.Close()) })
+	return l
+}
+
+func request(key, user string, start time.Time, duration time.Duration) *Request {
+	return &Request{Key: key, Verb: Update, User: user, Start: start.UnixMilli(), End: start.Add(duration).UnixMilli()}
+}
+
+// usersAt returns the users of the requests in the second from at.
+func usersAt(t *testing.T, l *Log, key string, at time.Time) (users []string) {
+	t.Helper()
+	found, err := l.Find(key, at, at.Add(time.Second))
+	require.NoError(t, err)
+	for _, r := range found {
+		users = append(users, r.User)
+	}
+	return users
+}
+
+func TestFind(t *testing.T) {
+	cfg, now := testConfig()
+	l, err := Open(cfg)
+	require.NoError(t, err)
+	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // The second spans two minutes.
+	for range 2 {
+		l.Add(request(pod, "earlier", at.Add(-time.Second), 999*time.Millisecond))
+		l.Add(request(pod, "first", at.Add(-time.Second), time.Second))
+		l.Add(request(pod, "last", at.Add(time.Second), 2*time.Second))
+		l.Add(request(pod, "later", at.Add(1001*time.Millisecond), 0))
+		l.Add(request(pod, "slow", at.Add(-time.Second), 90*time.Second))
+		l.Add(request(pod+"2", "other", at, 0))
+		l.Add(request("/registry/pods/shop/", "collection", at, 0))
+		l.Add(request("/registry/events/shop/e", "event", at, 0))
+	}
+	require.NoError(t, l.Close())
+	_, err = l.Find(pod, at, at)
+	require.ErrorIs(t, err, errClosed)
+	require.InDelta(t, 14, testutil.ToFloat64(cfg.Metrics.stored), 0)
+
+	l = openIdle(t, cfg)
+	require.Equal(t, []string{"first", "last", "slow"}, usersAt(t, l, pod, at))
+	require.Equal(t, []string{"collection"}, usersAt(t, l, "/registry/pods/shop/", at))
+
+	for i := range maxFound {
+		l.Add(request(pod, fmt.Sprint(i), at, 0))
+	}
+	l.writeQueue()
+	_, err = l.Find(pod, at, at)
+	require.ErrorIs(t, err, ErrTooMany)
+}
+
+func TestRequestsExpireWithTheHistory(t *testing.T) {
+	cfg, now := testConfig()
+	l, at := openIdle(t, cfg), now.Now()
+	l.Add(request(pod, "alice", at, 0))
+	l.Add(request(secret, "bob", at, 0))
+	l.writeQueue()
+	now.Advance(time.Hour)
+	l.tryTrim(t.Context())
+	require.Equal(t, []string{"bob"}, usersAt(t, l, secret, at))
+
+	now.Advance(time.Minute)
+	require.Empty(t, usersAt(t, l, secret, at))
+	l.tryTrim(t.Context())
+	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, at))
+	it, err := l.db.NewIter(nil)
+	require.NoError(t, err)
+	for ok := it.First(); ok; ok = it.Next() {
+		require.NotContains(t, string(it.Value()), "bob", "%q", it.Key())
+	}
+	require.NoError(t, it.Close())
+}
+
+func TestAuditLogIsBounded(t *testing.T) {
+	cfg, now := testConfig()
+	cfg.MaxBytes = 1 << 20
+	l, first := openIdle(t, cfg), now.Now()
+	name := strings.Repeat("u", 2000)
+	for range 100 {
+		now.Advance(time.Minute)
+		for i := range 20 {
+			l.Add(request(fmt.Sprint(pod, i), name, now.Now(), 0))
+		}
+		l.writeQueue()
+		l.maybeTrim(t.Context())
+		require.LessOrEqual(t, testutil.ToFloat64(cfg.Metrics.diskBytes), float64(cfg.MaxBytes))
+	}
+	require.Empty(t, usersAt(t, l, pod+"0", first.Add(80*time.Minute)), "20 minutes are more than the limit")
+	require.Len(t, usersAt(t, l, pod+"0", now.Now().Add(-3*time.Minute)), 1)
+
+	// The disk takes nothing, and Add still returns.
+	for range maxQueuedBytes/len(name) + 1 {
+		l.Add(request(pod, name, now.Now(), 0))
+	}
+	require.LessOrEqual(t, l.queuedBytes, maxQueuedBytes)
+	require.Positive(t, testutil.ToFloat64(cfg.Metrics.dropped))
+}
+
+func TestFollow(t *testing.T) {
+	cfg, now := testConfig()
+	origin := openIdle(t, cfg)
+	cfg.FS, cfg.Metrics = engine.NewMem(), NewMetrics(nil)
+	cfg.Fetch = func(_ context.Context, _ uint64, cursor []byte) ([]byte, error) { return origin.Outbox(cursor) }
+	const requests = 600 // They need several answers.
+	for i := range requests {
+		origin.Add(request(fmt.Sprint(pod, i), strings.Repeat("u", 2000), now.Now(), 0))
+	}
+	origin.writeQueue()
+	l, err := open(cfg)
+	require.NoError(t, err)
+	require.NoError(t, l.follow(t.Context(), 1))
+	require.Len(t, usersAt(t, l, fmt.Sprint(pod, requests-1), now.Now()), 1)
+	require.NoError(t, l.Close())
+
+	// After a restart it gets only what it has missed.
+	origin.Add(request(pod, "alice", now.Now(), 0))
+	origin.writeQueue()
+	l = openIdle(t, cfg)
+	require.NoError(t, l.follow(t.Context(), 1))
+	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
+	require.InDelta(t, requests+1, testutil.ToFloat64(cfg.Metrics.stored), 0)
+	answer, err := l.Outbox(make([]byte, cursorLen))
+	require.NoError(t, err)
+	require.Len(t, answer, cursorLen, "copies are not passed on")
+}
+
+func TestFailedDisk(t *testing.T) {
+	cfg, now := testConfig()
+	var failing atomic.Bool
+	cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if failing.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+			return errorfs.ErrInjected
+		}
+		return nil
+	}))
+	l := openIdle(t, cfg)
+	failing.Store(true)
+	for range 2 {
+		l.Add(request(pod, "alice", now.Now(), 0))
+		l.writeQueue()
+	}
+	require.InDelta(t, 2, testutil.ToFloat64(cfg.Metrics.dropped), 0)
+	_, err := l.Find(pod, now.Now(), now.Now())
+	require.Error(t, err)
+}
+
+func FuzzDecodeAnswer(f *testing.F) {
+	f.Add([]byte("12345678" + `{"key":"/registry/pods/a/b","end":1767268800000}` + "\n"))
+	cfg, _ := testConfig()
+	cfg.Horizon = func([]byte) time.Time { return time.Time{} }
+	f.Fuzz(func(t *testing.T, answer []byte) {
+		rows, _ := (&Log{cfg: cfg}).decodeAnswer(answer)
+		for _, r := range rows {
+			require.EqualValues(t, tableRequests, r.key[0])
+		}
+	})
+}

@@ -1,0 +1,31 @@
+package auditlog
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// Metrics are the metrics of a Log. A member without a log has them too.
+type Metrics struct {
+	stored, dropped        prometheus.Counter
+	queuedBytes, diskBytes prometheus.Gauge
+}
+
+// NewMetrics registers the metrics, unless r is nil.
+func NewMetrics(r prometheus.Registerer) *Metrics {
+	with := promauto.With(r)
+	return &Metrics{
+		stored: with.NewCounter(prometheus.CounterOpts{
+			Name: "pebbledash_auditlog_stored_total", Help: "Write requests that were stored, from kube-apiserver's audit webhook or from another member.",
+		}),
+		dropped: with.NewCounter(prometheus.CounterOpts{
+			Name: "pebbledash_auditlog_dropped_total", Help: "Audit events that were dropped. An unreadable batch counts once.",
+		}),
+		queuedBytes: with.NewGauge(prometheus.GaugeOpts{
+			Name: "pebbledash_auditlog_queued_bytes", Help: "Size of the audit events that wait for the disk. The limit is 16 MiB.",
+		}),
+		diskBytes: with.NewGauge(prometheus.GaugeOpts{
+			Name: "pebbledash_auditlog_disk_bytes", Help: "Size of the audit log on disk. The limit is a quarter of the history's.",
+		}),
+	}
+}

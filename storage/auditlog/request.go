@@ -1,0 +1,111 @@
+package auditlog
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Verb is the possible effect of a request on its object.
+type Verb string
+
+// The verbs. Part of the file format.
+const (
+	Create Verb = "create"
+	Update Verb = "update"
+	// Delete removes the object, or only marks it as being deleted.
+	Delete Verb = "delete"
+	// Remove is a delete request that is known to have removed the object.
+	Remove Verb = "remove"
+	// Finalize is an update that took the last finalizer, and so removed the object.
+	Finalize Verb = "finalize"
+)
+
+// Request is a successful write request to kube-apiserver. It has no field for a body, which may be
+// a Secret. Its JSON is part of the file format.
+type Request struct {
+	// Key is the object's key. If the request names no object, Key is the beginning of the keys
+	// of its collection, and ends with a slash.
+	Key         string `json:"key"`
+	Verb        Verb   `json:"verb"`
+	Subresource string `json:"sub,omitempty"`
+	// Start and End are in milliseconds since 1970, by kube-apiserver's clock.
+	Start int64 `json:"start"`
+	End   int64 `json:"end"`
+	// Manager is the field manager, and Selector the label selector of a request for a collection.
+	Manager  string `json:"manager,omitempty"`
+	Selector string `json:"selector,omitempty"`
+	// Revision and UID are those of the object in the response, if they are known.
+	Revision int64  `json:"rev,omitempty"`
+	UID      string `json:"uid,omitempty"`
+	// HadBodies means that the event had the bodies of request and response.
+	HadBodies bool `json:"bodies,omitempty"`
+
+	User         string   `json:"user"`
+	Groups       []string `json:"groups,omitempty"`
+	Impersonator string   `json:"impersonator,omitempty"`
+	Address      string   `json:"address,omitempty"`
+	UserAgent    string   `json:"agent,omitempty"`
+	AuditID      string   `json:"id,omitempty"`
+}
+
+// The tables; see doc.go.
+const (
+	tableCursors  = 'c'
+	tableOutbox   = 'o'
+	tableRequests = 'r'
+)
+
+// durationClasses are upper bounds of requests' durations. Rows are sorted by the requests' ends, so
+// a search must read on for as long as a request may take. For most requests that is short.
+var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
+
+// row is an encoded request.
+type row struct {
+	key, value []byte
+}
+
+var errNoObject = errors.New("auditlog: the key of a request belongs to no resource")
+
+func newRow(prefix route.Prefix, r *Request) (row, error) {
+	resource := prefix.ResourcePath([]byte(r.Key))
+	if resource == nil {
+		return row{}, errNoObject
+	}
+	value, err := json.Marshal(r)
+	if err != nil {
+		return row{}, err
+	}
+	class := 0
+	if r.End-r.Start > durationClasses[0].Milliseconds() {
+		class = 1
+	}
+	sum := sha256.Sum256(value)
+	key := append(requestKey(resource, minuteOf(r.End), r.Key[len(resource):], class, r.End), sum[:8]...)
+	return row{key: engine.AppendPrefix(key), value: value}, nil
+}
+
+func minuteOf(millis int64) int64 { return max(millis, 0) / time.Minute.Milliseconds() }
+
+// minuteKey sorts before the requests for a resource that ended in the minute or later.
+func minuteKey(resource []byte, minute int64) []byte {
+	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
+}
+
+func requestKey(resource []byte, minute int64, name string, class int, end int64) []byte {
+	return binary.BigEndian.AppendUint64(append(append(minuteKey(resource, minute), name...), 0, byte(class)), uint64(max(end, 0)))
+}
+
+// numberKey is the key of a row in tableCursors or tableOutbox.
+func numberKey(table byte, n uint64) []byte {
+	return engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{table}, n))
+}
+
+func tableBounds(table byte) *engine.IterOptions {
+	return &engine.IterOptions{LowerBound: engine.AppendPrefix([]byte{table}), UpperBound: engine.AppendPrefix([]byte{table + 1})}
+}

@@ -1,0 +1,116 @@
+package auditlog
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// trimInterval is how often the log deletes old requests.
+const trimInterval = 5 * time.Minute
+
+// maybeTrim trims the log if it may have outgrown its limit.
+func (l *Log) maybeTrim(ctx context.Context) {
+	if l.untrimmed.Load() > l.cfg.MaxBytes/8 {
+		l.tryTrim(ctx)
+	}
+}
+
+func (l *Log) tryTrim(ctx context.Context) {
+	if err := l.do(func() error { return l.trim(ctx) }); err != nil && ctx.Err() == nil && l.fuse.Err() == nil {
+		l.cfg.Logger.Warn("cannot delete old audit events", "error", err)
+	}
+}
+
+// trim deletes the requests that are older than the history. While the log is too large, it then
+// deletes the oldest quarter of the remaining time.
+func (l *Log) trim(ctx context.Context) error {
+	l.trimming.Lock()
+	defer l.trimming.Unlock()
+	l.untrimmed.Store(0)
+	if err := l.db.Flush(); err != nil { // The estimate counts only tables.
+		return err
+	}
+	now := minuteOf(l.cfg.Clock.Now().UnixMilli())
+	for floor := int64(0); ; {
+		oldest, err := l.deleteBefore(ctx, floor)
+		if err != nil {
+			return err
+		}
+		used, err := l.db.EstimateDiskUsage(tableBounds(tableOutbox).LowerBound, tableBounds(tableRequests).UpperBound)
+		if err != nil {
+			return err
+		}
+		l.cfg.Metrics.diskBytes.Set(float64(used))
+		if int64(used) <= l.cfg.MaxBytes || floor > now {
+			return nil
+		}
+		floor = max(floor, min(oldest, now))
+		floor += (now-floor)/4 + 1
+		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
+	}
+}
+
+// deleteBefore deletes the requests that ended before the minute floor, or before their history begins. It
+// returns a lower bound of the remaining requests' minutes.
+func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
+	resources, err := l.resources()
+	if err != nil {
+		return 0, err
+	}
+	oldest = math.MaxInt64
+	for resource, first := range resources {
+		keep := max(floor, minuteOf(l.cfg.Horizon([]byte(resource)).UnixMilli()))
+		oldest = min(oldest, max(first, keep))
+		lower, upper := minuteKey([]byte(resource), 0), minuteKey([]byte(resource), keep)
+		if err := l.deleteRange(ctx, engine.AppendPrefix(lower), engine.AppendPrefix(upper)); err != nil {
+			return 0, err
+		}
+	}
+	keep := max(time.Unix(floor*60, 0).UnixNano(), l.cfg.Clock.Now().Add(-l.cfg.CatchUp).UnixNano())
+	return oldest, l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, uint64(keep)))
+}
+
+// resources returns the minute of each resource's oldest request.
+func (l *Log) resources() (first map[string]int64, err error) {
+	it, err := l.db.NewIter(tableBounds(tableRequests))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	first = map[string]int64{}
+	for ok := it.First(); ok; {
+		resource, rest, _ := bytes.Cut(it.Key()[1:], []byte{0})
+		if len(rest) < 8 {
+			return nil, fmt.Errorf("auditlog: bad key %q", it.Key())
+		}
+		first[string(resource)] = int64(binary.BigEndian.Uint64(rest))
+		ok = it.SeekGE(engine.AppendPrefix(minuteKey(resource, math.MaxInt64)))
+	}
+	return first, nil
+}
+
+// deleteRange deletes the rows in [lower, upper), if there are any, and frees their disk space.
+func (l *Log) deleteRange(ctx context.Context, lower, upper []byte) error {
+	if engine.Compare(lower, upper) >= 0 {
+		return nil
+	}
+	it, err := l.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return err
+	}
+	found := it.First()
+	if err := it.Close(); err != nil || !found {
+		return err
+	}
+	if err := l.db.DeleteRange(lower, upper, engine.NoSync); err != nil {
+		return err
+	}
+	return l.db.Compact(ctx, lower, upper, false)
+}

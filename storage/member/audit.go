@@ -1,0 +1,58 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+)
+
+const (
+	// auditName is the audit log's directory in the history's. Both are deleted together.
+	auditName = "audit"
+	// auditCatchUp is how long a member may be away and still get the audit events of that time.
+	auditCatchUp = time.Hour
+	// auditShare divides the history's size limit to give that of the audit log.
+	auditShare = 4
+)
+
+var errNoAuditLog = errors.New("member: this member keeps no audit log")
+
+// OpenAuditLog opens the audit log, and shares it with the other members. It may be called once. The
+// caller closes the log before the member.
+func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
+	h := m.history.usable()
+	if h == nil {
+		return nil, errors.New("member: the audit log needs a working history")
+	}
+	log, err := auditlog.Open(auditlog.Config{
+		Dir: m.cfg.FS.PathJoin(m.backend.dir.HistoryDir(), auditName), FS: m.cfg.FS, Prefix: m.cfg.History.Prefix,
+		Horizon: h.Horizon, CatchUp: min(auditCatchUp, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
+		Peers: func() (ids []uint64) {
+			for _, other := range m.Members() {
+				if other.ID != m.id.MemberID && m.IsConnected(other.ID) {
+					ids = append(ids, other.ID)
+				}
+			}
+			return ids
+		},
+		Fetch: func(ctx context.Context, id uint64, cursor []byte) ([]byte, error) {
+			return m.network.peers.Call(ctx, id, methodAudit, cursor)
+		},
+		Metrics: metrics, Clock: m.cfg.Clock, Logger: m.cfg.Logger,
+	})
+	if err == nil {
+		m.history.auditLog.Store(log)
+	}
+	return log, err
+}
+
+// serveAudit answers a member that copies this one's audit events.
+func (kh *keyHistory) serveAudit(cursor []byte) ([]byte, error) {
+	log := kh.auditLog.Load()
+	if log == nil {
+		return nil, errNoAuditLog
+	}
+	return log.Outbox(cursor)
+}
