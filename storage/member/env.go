@@ -136,10 +136,16 @@ func (e *env) cause(ctx context.Context) error {
 
 // await waits until news is closed, for at most limit. It returns an error if ctx ends first.
 func (e *env) await(ctx context.Context, news <-chan struct{}, limit time.Duration) error {
+	return e.awaitEither(ctx, news, nil, limit)
+}
+
+// awaitEither waits until a or b is closed, for at most limit. It returns an error if ctx ends first.
+func (e *env) awaitEither(ctx context.Context, a, b <-chan struct{}, limit time.Duration) error {
 	timer := e.cfg.Clock.NewTimer(limit)
 	defer timer.Stop()
 	select {
-	case <-news:
+	case <-a:
+	case <-b:
 	case <-timer.C():
 	case <-ctx.Done():
 		return e.cause(ctx)
@@ -148,14 +154,7 @@ func (e *env) await(ctx context.Context, news <-chan struct{}, limit time.Durati
 }
 
 // sleep returns after d, or when ctx ends.
-func (e *env) sleep(ctx context.Context, d time.Duration) {
-	timer := e.cfg.Clock.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-	case <-ctx.Done():
-	}
-}
+func (e *env) sleep(ctx context.Context, d time.Duration) { _ = e.await(ctx, nil, d) }
 
 // now returns this member's time, which does not jump when the wall clock is set.
 func (e *env) now() time.Time { return e.began.Add(e.cfg.Clock.Since(e.began)) }

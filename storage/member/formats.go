@@ -108,15 +108,7 @@ func (fm *formats) raise(ctx context.Context) {
 				fm.cfg.Logger.Debug("cannot raise the level of formats yet", "formats", fm.level(), "error", err)
 			}
 		}
-		timer := fm.cfg.Clock.NewTimer(fm.cfg.electionTimeout())
-		select {
-		case <-ctx.Done():
-		case <-news:
-		case <-changed:
-		case <-timer.C():
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
+		if fm.awaitEither(ctx, news, changed, fm.cfg.electionTimeout()) != nil {
 			return
 		}
 	}

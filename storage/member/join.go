@@ -160,14 +160,7 @@ func (ms *membership) meet(ctx context.Context) {
 				ms.network.peers.SetPeer(i.ID, i.PeerURLs)
 			}
 		}
-		timer := ms.cfg.Clock.NewTimer(time.Second)
-		select {
-		case <-changed:
-		case <-timer.C():
-		case <-ctx.Done():
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
+		if ms.await(ctx, changed, time.Second) != nil {
 			return
 		}
 	}

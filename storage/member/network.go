@@ -51,13 +51,7 @@ func (nw *network) callMember(ctx context.Context, id uint64, method byte, paylo
 // untilAnswered repeats ask until it succeeds or the member disconnects.
 func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
 	for nw.isConnected(id) && ask(ctx, id) != nil {
-		timer := nw.cfg.Clock.NewTimer(nw.cfg.electionTimeout())
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
+		if nw.sleep(ctx, nw.cfg.electionTimeout()); ctx.Err() != nil {
 			return
 		}
 	}

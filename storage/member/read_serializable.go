@@ -82,11 +82,5 @@ func (rp *readPath) isStuck() bool {
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}
-	voters, reached := rp.backend.core.Replicas().Voters, 0
-	for _, id := range voters {
-		if id == rp.id.MemberID || rp.network.isConnected(id) {
-			reached++
-		}
-	}
-	return 2*reached <= len(voters)
+	return !rp.network.canElect()
 }

@@ -80,13 +80,8 @@ func (m *Member) publish(ctx context.Context) {
 		if _, err := m.reconfig.request(ctx, change); err == nil || ctx.Err() != nil {
 			return
 		}
-		timer := m.cfg.Clock.NewTimer(m.cfg.electionTimeout())
-		select {
-		case <-m.seq.changed.wait():
-		case <-m.membership.changed.wait():
-		case <-timer.C():
-		case <-ctx.Done():
+		if m.awaitEither(ctx, m.seq.changed.wait(), m.membership.changed.wait(), m.cfg.electionTimeout()) != nil {
+			return
 		}
-		timer.Stop()
 	}
 }

@@ -361,15 +361,7 @@ func (rc *reconfig) followCore(ctx context.Context) {
 			rc.end()
 		}
 		// An abandoned change sends no notification, hence the timer.
-		timer := rc.cfg.Clock.NewTimer(rc.cfg.electionTimeout())
-		select {
-		case <-ctx.Done():
-		case <-news:
-		case <-changed:
-		case <-timer.C():
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
+		if rc.awaitEither(ctx, news, changed, rc.cfg.electionTimeout()) != nil {
 			return
 		}
 	}

@@ -1,9 +1,6 @@
 package member
 
 import (
-	"encoding/json"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -16,22 +13,13 @@ import (
 func (ms *membership) load() error {
 	ms.loading.Lock()
 	defer ms.loading.Unlock()
-	var members []Info
-	removed := map[uint64]bool{}
-	var bad error
-	err := ms.backend.core.store.Members(func(id uint64, row []byte) {
-		if len(row) == 0 {
-			removed[id] = true
-			return
-		}
-		var info Info
-		if err := json.Unmarshal(row, &info); err != nil || info.ID != id {
-			bad = fmt.Errorf("member: bad row of member %s: %q", FormatID(id), row)
-		}
-		members = append(members, info)
-	})
-	if err = errors.Join(err, bad); err != nil {
+	members, ids, err := StoredMembers(ms.backend.core.store)
+	if err != nil {
 		return err
+	}
+	removed := map[uint64]bool{}
+	for _, id := range ids {
+		removed[id] = true
 	}
 	needed, err := ms.needed(removed)
 	if err != nil {
