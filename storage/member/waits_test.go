@@ -227,6 +227,12 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
+	// A member that does not know yet that the stranger has served would make it refuse to start.
+	for _, n := range c.nodes {
+		c.eventually(func() bool {
+			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
+		}, "a member's client URLs stay unknown")
+	}
 	stranger.close()
 	onHost := c.configure
 	c.configure = func(cfg *member.Config) {
