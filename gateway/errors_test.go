@@ -43,7 +43,7 @@ var notShown = map[string]string{
 	"backup.ErrInUse":            "only commands use repositories, without a server",
 	"codec.ErrMalformed":         "another member's fault, for which there is only its text",
 	"history.ErrFailed":          "its text says it all",
-	"history.ErrNextSlot":        "for who reads an archive",
+	"history.ErrNextSlot":        "only readers of the history see it",
 }
 
 // TestEverySentinelHasARow reads the storage's sources for exported errors.

@@ -27,13 +27,13 @@ func cpu(tb testing.TB) time.Duration {
 }
 
 // BenchmarkVersions applies changes of many keys, and scrubs what they have replaced, with an
-// archive and without: the difference is what the archive costs for each version. A full one forgets as much
+// history and without: the difference is what the history costs for each version. A full one forgets as much
 // as it gets, of a single slot.
 func BenchmarkVersions(b *testing.B) {
 	const keys = 20_000
 	for _, size := range []int{256, 1 << 10, 4 << 10} {
 		for _, random := range []bool{true, false} {
-			for _, with := range []string{"none", "archive", "full"} {
+			for _, with := range []string{"none", "history", "full"} {
 				b.Run(fmt.Sprintf("size=%d/random=%t/%s", size, random, with), func(b *testing.B) {
 					dir := b.TempDir()
 					state, err := engine.Open(engine.Config{
@@ -131,7 +131,7 @@ func BenchmarkVersions(b *testing.B) {
 	}
 }
 
-// openLarge returns an empty store on the disk, with its database, and what opens an archive beside it.
+// openLarge returns an empty store on the disk, with its database, and what opens a history beside it.
 func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.Config) {
 	b.Helper()
 	dir := b.TempDir()
@@ -147,7 +147,7 @@ func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.
 	}
 }
 
-// BenchmarkObject reads the versions of one key from a day's archive, of which each slot has
+// BenchmarkObject reads the versions of one key from a day's history, of which each slot has
 // many tables: of a key that changes all the time, and of one that has changed once an hour. The
 // first reading of a process is told apart.
 func BenchmarkObject(b *testing.B) {

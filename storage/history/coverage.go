@@ -29,7 +29,7 @@ func contains(all []Interval, rev int64) bool {
 
 // A 'c' row is an interval of changes, of which the versions that they have replaced are all
 // kept or in the state. The key has From, the value To and Since. Those of a group do not touch. What is missing between 'c' rows was
-// deleted when the archive was off or had failed, or elsewhere, before this member was
+// deleted when the history was off or had failed, or elsewhere, before this member was
 // given the rows that were left.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
@@ -42,7 +42,7 @@ func (i Interval) encode() []byte {
 	return binary.BigEndian.AppendUint64(row, uint64(i.Since.UnixMilli()))
 }
 
-var errBadCoverage = errors.New("archive: what says which changes there are is damaged")
+var errBadCoverage = errors.New("history: what says which changes there are is damaged")
 
 func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	if len(key) != 1+2+8+1 || len(row) != 16 {

@@ -46,7 +46,7 @@ func (m *member) current(at time.Time) map[string]string {
 		}
 		return nil
 	}
-	require.NoError(m.t, m.archive.ReadSince(m.t.Context(), all, at, add))
+	require.NoError(m.t, m.history.ReadSince(m.t.Context(), all, at, add))
 	for key := range m.h.now {
 		require.NoError(m.t, m.store.History(m.t.Context(), []byte(key), add))
 	}
@@ -78,7 +78,7 @@ func TestCutEndsEarly(t *testing.T) {
 		bring()
 		var last mvcc.Version
 		n := 0
-		require.NoError(t, m.archive.Read(t.Context(), all, time.Time{}, always, func(v *mvcc.Version) error {
+		require.NoError(t, m.history.Read(t.Context(), all, time.Time{}, always, func(v *mvcc.Version) error {
 			if n++; n == rowsPerRead+1 {
 				between = last.Tombstone && string(last.Key) == string(v.Key)
 			}
@@ -89,7 +89,7 @@ func TestCutEndsEarly(t *testing.T) {
 	}
 	right := func() {
 		t.Helper()
-		since, ok := m.archive.Since(all)
+		since, ok := m.history.Since(all)
 		require.False(t, ok, "there are no events")
 		require.False(t, since.IsZero())
 		want := map[string]string{}
@@ -102,13 +102,13 @@ func TestCutEndsEarly(t *testing.T) {
 	}
 	ended := 0
 	for asks := 0; ; asks++ {
-		forgotten := m.archive.Slots.Load()
-		err := m.archive.Trim(&endsLater{t.Context(), asks})
+		forgotten := m.history.Slots.Load()
+		err := m.history.Trim(&endsLater{t.Context(), asks})
 		if err == nil {
 			break
 		}
 		require.ErrorIs(t, err, context.Canceled)
-		if m.archive.Slots.Load() > forgotten {
+		if m.history.Slots.Load() > forgotten {
 			ended++
 			right()
 		}
@@ -138,13 +138,13 @@ func TestCutWhereClocksDiffer(t *testing.T) {
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
 	for range 30 {
 		m.storm(100)
-		require.NoError(t, m.archive.Trim(t.Context()))
+		require.NoError(t, m.history.Trim(t.Context()))
 		for i := range 7 {
 			m.whole(fmt.Sprintf("/registry/pods/%d", i))
 		}
 	}
 	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 50)
-	require.Greater(t, m.archive.Slots.Load(), int64(10))
+	require.Greater(t, m.history.Slots.Load(), int64(10))
 }
 
 // smallDisk is a file system with so many bytes left.
@@ -176,8 +176,8 @@ func TestNoCut(t *testing.T) {
 			}
 			m.open()
 			m.apply()
-			require.NoError(t, m.archive.Trim(t.Context()))
-			used, err := m.archive.DiskUsage()
+			require.NoError(t, m.history.Trim(t.Context()))
+			used, err := m.history.DiskUsage()
 			require.NoError(t, err)
 			require.Equal(t, name != "nothing", used == 0, "%d bytes", used)
 			m.whole("/registry/pods/1")
@@ -202,8 +202,8 @@ func TestOnlyOne(t *testing.T) {
 	}))
 	m.open()
 	m.storm(500)
-	m.archive.MakeRoom(t.Context())
-	require.NoError(t, m.archive.Trim(t.Context()))
+	m.history.MakeRoom(t.Context())
+	require.NoError(t, m.history.Trim(t.Context()))
 	since, _ := m.whole("/registry/pods/1")
 	require.True(t, since.IsZero())
 	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 400)

@@ -10,7 +10,7 @@
 // their keys, in which they lie there and here. So they go from one table to the other, and none
 // waits in memory.
 //
-// storage/member joins the archive with the state, which has what is newer.
+// storage/member joins the history with the state, which has what is newer.
 //
 // # Layout
 //
@@ -30,11 +30,11 @@
 //
 // # Invariants
 //
-//  1. A version that a scrub deletes, and whose key's history is kept, is in the archive
+//  1. A version that a scrub deletes, and whose key's history is kept, is in the history
 //     before, durably; or the coverage does not have the revision that has replaced it.
-//  2. What was current at a time that Since allows is in the archive or in the state.
+//  2. What was current at a time that Since allows is in the history or in the state.
 //  3. What comes again is the same rows.
-//  4. Nobody waits for the archive but scrubs, and these for no longer than it takes to
+//  4. Nobody waits for the history but scrubs, and these for no longer than it takes to
 //     write it, and to forget what there may not be.
 //
 // A Store may be used concurrently, a keeper is for its group's scrubs.

@@ -15,12 +15,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkCovered checks that nothing is missing that changes have replaced which the archive says to have.
+// checkCovered checks that nothing is missing that changes have replaced which the history says to have.
 // It returns how many versions are missing elsewhere.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
 	there := m.read(all, time.Time{}, always, true)
-	covered := m.archive.Covered(mvcc.CoreGroup)
+	covered := m.history.Covered(mvcc.CoreGroup)
 	newer := map[string]int64{}
 	for _, v := range slices.Backward(m.h.all) {
 		by, replaced := newer[v.key]
@@ -35,7 +35,7 @@ func (m *member) checkCovered() (missing int) {
 	return missing
 }
 
-// TestBegunLater: an archive does not say to have what was deleted before there was one.
+// TestBegunLater: a history does not say to have what was deleted before there was one.
 func TestBegunLater(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -54,7 +54,7 @@ func TestBegunLater(t *testing.T) {
 		}
 	}
 	require.Positive(t, m.checkCovered())
-	require.Len(t, m.archive.Covered(mvcc.CoreGroup), 1)
+	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
 // TestPartFails has a part of a long revision get lost: the parts behind it do not hide that.
@@ -81,9 +81,9 @@ func TestPartFails(t *testing.T) {
 	m.apply()
 	fail = true
 	m.scrub(1, nil)
-	require.EqualValues(t, 1, m.archive.Lost.Load())
+	require.EqualValues(t, 1, m.history.Lost.Load())
 	require.Positive(t, m.checkCovered())
-	require.Len(t, m.read(all, time.Time{}, always, false), int(m.archive.Versions.Load()))
+	require.Len(t, m.read(all, time.Time{}, always, false), int(m.history.Versions.Load()))
 	h.write(time.Minute, keys...)
 	h.compact(h.rev)
 	m.apply()
@@ -104,7 +104,7 @@ func TestClocksDiffer(t *testing.T) {
 		h.compact(h.rev)
 		m.apply()
 		m.scrub(1000, nil)
-		require.Zero(t, m.archive.Lost.Load())
+		require.Zero(t, m.history.Lost.Load())
 		require.Zero(t, m.checkCovered())
 	})
 	t.Run("back", func(t *testing.T) {
@@ -125,7 +125,7 @@ func TestClocksDiffer(t *testing.T) {
 		// What was replaced later is found from there on.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
-			require.NoError(t, m.archive.ReadSince(t.Context(), all, v.gone.Add(-time.Second), func(r *mvcc.Version) error {
+			require.NoError(t, m.history.ReadSince(t.Context(), all, v.gone.Add(-time.Second), func(r *mvcc.Version) error {
 				found = found || r.Rev == v.rev
 				return nil
 			}))
@@ -155,7 +155,7 @@ func TestLimitsChange(t *testing.T) {
 				}
 			}
 			m.live(30)
-			require.NoError(t, m.archive.Trim(t.Context()))
+			require.NoError(t, m.history.Trim(t.Context()))
 		}
 		if i == 2 {
 			m.have("/registry/pods/a", 3*day)

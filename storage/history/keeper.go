@@ -47,7 +47,7 @@ func (k *keeper) Begin(from, to int64) {
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// A scrub may begin before what another has deleted, without an archive maybe.
+		// A scrub may begin before what another has deleted, without a history maybe.
 		missing: max(k.missing, k.store.Scrubbed()), now: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
@@ -139,9 +139,9 @@ func (k *keeper) Kept(to int64) {
 	a.drop(&k.run.run)
 }
 
-var errNoTimes = errors.New("archive: it is not known when the changes were made: not all members are of this version yet, or they were not then")
+var errNoTimes = errors.New("history: it is not known when the changes were made: not all members are of this version yet, or they were not then")
 
-var errNoSpace = fmt.Errorf("archive: less than %d MiB are left on the disk", leastSpace>>20)
+var errNoSpace = fmt.Errorf("history: less than %d MiB are left on the disk", leastSpace>>20)
 
 // checkSpace refuses to write where others need the room.
 func (a *Store) checkSpace() error {

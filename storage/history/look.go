@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Look opens an archive to be read, of a member that does not run. Nothing in it is changed.
+// Look opens a history to be read, of a member that does not run. Nothing in it is changed.
 // It returns fs.ErrNotExist if there is none.
 func Look(cfg Config) (*Store, error) {
 	cfg.complete()

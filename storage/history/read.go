@@ -77,7 +77,7 @@ func (a *Store) ShortestRetention() time.Duration {
 }
 
 // ErrNextSlot is what the function that Read calls returns to see nothing more of a slot.
-var ErrNextSlot = errors.New("archive: go on with the next slot")
+var ErrNextSlot = errors.New("history: go on with the next slot")
 
 // Read calls fn for the versions of the keys in span that are in the slots from one time to
 // another: slot by slot, in each by key, and of a key from the newest to the oldest. Those

@@ -47,7 +47,7 @@ func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }
 
-var errBadRow = errors.New("archive: a version is damaged")
+var errBadRow = errors.New("history: a version is damaged")
 
 // splitRow reads a 'v' row, whose memory the version shares.
 func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {

@@ -100,14 +100,14 @@ func (a *Store) drop(r *run) {
 	}
 }
 
-// add makes a run part of the archive, and then notes the changes of a group that have replaced it.
+// add makes a run part of the history, and then notes the changes of a group that have replaced it.
 func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	a.writing.Lock()
 	defer a.writing.Unlock()
 	if len(r.paths) > 0 {
 		a.addSlots(r.slots)
 		if err := a.db.Ingest(context.Background(), r.paths); err != nil {
-			return fmt.Errorf("archive: add versions: %w", err)
+			return fmt.Errorf("history: add versions: %w", err)
 		}
 	}
 	batch := a.db.NewBatch()
@@ -132,7 +132,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 		err = batch.Commit(engine.Sync)
 	}
 	if err != nil {
-		return fmt.Errorf("archive: add versions: %w", err)
+		return fmt.Errorf("history: add versions: %w", err)
 	}
 	a.mu.Lock()
 	a.covered = now

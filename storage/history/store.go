@@ -18,7 +18,7 @@ import (
 
 // Config of a Store.
 type Config struct {
-	// Dir is the archive's directory, which is made if it is not there.
+	// Dir is the history's directory, which is made if it is not there.
 	Dir string
 	// FS is the file system; nil is the operating system's.
 	FS engine.FS
@@ -31,7 +31,7 @@ type Config struct {
 	Clock     clock.Clock
 	Logger    *slog.Logger
 	// Closed returns up to which revision the state has everything: after a crash it has less than the
-	// archive until it has read its log. nil if it always has.
+	// history until it has read its log. nil if it always has.
 	Closed func() int64
 }
 
@@ -53,12 +53,12 @@ func (c *Config) complete() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is what the archive leaves of the disk to the member: it forgets the oldest
+	// leastSpace is what the history leaves of the disk to the member: it forgets the oldest
 	// instead.
 	leastSpace = 512 << 20
 )
 
-// Store is an open archive.
+// Store is an open history.
 type Store struct {
 	cfg     Config
 	classes *classes
@@ -90,10 +90,10 @@ type Store struct {
 	tables atomic.Int64
 }
 
-// ErrFailed says that the archive can't be used until the member starts again.
+// ErrFailed says that the history can't be used until the member starts again.
 var ErrFailed = errors.New("archive: the history can't be read or written until the member is started again")
 
-// Open opens an archive, or makes an empty one. One that is damaged is put aside, with
+// Open opens a history, or makes an empty one. One that is damaged is put aside, with
 // ".damaged" behind its name, and an empty one is made.
 func Open(cfg Config) (*Store, error) {
 	cfg.complete()
@@ -104,7 +104,7 @@ func Open(cfg Config) (*Store, error) {
 	aside := cfg.Dir + ".damaged"
 	cfg.Logger.Error("the history is damaged: it is put aside, and begins anew", "dir", cfg.Dir, "aside", aside, "error", err)
 	if err := errors.Join(cfg.FS.RemoveAll(aside), cfg.FS.Rename(cfg.Dir, aside)); err != nil {
-		return nil, fmt.Errorf("archive: put aside: %w", err)
+		return nil, fmt.Errorf("history: put aside: %w", err)
 	}
 	return open(cfg)
 }
@@ -135,7 +135,7 @@ func open(cfg Config) (*Store, error) {
 	a := newStore(cfg)
 	// What was being written when a process ended.
 	if err := cfg.FS.RemoveAll(a.incoming()); err != nil {
-		return nil, fmt.Errorf("archive: %w", err)
+		return nil, fmt.Errorf("history: %w", err)
 	}
 	err := a.do(func() (err error) {
 		a.db, err = engine.Open(engine.Config{
@@ -193,8 +193,8 @@ func (a *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that the state is behind the archive, and so does not know the times of its revisions.
-var errBehind = errors.New("archive: the state is behind it")
+// errBehind means that the state is behind the history, and so does not know the times of its revisions.
+var errBehind = errors.New("history: the state is behind it")
 
 // againBehind is after how long it is tried again then.
 const againBehind = 100 * time.Millisecond
@@ -222,7 +222,7 @@ func (a *Store) MakeRoom(ctx context.Context) {
 	}
 }
 
-// Close closes the archive.
+// Close closes the history.
 // REQUIRES: nobody uses it.
 func (a *Store) Close() error {
 	if a.Err() != nil {
@@ -235,7 +235,7 @@ func (a *Store) Close() error {
 func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error) {
 	it, err := db.NewIter(&engine.IterOptions{LowerBound: engine.AppendPrefix([]byte{table}), UpperBound: engine.AppendPrefix([]byte{table + 1})})
 	if err != nil {
-		return fmt.Errorf("archive: %w", err)
+		return fmt.Errorf("history: %w", err)
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
 	for ok := it.First(); ok; ok = it.Next() {

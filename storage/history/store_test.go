@@ -24,7 +24,7 @@ import (
 
 const day = 24 * time.Hour
 
-// version is what is known of a version without an archive.
+// version is what is known of a version without a history.
 type version struct {
 	rev   mvcc.Revision
 	at    time.Time
@@ -101,7 +101,7 @@ func (h *timeline) compact(rev int64) {
 	h.log = append(h.log, e.Bytes())
 }
 
-// member has the state of a history, and an archive.
+// member has the state of a history, and a history.
 type member struct {
 	t       *testing.T
 	h       *timeline
@@ -109,7 +109,7 @@ type member struct {
 	cfg     history.Config
 	state   *engine.DB
 	store   *mvcc.Store
-	archive *history.Store
+	history *history.Store
 	// faulty says that closing may fail.
 	faulty bool
 }
@@ -142,13 +142,13 @@ func (m *member) open() {
 	if m.cfg.FS == nil {
 		m.cfg.FS = m.fs
 	}
-	m.archive, err = history.Open(m.cfg)
+	m.history, err = history.Open(m.cfg)
 	require.NoError(m.t, err)
-	m.archive.Keep(mvcc.CoreGroup, m.store)
+	m.history.Keep(mvcc.CoreGroup, m.store)
 }
 
 func (m *member) close() {
-	if err := m.archive.Close(); !m.faulty {
+	if err := m.history.Close(); !m.faulty {
 		require.NoError(m.t, err)
 	}
 	require.NoError(m.t, m.state.Close())
@@ -191,7 +191,7 @@ func (m *member) crashed() *engine.MemFS {
 	return m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: m.h.rng.IntN(101), RNG: m.h.rng})
 }
 
-// read returns the versions that the archive has, in the order of revisions, and with the
+// read returns the versions that the history has, in the order of revisions, and with the
 // state those that this has, too.
 func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []string) {
 	m.t.Helper()
@@ -207,7 +207,7 @@ func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []str
 		found[v.Rev] = text.String()
 		return nil
 	}
-	require.NoError(m.t, m.archive.Read(m.t.Context(), span, from, to, add))
+	require.NoError(m.t, m.history.Read(m.t.Context(), span, from, to, add))
 	if state {
 		for key := range m.h.now {
 			if span.Contains([]byte(key)) && !strings.Contains(key, "/events/") {
@@ -289,7 +289,7 @@ func TestWhole(t *testing.T) {
 			}
 			for _, m := range members {
 				m.scrub(1000, nil)
-				// The archive alone has what was replaced, and what is older than the last crash.
+				// The history alone has what was replaced, and what is older than the last crash.
 				m.crash(m.crashed())
 				m.scrub(1000, nil)
 				is := func(prefix string) func(*version) bool {
@@ -304,13 +304,13 @@ func TestWhole(t *testing.T) {
 					m.read(prefix("/registry/pods/"), h.time.Add(-10*day), h.time, true))
 				to := m.store.Scrubbed()
 				if to > 0 {
-					covered := m.archive.Covered(mvcc.CoreGroup)
+					covered := m.history.Covered(mvcc.CoreGroup)
 					require.Len(t, covered, 1)
 					require.Zero(t, covered[0].From)
 					require.Equal(t, to, covered[0].To)
 				}
 				there := m.read(all, time.Time{}, always, false)
-				usage, disk, err := m.archive.Usage(t.Context())
+				usage, disk, err := m.history.Usage(t.Context())
 				require.NoError(t, err)
 				sum := int64(0)
 				for _, u := range usage {
@@ -318,7 +318,7 @@ func TestWhole(t *testing.T) {
 				}
 				require.GreaterOrEqual(t, int(sum), len(there), "what a crash has repeated counts again")
 				require.Equal(t, len(there) > 0, disk > 0)
-				require.NoError(t, m.archive.UsageOverTime(t.Context(), func(begin time.Time, resource string, u history.Usage) {
+				require.NoError(t, m.history.UsageOverTime(t.Context(), func(begin time.Time, resource string, u history.Usage) {
 					require.False(t, begin.After(h.time))
 					require.Zero(t, begin.UnixMilli()%history.Step.Milliseconds())
 					left := usage[resource]
@@ -366,10 +366,10 @@ func (m *retaining) live(hours int) {
 	m.scrub(1000, nil)
 }
 
-// whole checks that of each moment for which the archive says to know what there was, it does.
+// whole checks that of each moment for which the history says to know what there was, it does.
 func (m *member) whole(key string) (since time.Time, got []string) {
 	m.t.Helper()
-	since, ok := m.archive.Since(mvcc.SpanOf([]byte(key), nil))
+	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))
 	require.True(m.t, ok)
 	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, always, true)
 	for _, v := range m.h.want(func(v *version) bool {
@@ -412,7 +412,7 @@ func (m *retaining) check() {
 }
 
 // TestRetentionKilled kills a member while it forgets what is too old, before each thing that it
-// does to its files: the archive is whole from when it says on, and then forgets the rest.
+// does to its files: the history is whole from when it says on, and then forgets the rest.
 func TestRetentionKilled(t *testing.T) {
 	m := newRetaining(t)
 	m.live(8)
@@ -435,7 +435,7 @@ func TestRetentionKilled(t *testing.T) {
 		m.apply()
 		m.scrub(1000, nil)
 		forgets.Store(true)
-		require.NoError(t, m.archive.Trim(t.Context()))
+		require.NoError(t, m.history.Trim(t.Context()))
 		forgets.Store(false)
 		m.check()
 		if left.Load() == nil {
@@ -447,7 +447,7 @@ func TestRetentionKilled(t *testing.T) {
 			m.whole(key)
 		}
 		m.scrub(1000, nil)
-		require.NoError(t, m.archive.Trim(t.Context()))
+		require.NoError(t, m.history.Trim(t.Context()))
 		m.check()
 	}
 	require.Greater(t, kills, 10)
@@ -459,7 +459,7 @@ func TestRetention(t *testing.T) {
 	check, have := m.check, m.have
 	round := func(hours int) {
 		m.live(hours)
-		require.NoError(t, m.archive.Trim(t.Context()))
+		require.NoError(t, m.history.Trim(t.Context()))
 	}
 	round(1)
 	check()
@@ -469,23 +469,23 @@ func TestRetention(t *testing.T) {
 	check()
 	round(60)
 	check()
-	_, ok := m.archive.Since(all)
+	_, ok := m.history.Since(all)
 	require.False(t, ok, "events are in it, too")
 	m.crash(m.crashed())
 	check()
-	require.NoError(t, m.archive.Trim(t.Context()))
+	require.NoError(t, m.history.Trim(t.Context()))
 	check()
 
 	// What is not to be kept any more goes.
-	require.NoError(t, m.archive.Close())
+	require.NoError(t, m.history.Close())
 	m.cfg.Resources = map[string]history.Limits{"nodes": {}}
 	var err error
-	m.archive, err = history.Open(m.cfg)
+	m.history, err = history.Open(m.cfg)
 	require.NoError(t, err)
-	require.NoError(t, m.archive.Trim(t.Context()))
+	require.NoError(t, m.history.Trim(t.Context()))
 	require.Empty(t, m.read(mvcc.SpanOf([]byte("/registry/nodes/a"), nil), time.Time{}, always, false))
 	have("/registry/secrets/a", day)
-	since, ok := m.archive.Since(prefix("/registry/pods/"))
+	since, ok := m.history.Since(prefix("/registry/pods/"))
 	require.True(t, ok)
 	require.False(t, since.IsZero(), "what was forgotten by other limits is")
 }
@@ -521,18 +521,18 @@ func TestMaxBytes(t *testing.T) {
 		h.compact(h.rev)
 		m.apply()
 		m.scrub(1000, nil)
-		require.NoError(t, m.archive.Trim(t.Context()))
+		require.NoError(t, m.history.Trim(t.Context()))
 		require.Less(t, size(all), 2*most)
 		require.Less(t, size(prefix("/registry/pods/")), 2*mostPods)
 	}
 	require.Greater(t, size(all), most/2)
 	require.Greater(t, size(prefix("/registry/pods/")), mostPods/2)
-	_, disk, err := m.archive.Usage(t.Context())
+	_, disk, err := m.history.Usage(t.Context())
 	require.NoError(t, err)
 	require.LessOrEqual(t, disk, uint64(most))
-	since, ok := m.archive.Since(prefix("/registry/pods/"))
+	since, ok := m.history.Since(prefix("/registry/pods/"))
 	require.True(t, ok)
-	other, _ := m.archive.Since(prefix("/registry/nodes/"))
+	other, _ := m.history.Since(prefix("/registry/nodes/"))
 	require.True(t, since.After(other))
 	require.True(t, other.After(time.Unix(1_800_000_000, 0)))
 }
@@ -572,8 +572,8 @@ func TestStorm(t *testing.T) {
 					h.compact(h.rev)
 					m.apply()
 					m.scrub(100, nil)
-					require.NoError(t, m.archive.Trim(t.Context()))
-					since, ok := m.archive.Since(prefix("/registry/pods/"))
+					require.NoError(t, m.history.Trim(t.Context()))
+					since, ok := m.history.Since(prefix("/registry/pods/"))
 					require.True(t, ok)
 					if since.IsZero() {
 						continue
@@ -598,10 +598,10 @@ func TestStorm(t *testing.T) {
 				require.Greater(t, cuts, 3)
 				require.Less(t, h.time.Sub(begin), history.Step)
 				if own {
-					since, _ := m.archive.Since(prefix("/registry/nodes/"))
+					since, _ := m.history.Since(prefix("/registry/nodes/"))
 					require.True(t, since.IsZero())
 				}
-				usage, disk, err := m.archive.Usage(t.Context())
+				usage, disk, err := m.history.Usage(t.Context())
 				require.NoError(t, err)
 				require.LessOrEqual(t, disk, uint64(most)+4<<10)
 				require.Less(t, usage["pods"].Bytes, int64(3*most))
@@ -624,10 +624,10 @@ func TestMakeRoom(t *testing.T) {
 	m.apply()
 	largest := uint64(0)
 	m.scrub(1000, func() bool {
-		used, err := m.archive.DiskUsage()
+		used, err := m.history.DiskUsage()
 		require.NoError(t, err)
 		largest = max(largest, used)
-		m.archive.MakeRoom(t.Context())
+		m.history.MakeRoom(t.Context())
 		return true
 	})
 	require.Greater(t, largest, uint64(most))
@@ -636,7 +636,7 @@ func TestMakeRoom(t *testing.T) {
 	m.whole("/registry/pods/1")
 }
 
-// TestFailure has writes fail from any on: scrubs go on, and the archive says what it lacks.
+// TestFailure has writes fail from any on: scrubs go on, and the history says what it lacks.
 func TestFailure(t *testing.T) {
 	for fails := range 60 {
 		h := newTimeline(uint64(fails))
@@ -662,7 +662,7 @@ func TestFailure(t *testing.T) {
 			m.apply()
 			m.scrub(5, nil)
 			require.Equal(t, h.rev, m.store.Scrubbed())
-			_ = m.archive.Trim(t.Context())
+			_ = m.history.Trim(t.Context())
 		}
 		m.crash(m.fs.CrashClone(engine.CrashCloneCfg{}))
 		h.write(time.Minute, "/registry/pods/a")
@@ -671,7 +671,7 @@ func TestFailure(t *testing.T) {
 		m.scrub(5, nil)
 		got := m.read(all, time.Time{}, always, true)
 		covered := func(rev int64) bool {
-			return slices.ContainsFunc(m.archive.Covered(mvcc.CoreGroup), func(i history.Interval) bool { return i.From < rev && rev <= i.To })
+			return slices.ContainsFunc(m.history.Covered(mvcc.CoreGroup), func(i history.Interval) bool { return i.From < rev && rev <= i.To })
 		}
 		for i, v := range h.all {
 			if i+1 == len(h.all) || covered(h.all[i+1].rev.Main) {
@@ -688,7 +688,7 @@ func TestTimeless(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	for _, h.timeless = range []bool{true, false} {
-		require.Zero(t, m.archive.Versions.Load())
+		require.Zero(t, m.history.Versions.Load())
 		for range 20 {
 			h.write(time.Minute, "/registry/pods/a")
 		}
@@ -696,12 +696,12 @@ func TestTimeless(t *testing.T) {
 		m.apply()
 		m.scrub(5, nil)
 		require.Equal(t, h.rev, m.store.Scrubbed())
-		require.Zero(t, m.archive.Lost.Load())
+		require.Zero(t, m.history.Lost.Load())
 	}
-	require.Positive(t, m.archive.Versions.Load())
+	require.Positive(t, m.history.Versions.Load())
 }
 
-// TestDamaged puts an archive aside that can't be read, and begins anew.
+// TestDamaged puts a history aside that can't be read, and begins anew.
 func TestDamaged(t *testing.T) {
 	h := newTimeline(3)
 	m := newMember(t, h, nil)

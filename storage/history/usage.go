@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Usage is what the archive has of one resource.
+// Usage is what the history has of one resource.
 type Usage struct {
 	// Versions counts deletions, too. Bytes are of keys and values, before they are packed.
 	Versions, Bytes int64
@@ -51,7 +51,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 		*field, row = int64(v), row[n:]
 	}
 	if err != nil || len(prefix) < slotPrefixLen {
-		return at, u, fmt.Errorf("archive: bad row of usage: %x: %w", key, err)
+		return at, u, fmt.Errorf("history: bad row of usage: %x: %w", key, err)
 	}
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }

@@ -36,7 +36,7 @@
 //	scrubber         deletes what compactions free                  scrubber.go
 //	tombstoneWriter  finishes bulk deletes                          tombstones.go
 //	truncator        truncates the logs                             truncator.go
-//	keyHistory       old versions of keys                           history*.go
+//	keyHistory       old versions of keys                           history*.go, audit.go
 //	backups          checkpoints, change sets, snapshot files       backup*.go, snapshot.go
 //
 //	readiness        when a starting member can serve               readiness.go

@@ -40,7 +40,7 @@ const (
 	methodLeaving
 	// methodReport goes to any member.
 	methodReport
-	// methodAudit is asked of any member.
+	// methodAudit goes to any member.
 	methodAudit
 )
 
