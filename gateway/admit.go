@@ -38,7 +38,7 @@ func (s *Server) admit(ctx context.Context, method string, req any, handler grpc
 		}
 	}
 	if v.IsList() {
-		return s.list(ctx, v, req, handler)
+		return s.serveList(ctx, v, req, handler)
 	}
 	defer v.Leave()
 	return handler(ctx, req)
@@ -57,12 +57,12 @@ func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
 	} else if ctx.Err() == nil {
-		s.refused("too many wait for their turn", slog.String("request", fmt.Sprintf("%T", req)))
+		s.logRefusal("too many wait for their turn", slog.String("request", fmt.Sprintf("%T", req)))
 	}
 }
 
 // refused logs that something was refused because a bound was reached.
-func (s *Server) refused(why string, what slog.Attr) {
+func (s *Server) logRefusal(why string, what slog.Attr) {
 	if skipped, ok := s.refusals.Allow(s.clock.Now()); ok {
 		s.log.Warn("a request was refused", slog.String("why", why), what, slog.Int("suppressed", skipped))
 	}
@@ -70,7 +70,7 @@ func (s *Server) refused(why string, what slog.Attr) {
 
 // list answers a list. v is its own. A long one is encoded here, where it may use a
 // processor.
-func (s *Server) list(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
+func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
 		if !held {
@@ -78,7 +78,7 @@ func (s *Server) list(ctx context.Context, v admission.Visit, req any, handler g
 		}
 	}()
 	long := v.Long()
-	share := share{visit: &v, resting: true}
+	share := cpuShare{visit: &v, resting: true}
 	if long {
 		if err := s.compute(ctx, &v, req); err != nil {
 			return nil, err
@@ -101,7 +101,7 @@ func (s *Server) list(ctx context.Context, v admission.Visit, req any, handler g
 	}
 	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // It is our own.
 		held = true
-		return s.hold(ctx, v, list, &share, handler)
+		return s.serveLongList(ctx, v, list, &share, handler)
 	}
 	r, ok := resp.(*pb.RangeResponse)
 	if err != nil || !ok {
@@ -117,8 +117,8 @@ func (s *Server) list(ctx context.Context, v admission.Visit, req any, handler g
 
 // hold answers a list that is too long for memory. Its seats are held until it has been sent, but for
 // the last of it.
-func (s *Server) hold(
-	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *share, handler grpc.UnaryHandler,
+func (s *Server) serveLongList(
+	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuShare, handler grpc.UnaryHandler,
 ) (any, error) {
 	h := heldVisit{visit: v}
 	h.timer = time.AfterFunc(maxHold, h.leave)
@@ -136,14 +136,14 @@ func (s *Server) hold(
 }
 
 // share is a long list's share of the processors.
-type share struct {
+type cpuShare struct {
 	visit *admission.Visit
 	// resting says that it uses none now, or is no long list.
 	resting bool
 }
 
 // rest gives the processor to the next list, while this one is sent.
-func (s *share) rest() {
+func (s *cpuShare) rest() {
 	if !s.resting {
 		s.resting = true
 		s.visit.Rest()
@@ -151,7 +151,7 @@ func (s *share) rest() {
 }
 
 // compute waits until a list that rests may go on.
-func (s *share) compute(ctx context.Context) error {
+func (s *cpuShare) compute(ctx context.Context) error {
 	if !s.resting || !s.visit.Long() {
 		return nil
 	}
@@ -250,7 +250,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 		}
 	}
 	held := &heldStream{ServerStreamingServer: stream, heldVisit: heldVisit{visit: v}}
-	held.share = share{visit: &v, resting: true}
+	held.share = cpuShare{visit: &v, resting: true}
 	held.timer = time.AfterFunc(maxHold, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
@@ -272,7 +272,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 type heldStream struct {
 	grpc.ServerStreamingServer[pb.RangeStreamResponse]
 	heldVisit
-	share              share
+	share              cpuShare
 	count, keys, bytes int64
 }
 

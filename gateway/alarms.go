@@ -23,7 +23,7 @@ import (
 )
 
 // raised are the alarms of a moment.
-type raised struct {
+type alarmSet struct {
 	list []alarm.Alarm
 	// noSpace is set while nothing may grow, groups has the groups that may not.
 	noSpace bool
@@ -37,14 +37,14 @@ type alarms struct {
 	routes *route.Table
 	log    *slog.Logger
 	gauge  *prometheus.GaugeVec
-	now    atomic.Pointer[raised]
+	now    atomic.Pointer[alarmSet]
 	// raising is held by who raises one: the others need not.
 	raising sync.Mutex
 }
 
 func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *prometheus.GaugeVec) *alarms {
 	a := &alarms{store: store, routes: routes, log: log, gauge: gauge}
-	a.now.Store(new(raised))
+	a.now.Store(new(alarmSet))
 	a.load()
 	return a
 }
@@ -56,7 +56,7 @@ func (a *alarms) load() {
 		a.log.Error("cannot read the alarms", slog.Any("err", err))
 		return
 	}
-	next := new(raised)
+	next := new(alarmSet)
 	for row := range rows {
 		al, ok := alarm.Parse(row)
 		if !ok {
@@ -98,7 +98,7 @@ func (a *alarms) quotaReached() bool {
 }
 
 // members returns the alarms as etcd has them, which knows of no groups.
-func (r *raised) members() []*pb.AlarmMember {
+func (r *alarmSet) members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
 	for _, a := range r.list {
 		same := func(m *pb.AlarmMember) bool { return m.MemberID == a.Member && m.Alarm == pb.AlarmType(a.Kind) }
@@ -195,7 +195,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		if err != nil {
 			return nil, toGRPC(err)
 		}
-		resp.Alarms = (&raised{list: changed}).members()
+		resp.Alarms = (&alarmSet{list: changed}).members()
 	default:
 		return nil, errNoSuchAlarmAction
 	}

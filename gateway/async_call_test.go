@@ -224,7 +224,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 
 	// Alarms: of a member that differs, and of one that is full.
 	alarms := s.alarms.now.Load()
-	s.alarms.now.Store(&raised{corrupt: true})
+	s.alarms.now.Store(&alarmSet{corrupt: true})
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, put(ctx, "k"))
 	s.alarms.now.Store(alarms)
 	var err error

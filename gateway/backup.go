@@ -91,7 +91,7 @@ func (b *backupSender) bytes() (n int64) {
 
 func (b *backupSender) sendAll() error {
 	for files := b.Files; len(files) > 0; {
-		told, err := b.tell(files)
+		announced, err := b.announce(files)
 		if err != nil {
 			return err
 		}
@@ -104,21 +104,21 @@ func (b *backupSender) sendAll() error {
 		}
 		last := -1
 		for _, w := range wanted.Wanted {
-			if uint64(w) >= uint64(told) || int(w) <= last {
-				return status.Errorf(codes.InvalidArgument, "pebbledash: file %d of %d is wanted after file %d", w, told, last)
+			if uint64(w) >= uint64(announced) || int(w) <= last {
+				return status.Errorf(codes.InvalidArgument, "pebbledash: file %d of %d is wanted after file %d", w, announced, last)
 			}
 			last = int(w)
 			if err := b.send(files[w]); err != nil {
 				return err
 			}
 		}
-		files = files[told:]
+		files = files[announced:]
 	}
 	return nil
 }
 
 // tell tells the client of the next files, and returns how many.
-func (b *backupSender) tell(files []member.CheckpointFile) (n int, err error) {
+func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < backupFiles && read < backupAhead; n++ {
 		f := files[n]

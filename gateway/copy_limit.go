@@ -2,7 +2,7 @@ package gateway
 
 import "time"
 
-// A backup or a snapshot keeps files on the disk that the store has replaced. clientPatience ends the call of
+// A backup or a snapshot keeps files on the disk that the store has replaced. stallGuard ends the call of
 // a client that stops reading, but one message every few seconds would keep the files for weeks. So the whole
 // call may take copyGrace, and a second for each minCopyBytesPerSecond of its size.
 const (
@@ -17,7 +17,7 @@ func (s *Server) copyLimit(method string, size int64) (inTime func() error) {
 		if s.clock.Since(began) <= limit {
 			return nil
 		}
-		s.stalled(method)
+		s.countStall(method)
 		return errStalled
 	}
 }

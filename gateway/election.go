@@ -93,7 +93,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 	defer end()
 	session, err := orphan(ctx, client, nobody)
 	if err != nil {
-		return because(ctx, err)
+		return callError(ctx, err)
 	}
 	// The channel is closed when ctx ends, and when the watch behind it does.
 	for resp := range concurrency.NewElection(session, string(r.Name)).Observe(ctx) {
@@ -101,7 +101,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 			return err
 		}
 	}
-	return because(ctx, ctx.Err())
+	return callError(ctx, ctx.Err())
 }
 
 // resume is the election that key shows its owner to lead.

@@ -29,11 +29,11 @@ var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answ
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is on, and no other changes are taken until it is ended")
 
 // A row translates one sentinel of the storage into what etcd answers.
-type row struct{ storage, grpc error }
+type translation struct{ storage, grpc error }
 
 // rows has a row for every exported sentinel below storage that a request can
 // meet (a test looks). The frequent ones come first.
-var rows = [...]row{
+var translations = [...]translation{
 	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
 	{mvcc.ErrFutureRevision, rpctypes.ErrGRPCFutureRev},
 	{evaluate.ErrKeyNotFound, rpctypes.ErrGRPCKeyNotFound},
@@ -103,9 +103,9 @@ func toGRPC(err error) error {
 	if err == nil {
 		return nil
 	}
-	for i := range rows {
-		if errors.Is(err, rows[i].storage) {
-			return rows[i].grpc
+	for i := range translations {
+		if errors.Is(err, translations[i].storage) {
+			return translations[i].grpc
 		}
 	}
 	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // A wrapped status has lost its meaning.

@@ -118,7 +118,7 @@ func selectors(t *testing.T, path string) map[string]bool {
 
 func TestToGRPC(t *testing.T) {
 	require.NoError(t, toGRPC(nil))
-	for _, row := range rows {
+	for _, row := range translations {
 		require.Equal(t, row.grpc, toGRPC(row.storage))
 		require.Equal(t, row.grpc, toGRPC(fmt.Errorf("wrapped: %w", row.storage)))
 	}

@@ -21,8 +21,8 @@ import (
 const (
 	// maxHistories bounds the histories that are read at once, and with them their memory.
 	maxHistories = 4
-	// historyPatience is how long others wait for their turn.
-	historyPatience = 15 * time.Second
+	// maxHistoryWait is how long others wait for their turn.
+	maxHistoryWait = 15 * time.Second
 )
 
 // historyServer serves the History service, to who may read the same keys now.
@@ -60,7 +60,7 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	}
 	chunk, bytes := new(historypb.VersionsResponse), 0
 	var last *historypb.Version
-	err = s.tell(ctx, req,
+	err = s.readVersions(ctx, req,
 		func(h *historypb.Head) error { return send(&historypb.VersionsResponse{Head: h}) },
 		func(v *historypb.Version) error {
 			if r.Authors && s.cfg.Authors != nil {
@@ -82,7 +82,7 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 
 // tell reads the versions of keys for who may read them. Errors of begin and emit are returned as
 // they are, all others as gRPC has them.
-func (s *historyServer) tell(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
+func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt
 	}
@@ -128,7 +128,7 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	if !by.MayRead(req.Key, req.End) {
 		return rpctypes.ErrGRPCPermissionDenied
 	}
-	return s.history.tell(ctx, &req, func(h *historypb.Head) error {
+	return s.history.readVersions(ctx, &req, func(h *historypb.Head) error {
 		if s.users.PredatesUsers(by) {
 			return rpctypes.ErrGRPCPermissionDenied // There were no users when the request began.
 		}
@@ -139,8 +139,8 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 // HistoryTurn waits until one more history may be read of the member. Whoever reads it calls done at the
 // end.
 func (s *Server) HistoryTurn(ctx context.Context) (done func(), err error) {
-	patience := s.clock.NewTimer(historyPatience)
-	defer patience.Stop()
+	timer := s.clock.NewTimer(maxHistoryWait)
+	defer timer.Stop()
 	running := s.history.running
 	select {
 	case running <- struct{}{}:
@@ -149,7 +149,7 @@ func (s *Server) HistoryTurn(ctx context.Context) (done func(), err error) {
 		return nil, toGRPC(ctx.Err())
 	case <-s.stopping:
 		return nil, rpctypes.ErrGRPCStopped
-	case <-patience.C():
+	case <-timer.C():
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 }

@@ -78,7 +78,7 @@ type patient struct {
 
 func (p patient) NewTimer(d time.Duration) clock.Timer {
 	timer := p.Manual.NewTimer(d)
-	if d == historyPatience {
+	if d == maxHistoryWait {
 		p.waits <- struct{}{}
 	}
 	return timer
@@ -107,7 +107,7 @@ func TestHistoryWaits(t *testing.T) {
 	}
 	go ask()
 	<-manual.waits
-	manual.Advance(historyPatience)
+	manual.Advance(maxHistoryWait)
 	requireRPC(t, rpctypes.ErrGRPCRequestTooManyRequests, <-ended)
 	go ask()
 	<-manual.waits

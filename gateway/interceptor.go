@@ -24,7 +24,7 @@ import (
 
 // patience is for how many election timeouts a stream that requires a leader
 // lives without one. New calls are refused at once; to end a stream is dearer.
-const patience = 3
+const leaderlessTimeouts = 3
 
 // tap refuses calls that their metadata forbids, and counts clients' versions.
 // It runs on the connection's reader and may not wait.
@@ -85,7 +85,7 @@ type serverStream struct {
 
 func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
 	wrapped := &serverStream{
-		ServerStream: s.impatient(method, ss), server: s, method: method, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
+		ServerStream: s.guardStream(method, ss), server: s, method: method, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
 	}
 	wrapped.metrics.started.Inc()
 	if s.tracer != nil && traced(method) {
@@ -102,7 +102,7 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 func (ss *serverStream) end(err *error) {
 	s := ss.server
 	if p := recover(); p != nil {
-		*err = s.caught(ss.method, p)
+		*err = s.panicError(ss.method, p)
 	}
 	// The handler saw its context end and does not know why.
 	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is our own.
@@ -189,7 +189,7 @@ func (s *Server) watchLeader() {
 			missed = 0
 			continue
 		}
-		if missed++; missed >= patience {
+		if missed++; missed >= leaderlessTimeouts {
 			s.leaderStreams.end()
 		}
 	}
@@ -197,7 +197,7 @@ func (s *Server) watchLeader() {
 
 // caught turns a panic of a handler into an answer. The request is not logged:
 // it may hold a value.
-func (s *Server) caught(method string, p any) error {
+func (s *Server) panicError(method string, p any) error {
 	s.log.Error("a request caused a panic; only this request failed",
 		slog.String("method", method), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
 	return errInternal

@@ -134,7 +134,7 @@ func (s *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKee
 	go func() {
 		defer func() {
 			if p := recover(); p != nil {
-				ended <- s.caught(pb.Lease_LeaseKeepAlive_FullMethodName, p)
+				ended <- s.panicError(pb.Lease_LeaseKeepAlive_FullMethodName, p)
 			}
 		}()
 		ended <- s.keepAlive(stream)

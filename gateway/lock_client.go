@@ -23,7 +23,7 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	bound, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
 	client = clientv3.NewCtxClient(context.WithoutCancel(ctx))
-	client.KV = firmKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
+	client.KV = detachedKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
 	client.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(conn), client, time.Second)
 	client.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(conn), client)
 	end = func() {
@@ -35,28 +35,28 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	return client, bound, end, nil
 }
 
-// firmKV sees transactions through, also if the caller has left: it is a transaction
+// detachedKV sees transactions through, also if the caller has left: it is a transaction
 // that takes a place in a queue, and who doesn't know whether it has one can't give it
 // up. The server bounds how long it takes.
-type firmKV struct{ clientv3.KV }
+type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
-func (kv firmKV) Txn(ctx context.Context) clientv3.Txn {
-	return &firmTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
+func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
+	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 
 // maxPlaceTries bounds how often a place in a queue is asked for.
 const maxPlaceTries = 3
 
-// firmTxn asks again for a place in a queue if the leader was lost meanwhile: a caller that has its place
+// retryingTxn asks again for a place in a queue if the leader was lost meanwhile: a caller that has its place
 // already is told so, and keeps it.
-type firmTxn struct {
+type retryingTxn struct {
 	clientv3.Txn
 	takesPlace bool
 }
 
 // If implements clientv3.Txn. Only a transaction that takes a place requires that a key is not there.
-func (t *firmTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
+func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
@@ -67,19 +67,19 @@ func (t *firmTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 }
 
 // Then implements clientv3.Txn.
-func (t *firmTxn) Then(ops ...clientv3.Op) clientv3.Txn {
+func (t *retryingTxn) Then(ops ...clientv3.Op) clientv3.Txn {
 	t.Txn = t.Txn.Then(ops...)
 	return t
 }
 
 // Else implements clientv3.Txn.
-func (t *firmTxn) Else(ops ...clientv3.Op) clientv3.Txn {
+func (t *retryingTxn) Else(ops ...clientv3.Op) clientv3.Txn {
 	t.Txn = t.Txn.Else(ops...)
 	return t
 }
 
 // Commit implements clientv3.Txn.
-func (t *firmTxn) Commit() (*clientv3.TxnResponse, error) {
+func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	for try := 1; ; try++ {
 		r, err := t.Txn.Commit()
 		if !t.takesPlace || try == maxPlaceTries || !errors.Is(err, rpctypes.ErrLeaderChanged) {
@@ -98,12 +98,12 @@ func asCaller[R any](
 	}
 	defer end()
 	r, err := do(ctx, client)
-	return r, because(ctx, err)
+	return r, callError(ctx, err)
 }
 
-// because translates the error of a call that callAs served. etcd's client strips the gRPC status from
+// callError translates the error of a call that callAs served. etcd's client strips the gRPC status from
 // errors, which makes them Unknown. Temporary errors get their code back, so that clients retry.
-func because(bound context.Context, err error) error {
+func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is our own.
 		return rpctypes.ErrGRPCStopped
 	}

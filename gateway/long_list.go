@@ -44,12 +44,12 @@ func mayBeLong(r *pb.RangeRequest) bool {
 
 // longList is an answer to a Range that is sent while it is read.
 type longList struct {
-	server  *Server
-	ctx     context.Context //nolint:containedctx // It is the call's.
-	share   *share
-	patient clientPatience
-	part    listPart
-	out     *transport.Long
+	server *Server
+	ctx    context.Context //nolint:containedctx // It is the call's.
+	share  *cpuShare
+	guard  stallGuard
+	part   listPart
+	out    *transport.Long
 	// left is what the keys may still take of the length that was said, and missing how many of
 	// them are to come.
 	left, missing int64
@@ -62,13 +62,13 @@ type longList struct {
 }
 
 // sendLong answers a range with a longList.
-func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *share) (*longList, error) {
+func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
 	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
 	l := &longList{
-		server: s, ctx: ctx, share: share, patient: s.patience(pb.KV_Range_FullMethodName),
+		server: s, ctx: ctx, share: share, guard: s.stallGuard(pb.KV_Range_FullMethodName),
 		part: listPart{pool: &s.codec.buffers, most: streamChunkBytes},
 	}
 	defer l.part.drop()
@@ -128,7 +128,7 @@ func (l *longList) send() error {
 	if !l.out.Ready() {
 		l.share.rest()
 		began := l.server.clock.Now()
-		err := l.patient.wait(l.out.Wait)
+		err := l.guard.wait(l.out.Wait)
 		l.waited += l.server.clock.Since(began)
 		if err == nil {
 			err = l.share.compute(l.ctx)

@@ -129,7 +129,7 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 }
 
 // again does something until nobody has changed the migrations meanwhile.
-func (s *migrationServer) again(ctx context.Context, do func(context.Context, migrations) error) error {
+func (s *migrationServer) retry(ctx context.Context, do func(context.Context, migrations) error) error {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
 	}
-	err := s.again(ctx, func(ctx context.Context, m migrations) error {
+	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.on == nil:
 			m.on = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
@@ -351,7 +351,7 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 // again by an administrator of theirs.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
-	err := s.again(ctx, func(ctx context.Context, m migrations) error {
+	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		if m.on == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
 			return nil // the answer was lost
 		}
@@ -414,7 +414,7 @@ func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row
 
 // Abort ends the migration where it is.
 func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migrationpb.AbortResponse, error) {
-	err := s.again(ctx, func(ctx context.Context, m migrations) error {
+	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		if m.on == nil {
 			return evaluate.ErrNotMirroring
 		}

@@ -74,7 +74,7 @@ func (s *span) farther(t *span) bool {
 }
 
 // A write is a key that some put may write.
-type write struct {
+type putKey struct {
 	key []byte
 	// owner numbers the operation of the list under examination that the put
 	// is in. Two changes of one owner need no examination: they have had it, or
@@ -84,7 +84,7 @@ type write struct {
 
 // changes is what a list of operations may change.
 type changes struct {
-	puts []write
+	puts []putKey
 	dels []span
 }
 
@@ -143,7 +143,7 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 		owner := int32(i)
 		switch u := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
-			all.puts = append(all.puts, write{u.RequestPut.GetKey(), owner})
+			all.puts = append(all.puts, putKey{u.RequestPut.GetKey(), owner})
 		case *pb.RequestOp_RequestDeleteRange:
 			all.dels = append(all.dels, spanOf(u.RequestDeleteRange, owner))
 		case *pb.RequestOp_RequestTxn:
@@ -169,7 +169,7 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check sorts c, drops repeated keys of one owner, and looks for a put that
 // meets a change of another owner.
 func (c *changes) check() error {
-	slices.SortFunc(c.puts, func(a, b write) int { return bytes.Compare(a.key, b.key) })
+	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
 	// Of the deletes that start at or before the key, far reaches farthest, and

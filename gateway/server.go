@@ -182,7 +182,7 @@ func (s *Server) newGRPCServer() grpcServer {
 		Unary:             s.unary,
 		Stream:            s.stream,
 		Repeatable:        changedNothing,
-		Stalled:           s.stalled,
+		Stalled:           s.countStall,
 		HTTP:              http.HandlerFunc(s.serveHTTP),
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,
 		MaxStreams:        s.cfg.MaxConcurrentStreams,

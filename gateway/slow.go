@@ -16,7 +16,7 @@ const loggedKeyBytes = 256
 
 // slow logs a slow call, or counts it for the next line. When all calls are slow, a
 // line for each would make them slower.
-func (s *Server) slow(method string, req any, took time.Duration, err error) {
+func (s *Server) logSlow(method string, req any, took time.Duration, err error) {
 	if method == lockpb.Lock_Lock_FullMethodName || method == electionpb.Election_Campaign_FullMethodName {
 		return // They wait for others to be done.
 	}

@@ -19,11 +19,11 @@ import (
 // is deleted meanwhile. So a client that does not read is not waited for without end.
 
 const (
-	// stallPatience is for how long such a call waits for its client altogether, and
+	// maxStall is for how long such a call waits for its client altogether, and
 	// stallCredit what each message that the client has taken gives back of it. So who
 	// takes a message now and then gets to the end, and who takes none does not.
-	stallPatience = time.Minute
-	stallCredit   = 10 * time.Second
+	maxStall    = time.Minute
+	stallCredit = 10 * time.Second
 )
 
 // holdsStore are the methods whose calls keep something of the store while they last.
@@ -37,8 +37,8 @@ var holdsStore = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has not read, or answered, for too long")
 
-// clientPatience ends a call when the client keeps it waiting. It is for the goroutine of the handler.
-type clientPatience struct {
+// stallGuard ends a call when the client keeps it waiting. It is for the goroutine of the handler.
+type stallGuard struct {
 	server *Server
 	method string
 	// left is for how long the client may be waited for.
@@ -47,25 +47,25 @@ type clientPatience struct {
 	stopping <-chan struct{}
 }
 
-func (s *Server) patience(method string) clientPatience {
-	return clientPatience{server: s, method: method, left: stallPatience}
+func (s *Server) stallGuard(method string) stallGuard {
+	return stallGuard{server: s, method: method, left: maxStall}
 }
 
-// impatientStream is a stream with a clientPatience.
-type impatientStream struct {
+// guardedStream is a stream with a stallGuard.
+type guardedStream struct {
 	grpc.ServerStream
-	clientPatience
+	stallGuard
 }
 
-func (s *Server) impatient(method string, stream grpc.ServerStream) grpc.ServerStream {
+func (s *Server) guardStream(method string, stream grpc.ServerStream) grpc.ServerStream {
 	if !holdsStore[method] {
 		return stream
 	}
-	return &impatientStream{stream, s.patience(method)}
+	return &guardedStream{stream, s.stallGuard(method)}
 }
 
 // SendMsg implements grpc.ServerStream.
-func (s *impatientStream) SendMsg(m any) error {
+func (s *guardedStream) SendMsg(m any) error {
 	if r, ok := s.ServerStream.(transport.Readier); ok && r.Ready() {
 		s.left = afterMessage(s.left, 0)
 		return s.ServerStream.SendMsg(m)
@@ -74,13 +74,13 @@ func (s *impatientStream) SendMsg(m any) error {
 }
 
 // RecvMsg implements grpc.ServerStream.
-func (s *impatientStream) RecvMsg(m any) error {
+func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
 // wait does what waits for the client. If that takes too long it is left behind: it ends
 // when the handler has returned, for gRPC ends the call then.
-func (p *clientPatience) wait(do func() error) error {
+func (p *stallGuard) wait(do func() error) error {
 	done := make(chan error, 1)
 	start := p.server.clock.Now()
 	timer := p.server.clock.NewTimer(p.left)
@@ -91,7 +91,7 @@ func (p *clientPatience) wait(do func() error) error {
 		p.left = afterMessage(p.left, p.server.clock.Since(start))
 		return err
 	case <-timer.C():
-		p.server.stalled(p.method)
+		p.server.countStall(p.method)
 		return errStalled
 	case <-p.stopping:
 		return rpctypes.ErrGRPCStopped
@@ -101,7 +101,7 @@ func (p *clientPatience) wait(do func() error) error {
 // afterMessage returns for how long a client may still be waited for that has taken a message after
 // a while.
 func afterMessage(left, waited time.Duration) time.Duration {
-	return min(stallPatience, left-waited+stallCredit)
+	return min(maxStall, left-waited+stallCredit)
 }
 
 // changedNothing reports whether an answer is that of a call that has only read. The transport repeats
@@ -121,7 +121,7 @@ func changedNothing(answer any) bool {
 	return false
 }
 
-func (s *Server) stalled(method string) {
+func (s *Server) countStall(method string) {
 	s.metrics.stalledStreams.Inc()
 	if skipped, ok := s.stalledCalls.Allow(s.clock.Now()); ok {
 		s.log.Warn("ended a call whose client does not read or send",

@@ -54,7 +54,7 @@ func (c *unaryCall) end(took time.Duration, err error) {
 	c.metrics.finish(codeOf(err))
 	c.metrics.observe(c.req, took, err)
 	if took >= c.server.cfg.SlowRequest {
-		c.server.slow(c.metrics.method, c.req, took, err)
+		c.server.logSlow(c.metrics.method, c.req, took, err)
 	}
 	c.traced.end(err)
 }
@@ -62,7 +62,7 @@ func (c *unaryCall) end(took time.Duration, err error) {
 // recoverPanic must be deferred. It turns a panic into the call's error.
 func (c *unaryCall) recoverPanic(err *error) {
 	if p := recover(); p != nil {
-		*err = c.server.caught(c.metrics.method, p)
+		*err = c.server.panicError(c.metrics.method, p)
 	}
 }
 

@@ -89,13 +89,13 @@ func newWatchServer(s *Server) pb.WatchServer {
 	}
 	ws.receiveFailed = failures.WithLabelValues("receive", "watch")
 	ws.sendFailed = failures.WithLabelValues("send", "watch")
-	s.background.Go(ws.tellStop)
+	s.background.Go(ws.wakeOnStop)
 	return ws
 }
 
-// tellStop wakes every stream when the server stops, so that none has to listen
+// wakeOnStop wakes every stream when the server stops, so that none has to listen
 // for that all the time.
-func (s *watchServer) tellStop() {
+func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:
 	case <-s.cfg.Hub.Done():
@@ -103,7 +103,7 @@ func (s *watchServer) tellStop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for ws := range s.streams {
-		ws.call()
+		ws.wake()
 	}
 }
 
@@ -138,10 +138,10 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		notified: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	ws.called.Store(true) // the server may have stopped by now
+	ws.woken.Store(true) // the server may have stopped by now
 	s.add(ws)
 	defer s.remove(ws)
-	defer context.AfterFunc(rpc.Context(), ws.call)()
+	defer context.AfterFunc(rpc.Context(), ws.wake)()
 	ws.connect()
 	err := ws.serve(rpc.Context())
 	if ws.ticker != nil {
@@ -179,11 +179,11 @@ type watchStream struct {
 	// corker gathers the responses to one publication into one write; nil with grpc-go.
 	corker transport.Corker
 
-	// called says that attend should have a look; see call.
-	called atomic.Bool
+	// called says that handlePending should have a look; see call.
+	woken atomic.Bool
 	// progressWanted is set while a watch may be due a notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts how often attend was there.
+	// turn counts how often handlePending was there.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
@@ -203,8 +203,8 @@ type watchStream struct {
 }
 
 // call makes serve have a look at what is not a delivery. Anybody may call it.
-func (ws *watchStream) call() {
-	ws.called.Store(true)
+func (ws *watchStream) wake() {
+	ws.woken.Store(true)
 	ws.events.Poke()
 }
 
@@ -218,7 +218,7 @@ func (ws *watchStream) connect() {
 			}
 			if arrivals, ok := below.ServerStream.(transport.Arrivals); ok {
 				ws.below, ws.arrivals = below, arrivals
-				arrivals.OnArrival(ws.call)
+				arrivals.OnArrival(ws.wake)
 				return
 			}
 		}
@@ -254,10 +254,10 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 
 // receive hands requests to serve. It ends with the call.
 func (ws *watchStream) receive() {
-	defer ws.call()
+	defer ws.wake()
 	defer func() {
 		if p := recover(); p != nil {
-			ws.received <- ws.server.caught(pb.Watch_Watch_FullMethodName, p)
+			ws.received <- ws.server.panicError(pb.Watch_Watch_FullMethodName, p)
 		}
 	}()
 	ctx := ws.rpc.Context()
@@ -273,7 +273,7 @@ func (ws *watchStream) receive() {
 		}
 		select {
 		case ws.requests <- r:
-			ws.call()
+			ws.wake()
 		case <-ctx.Done():
 			return
 		}
@@ -285,7 +285,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 	d := &ws.delivery
 	for {
 		// Between two deliveries there is a look at everything else.
-		if err := ws.attend(ctx); err != nil {
+		if err := ws.handlePending(ctx); err != nil {
 			return err
 		}
 		status, err := ws.events.Next(ctx, d)
@@ -318,7 +318,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 	}
 }
 
-// wait returns when there may be something for attend or Next. It waits for as
+// wait returns when there may be something for handlePending or Next. It waits for as
 // few channels as possible: each one that a goroutine waits for is paid for at
 // every event.
 func (ws *watchStream) wait() error {
@@ -338,8 +338,8 @@ func (ws *watchStream) wait() error {
 // the ticker.
 const deliveriesPerTick = 16
 
-// attend does what is not a delivery, if call was called.
-func (ws *watchStream) attend(ctx context.Context) error {
+// handlePending does what is not a delivery, if call was woken.
+func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
 		case <-ws.ticks:
@@ -349,13 +349,13 @@ func (ws *watchStream) attend(ctx context.Context) error {
 		default:
 		}
 	}
-	if !ws.called.Load() {
+	if !ws.woken.Load() {
 		return nil
 	}
-	ws.called.Store(false) // NB: before the look; who comes after it calls again.
+	ws.woken.Store(false) // NB: before the look; who comes after it calls again.
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
-			ws.call() // There may be more, after what else there is to do.
+			ws.wake() // There may be more, after what else there is to do.
 			break
 		}
 		r, err := ws.next(ctx)
@@ -433,7 +433,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	watcher, revision, err := ws.events.Add(options)
 	if err != nil {
-		ws.server.refused("a watch finds no room", slog.Any("err", err))
+		ws.server.logRefusal("a watch finds no room", slog.Any("err", err))
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	w.watcher = watcher

@@ -54,7 +54,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 	case compacted != 0:
 		return ws.compacted(w, compacted)
 	case errors.Is(err, errLargeResponse):
-		ws.server.refused("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
+		ws.server.logRefusal("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)
 		ws.end(w)
 		return ws.send(&pb.WatchResponse{
@@ -74,7 +74,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	ws.server.headers.fill(&m.header, d.Revision)
 	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeBare()
 	size := bare
-	client := impatientStream{ws.rpc, ws.patience()}
+	client := guardedStream{ws.rpc, ws.stallGuard()}
 	compacted, err = ws.events.Each(ctx, d, ws.encoding(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if len(m.events) > 0 && size+n >= limit {
@@ -94,8 +94,8 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	return 0, client.SendMsg(&m)
 }
 
-func (ws *watchStream) patience() clientPatience {
-	p := ws.server.patience(pb.Watch_Watch_FullMethodName)
+func (ws *watchStream) stallGuard() stallGuard {
+	p := ws.server.stallGuard(pb.Watch_Watch_FullMethodName)
 	p.stopping = ws.server.stopping
 	return p
 }
@@ -154,7 +154,7 @@ func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
 	var out *transport.Long
-	client, part, left := ws.patience(), head.appendBare(nil), size
+	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
 		if out == nil { // Not earlier: the revision may have been compacted since it was measured.
 			if out, err = transport.SendLong(ctx, size); err != nil {
@@ -225,8 +225,8 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 	m.taken = make(chan struct{}, left)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.sendMsg(m) }()
-	began, patience := ws.server.clock.Now(), stallPatience
-	timer := ws.server.clock.NewTimer(patience)
+	began, allowance := ws.server.clock.Now(), maxStall
+	timer := ws.server.clock.NewTimer(allowance)
 	defer timer.Stop()
 	for left > 0 || sent != nil {
 		select {
@@ -238,11 +238,11 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 		case <-m.taken:
 			left--
 			now := ws.server.clock.Now()
-			patience = afterMessage(patience, now.Sub(began))
+			allowance = afterMessage(allowance, now.Sub(began))
 			began = now
-			timer.Reset(patience)
+			timer.Reset(allowance)
 		case <-timer.C():
-			ws.server.stalled(pb.Watch_Watch_FullMethodName)
+			ws.server.countStall(pb.Watch_Watch_FullMethodName)
 			return errStalled
 		case <-ws.server.stopping:
 			return rpctypes.ErrGRPCStopped
