@@ -18,15 +18,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// What waits for [2] is here: calls of one answer in admit, and RangeStream, of
-// which the request is not known before its handler runs, in admittedKV.
+// Calls with a goroutine pass admission (see [2]) here. Unary calls do so in admit. RangeStream does so in
+// admittedKV, because only its handler sees the request.
 
-// maxHold is how long a list's seats are held while its answer is sent. A client
-// that does not read shall not keep others out for longer.
+// maxHold bounds how long a list keeps its seats while its answer is sent, so that a client that does not
+// read cannot keep others out.
 const maxHold = 10 * time.Second
 
-// admit runs a call when it may come in. Its seats are held until it has been
-// answered, and those of a list until the answer has been sent.
+// admit runs a call once it is admitted. The call holds its seats until its handler returns, and a list
+// holds them until its answer is sent.
 func (s *Server) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if s.cfg.Admission == nil {
 		return handler(ctx, req)
@@ -61,15 +61,15 @@ func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	}
 }
 
-// refused logs that something was refused because a bound was reached.
+// logRefusal logs that a request was refused because of a limit.
 func (s *Server) logRefusal(why string, what slog.Attr) {
 	if skipped, ok := s.refusals.Allow(s.clock.Now()); ok {
 		s.log.Warn("a request was refused", slog.String("why", why), what, slog.Int("suppressed", skipped))
 	}
 }
 
-// list answers a list. v is its own. A long one is encoded here, where it may use a
-// processor.
+// serveList answers a list, and takes over v. It encodes a long list itself, while the list has its share
+// of the processors.
 func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -91,7 +91,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	if mayBeLong {
 		ctx = evaluate.WithMaxAnswer(ctx, maxAtOnce)
 	}
-	// Whether an answer is too long for memory is known once so much was read, or before.
+	// Read into memory first, unless earlier lists suggest that the answer is too long for that.
 	var resp any
 	err := errAnswerTooLong
 	if !mayBeLong || v.Expected(list) <= maxAtOnce {
@@ -115,8 +115,8 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	return holdUntilSent(r, &s.codec.buffers, v), nil
 }
 
-// hold answers a list that is too long for memory. Its seats are held until it has been sent, but for
-// the last of it.
+// serveLongList answers a list that is too long for memory. The list holds its seats until its last part
+// is queued for sending.
 func (s *Server) serveLongList(
 	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuShare, handler grpc.UnaryHandler,
 ) (any, error) {
@@ -135,10 +135,10 @@ func (s *Server) serveLongList(
 	return l, nil
 }
 
-// share is a long list's share of the processors.
+// cpuShare is a long list's share of the processors.
 type cpuShare struct {
 	visit *admission.Visit
-	// resting says that it uses none now, or is no long list.
+	// resting is set while the list holds no processor. It is always set for a short list.
 	resting bool
 }
 
@@ -150,7 +150,7 @@ func (s *cpuShare) rest() {
 	}
 }
 
-// compute waits until a list that rests may go on.
+// compute waits until a resting list gets a processor again.
 func (s *cpuShare) compute(ctx context.Context) error {
 	if !s.resting || !s.visit.Long() {
 		return nil
@@ -160,9 +160,8 @@ func (s *cpuShare) compute(ctx context.Context) error {
 	return err
 }
 
-// compute waits until a long list may use a processor. What it waits for without one, a
-// quorum, comes before: where there is none, serializable lists, which need none, would
-// stand behind others that wait for it in vain.
+// compute waits until a long list gets a processor. A linearizable list waits for the quorum first.
+// Otherwise, without a quorum, it would hold a processor that serializable lists could use.
 func (s *Server) compute(ctx context.Context, v *admission.Visit, req any) error {
 	if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
 		if _, err := s.store.ReadIndex(ctx); err != nil {
@@ -172,7 +171,7 @@ func (s *Server) compute(ctx context.Context, v *admission.Visit, req any) error
 	return v.Compute(ctx)
 }
 
-// bytesOf is about how much of an answer's encoding is keys and values.
+// bytesOf returns the bytes of the keys and values in r.
 func bytesOf(r *pb.RangeResponse) int64 {
 	var sum int
 	for _, kv := range r.Kvs {
@@ -181,8 +180,8 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// heldVisit is one that several may end. Nobody waits for who is about to: that one tells others
-// of the seats, who may have come by the same way.
+// heldVisit is a visit that several goroutines may end. leave takes no lock, because freeing seats can
+// start other calls, and those can free this answer and call leave again.
 type heldVisit struct {
 	visit admission.Visit
 	left  atomic.Bool
@@ -195,8 +194,7 @@ func (h *heldVisit) leave() {
 	}
 }
 
-// heldAnswer is an encoded answer to a list that has its seats until it has been
-// sent.
+// heldAnswer is the encoded answer to a list. It holds the list's seats until it is sent.
 type heldAnswer struct {
 	heldVisit
 	buffers mem.BufferSlice
@@ -204,24 +202,24 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r, and puts a buffer without bytes behind: when gRPC frees
-// it, the answer has been sent.
+// holdUntilSent encodes r and appends an empty buffer as a mark. gRPC frees the mark when it has sent the
+// answer.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	mark := pool.Get(bufferpool.MinBytes) // Smaller ones are not given back.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC does not return smaller ones.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// NB: gRPC does not free what it has begun to send when the connection
-	// breaks, so there is no other end to wait for.
+	// NB: when a connection breaks, gRPC does not free a message that it has begun to send. Only the timer
+	// frees the seats then.
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	return h
 }
 
-// WireBuffers implements wireMessage. gRPC asks once.
+// WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool gets the mark back.
+// markPool frees the seats of an answer when gRPC returns its mark.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool
@@ -235,10 +233,10 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// admittedKV is the KV service behind [2].
+// admittedKV is the KV service with admission for RangeStream.
 type admittedKV struct{ *kvServer }
 
-// RangeStream holds its seats until the last chunk has been handed on.
+// RangeStream holds its seats until the last chunk is passed to gRPC.
 func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	if s.cfg.Admission == nil {
 		return s.kvServer.RangeStream(r, stream)
@@ -268,7 +266,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 	return err
 }
 
-// heldStream counts what is sent.
+// heldStream counts the keys and bytes that are sent, and gives up its processor while it sends.
 type heldStream struct {
 	grpc.ServerStreamingServer[pb.RangeStreamResponse]
 	heldVisit
@@ -281,7 +279,7 @@ func (s *heldStream) SendMsg(m any) error {
 	if c, ok := m.(*rangeChunk); ok {
 		s.keys += c.keys
 		s.bytes += c.bytes
-		s.count = max(s.count, c.count) // The last one has it.
+		s.count = max(s.count, c.count) // Only the last chunk has the count.
 	}
 	s.share.rest()
 	err := s.ServerStreamingServer.SendMsg(m)

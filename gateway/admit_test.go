@@ -30,8 +30,8 @@ func limiter(t *testing.T, wait time.Duration) *admission.Limiter {
 	return l
 }
 
-// A call past the bounds gets etcd's error; what must come in does; and seats come
-// back when a call panics or its client leaves.
+// A call over the limits gets etcd's error, and exempt calls pass. Seats come back when a call panics or
+// its client leaves.
 func TestAdmit(t *testing.T) {
 	store := newFakeStore()
 	enter, leave := make(chan struct{}), make(chan string)
@@ -60,7 +60,7 @@ func TestAdmit(t *testing.T) {
 		leave <- why
 		require.Equal(t, why == "panic", <-ended != nil)
 	}
-	// One that waits is served when there is a seat, if it may wait for so long.
+	// With enough time to wait, a queued call is served when a seat is free.
 	_, addr = serve(t, Config{Admission: limiter(t, time.Minute)}, store)
 	kv = pb.NewKVClient(dial(t, addr))
 	go put(within(t), ended)
@@ -73,7 +73,7 @@ func TestAdmit(t *testing.T) {
 	go put(within(t), next)
 	leave <- ""
 	require.NoError(t, <-ended)
-	// What was given up may be served before, if the server does not know it yet.
+	// A cancelled call may be served first, if the server has not seen the cancellation yet.
 	for served := false; !served; {
 		select {
 		case <-enter:
@@ -94,13 +94,13 @@ func TestListsHoldSeats(t *testing.T) {
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 2}, errors.Join(emit(chunk()...), emit(chunk()...))
 	}
-	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // if it is known to be long
+	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // For a list that is expected to be long.
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 1, KVs: chunk()}, nil
 	}
 	for _, method := range []string{pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName} {
 		t.Run(method, func(t *testing.T) {
-			l, err := admission.New(admission.Config{MaxInflight: 16}) // eight for lists, two for one
+			l, err := admission.New(admission.Config{MaxInflight: 16}) // Eight seats for lists, at most two for one.
 			require.NoError(t, err)
 			_, addr := serve(t, Config{Admission: l}, store)
 			all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
@@ -123,7 +123,7 @@ func TestListsHoldSeats(t *testing.T) {
 				streams = append(streams, stream)
 			}
 			require.Eventually(t, func() bool { return !free() }, 20*time.Second, time.Millisecond)
-			// Nobody reads, so nothing is sent but what fits the windows.
+			// The client does not read, so the server sends only what fits the windows.
 			require.Never(t, free, 50*time.Millisecond, time.Millisecond)
 			leave()
 			require.Eventually(t, free, 20*time.Second, time.Millisecond)
@@ -151,7 +151,7 @@ func TestListsHoldSeats(t *testing.T) {
 	}
 }
 
-// Without a quorum lists that need none are answered beside those that wait for one.
+// Without a quorum, serializable lists are answered while linearizable ones wait.
 func TestListsWithoutQuorum(t *testing.T) {
 	store := newFakeStore()
 	asked := make(chan struct{}, 100)
@@ -188,8 +188,8 @@ func TestListsWithoutQuorum(t *testing.T) {
 	waiting.Wait()
 }
 
-// TestSeatsMeetTheAnswer: whoever is told that a long list has given up its seats may see to it that
-// the list's answer is freed: it writes to the same connection.
+// The call that gets a long list's seats may free that list's answer, because it writes to the same
+// connection. That must not deadlock.
 func TestSeatsMeetTheAnswer(t *testing.T) {
 	limits, err := admission.ParseResourceLimits("pods#1")
 	require.NoError(t, err)

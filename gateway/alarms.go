@@ -22,23 +22,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// raised are the alarms of a moment.
+// alarmSet is an immutable set of raised alarms.
 type alarmSet struct {
 	list []alarm.Alarm
-	// noSpace is set while nothing may grow, groups has the groups that may not.
+	// noSpace is set if the store may not grow. groups has the single groups that may not.
 	noSpace bool
 	groups  mvcc.GroupSet
 	corrupt bool
 }
 
-// alarms are the cluster's, as they are applied here.
+// alarms caches the cluster's alarms, as this member has applied them.
 type alarms struct {
 	store  Store
 	routes *route.Table
 	log    *slog.Logger
 	gauge  *prometheus.GaugeVec
 	now    atomic.Pointer[alarmSet]
-	// raising is held by who raises one: the others need not.
+	// raising lets only one of many concurrent requests raise an alarm.
 	raising sync.Mutex
 }
 
@@ -49,7 +49,7 @@ func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *promet
 	return a
 }
 
-// load is called after every change of the records.
+// load reads the alarms. It is called after each change of their table.
 func (a *alarms) load() {
 	_, rows, err := a.store.Records(alarm.Table)
 	if err != nil {
@@ -91,13 +91,13 @@ func (a *alarms) load() {
 	}
 }
 
-// quotaReached says whether what frees space should not have to wait.
+// quotaReached reports whether an alarm NOSPACE is raised, for the store or for a group.
 func (a *alarms) quotaReached() bool {
 	now := a.now.Load()
 	return now.noSpace || now.groups != 0
 }
 
-// members returns the alarms as etcd has them, which knows of no groups.
+// members returns the alarms in etcd's form, which has no groups.
 func (r *alarmSet) members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
 	for _, a := range r.list {
@@ -109,9 +109,8 @@ func (r *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises an alarm, or disarms those that match, whatever group they are of, and
-// returns those that were changed, or are
-// raised.
+// change raises al, or disarms the alarms of its kind and member in all groups. It returns the raised
+// alarm, or the disarmed ones.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.RecordsNow(ctx, alarm.Table)
@@ -131,7 +130,7 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 			}
 		}
 		if len(writes) == 0 && raise {
-			return []alarm.Alarm{al}, nil // it is raised already
+			return []alarm.Alarm{al}, nil // It is raised already.
 		}
 		if len(writes) == 0 {
 			return nil, nil
@@ -143,7 +142,7 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 	}
 }
 
-// raise raises an alarm of this member, unless it is.
+// raise raises an alarm, unless it is raised already.
 func (a *alarms) raise(ctx context.Context, al alarm.Alarm) {
 	a.raising.Lock()
 	defer a.raising.Unlock()
@@ -162,7 +161,7 @@ var (
 
 // Alarm lists, raises and disarms alarms.
 //
-// An action that does not exist makes etcd fail for good: it is in its log.
+// It refuses an unknown action. etcd logs such a request, and then fails at every restart.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {

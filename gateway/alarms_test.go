@@ -19,8 +19,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// TestCorrupt: a member that differs raises an alarm when the members are compared, and
-// then keys are neither read nor written, as in etcd.
+// A comparison raises an alarm for a member that differs. As in etcd, keys can then be neither read nor
+// written.
 func TestCorrupt(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
@@ -42,7 +42,7 @@ func TestCorrupt(t *testing.T) {
 	require.Empty(t, alarmsNow(), "nobody differs")
 	store.different = []uint64{fakeVoter}
 	s.compareMembers(t.Context())
-	s.compareMembers(t.Context()) // is no second alarm
+	s.compareMembers(t.Context()) // It raises no second alarm.
 	got := alarmsNow()
 	require.Len(t, got, 1)
 	require.EqualValues(t, fakeVoter, got[0].MemberID)
@@ -77,7 +77,7 @@ func TestCorrupt(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestQuota: who reaches the quota raises the alarm, and what frees space goes on.
+// A write that reaches the quota raises the alarm. Requests that free space still work.
 func TestQuota(t *testing.T) {
 	store := newFakeStore()
 	store.leader.Store(fakeMember)
@@ -95,7 +95,7 @@ func TestQuota(t *testing.T) {
 	store.bytes.Store(9000)
 	requireRefusal(t, rpctypes.ErrGRPCNoSpace, put())
 	require.True(t, s.QuotaReached())
-	// The alarm stands, whatever there is space for, until it is disarmed.
+	// The alarm stays until it is disarmed, even if there is space again.
 	store.bytes.Store(0)
 	requireRefusal(t, rpctypes.ErrGRPCNoSpace, put())
 	_, err := kv.Txn(t.Context(), &pb.TxnRequest{Failure: []*pb.RequestOp{

@@ -6,7 +6,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// From the storage to the wire. An answer and its header are one allocation.
+// This file turns the store's results into responses. A response and its header share one allocation.
 
 type rangeAnswer struct {
 	resp   pb.RangeResponse
@@ -49,14 +49,13 @@ func (a *deleteAnswer) fill(res *evaluate.Result) *pb.DeleteRangeResponse {
 type txnAnswer struct {
 	resp   pb.TxnResponse
 	header pb.ResponseHeader
-	// ops and opPtrs have room for the answer of a transaction of one operation.
+	// ops and opPtrs save allocations for a transaction with one operation.
 	ops    [1]pb.ResponseOp
 	opPtrs [1]*pb.ResponseOp
 }
 
-// fill answers txn with res, but for the header. The operations inside have
-// headers of their own, with nothing but the revision that the operation saw
-// or made; those of nested transactions are empty. That is how etcd has it.
+// fill builds the response to txn, except for the contents of its header. As in etcd, each operation has a
+// header with only the revision that it read or wrote, and a nested transaction has an empty one.
 func (a *txnAnswer) fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnResponse {
 	a.resp.Header = &a.header
 	a.resp.Succeeded = res.Succeeded

@@ -33,7 +33,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// openMember opens a member that is alone. prepare changes its configuration.
+// openMember opens a cluster of one member. prepare changes its configuration.
 func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare ...func(*member.Config)) *member.Member {
 	tb.Helper()
 	cfg := member.Config{
@@ -56,16 +56,16 @@ func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare
 	return m
 }
 
-// asyncRig is a member whose calls are served directly.
+// asyncRig is a server whose calls are asynchronous, and a client of it.
 type asyncRig struct {
 	pb.KVClient
 	server *Server
 	addr   string
 	member *member.Member
-	// taken counts the calls that have gone that way. instead, if a test has set it, takes them.
+	// taken counts the asynchronous calls. If instead is set, it replaces serveBatch.
 	taken   atomic.Int64
 	instead atomic.Pointer[func([]*transport.Call)]
-	// The disk does not answer from stuck to over.
+	// While stuck is set, writes to the disk block until over is closed.
 	stuck atomic.Bool
 	over  chan struct{}
 	once  sync.Once
@@ -73,7 +73,7 @@ type asyncRig struct {
 
 func (r *asyncRig) release() { r.once.Do(func() { close(r.over) }) }
 
-// newAsyncRig runs one. prepare changes the server before it serves.
+// newAsyncRig starts a rig. prepare changes the server before it serves.
 func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	t.Helper()
 	r := &asyncRig{over: make(chan struct{})}
@@ -116,7 +116,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	return r
 }
 
-// requireTaken holds that n more calls have gone the direct way since the last look.
+// requireTaken requires n asynchronous calls since the last check.
 func (r *asyncRig) requireTaken(t *testing.T, n int) {
 	t.Helper()
 	require.EqualValues(t, n, r.taken.Swap(0))
@@ -124,7 +124,7 @@ func (r *asyncRig) requireTaken(t *testing.T, n int) {
 
 func putOf(key string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(key), Value: []byte("v")} }
 
-// kubeTxn is an update as kube-apiserver has it.
+// kubeTxn returns an update as kube-apiserver sends it.
 func kubeTxn(key string, mod int64) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: []byte(key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: mod}}},
@@ -133,7 +133,7 @@ func kubeTxn(key string, mod int64) *pb.TxnRequest {
 	}
 }
 
-// askAll sends one of each, good and bad, and returns what was answered.
+// askAll sends good and bad requests of each kind, and returns the codes of the answers.
 func askAll(ctx context.Context, kv pb.KVClient) (answers []string) {
 	note := func(what string, err error) { answers = append(answers, what+" "+status.Code(err).String()) }
 	_, err := kv.Put(ctx, putOf("a"))
@@ -169,8 +169,7 @@ func askAll(ctx context.Context, kv pb.KVClient) (answers []string) {
 	return answers
 }
 
-// TestAsyncCallsAreMeasured: what is counted of calls, and logged, is the same whoever serves
-// them.
+// Metrics and logs of calls are the same on both transports.
 func TestAsyncCallsAreMeasured(t *testing.T) {
 	seen := map[Transport]string{}
 	for _, by := range []Transport{TransportGRPCGo, TransportPebbledash} {
@@ -209,7 +208,7 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 	require.Equal(t, seen[TransportGRPCGo], seen[TransportPebbledash])
 }
 
-// TestAsyncCallsAreChecked: what refuses other calls refuses these.
+// Asynchronous calls obey alarms, quotas and permissions.
 func TestAsyncCallsAreChecked(t *testing.T) {
 	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
 	s, ctx := r.server, within(t)
@@ -217,12 +216,12 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		_, err := r.Put(ctx, putOf(key))
 		return err
 	}
-	require.NoError(t, put(ctx, "k")) // which reads the users
+	require.NoError(t, put(ctx, "k")) // The first put reads the users.
 	r.taken.Store(0)
 	require.NoError(t, put(ctx, "k"))
 	r.requireTaken(t, 1)
 
-	// Alarms: of a member that differs, and of one that is full.
+	// The alarms CORRUPT and NOSPACE.
 	alarms := s.alarms.now.Load()
 	s.alarms.now.Store(&alarmSet{corrupt: true})
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, put(ctx, "k"))
@@ -243,7 +242,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	s.quota.bytes = 0
 
-	// Users: alice may change a, until she may not.
+	// alice may change the key a until her role is revoked.
 	conn := dial(t, r.addr)
 	populate(t, s, pb.NewAuthClient(conn))
 	login, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
@@ -289,7 +288,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
 }
 
-// TestAsyncCallsPanic: a panic of the checks ends the call and nothing else.
+// A panic in the checks fails only that call.
 func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
@@ -307,9 +306,9 @@ func TestAsyncCallsPanic(t *testing.T) {
 	r.requireTaken(t, 2)
 }
 
-// TestAsyncCallsPanicLater: so does one after the call has waited for its seat.
+// A panic after the wait for a seat fails only that call, and frees the seat.
 func TestAsyncCallsPanicLater(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // one, and one for leases
+	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // One seat, and one for leases.
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
 	v := limiter.Arrive("", putOf("k"))
@@ -321,15 +320,14 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool { return r.taken.Load() == 1 }, 20*time.Second, time.Millisecond)
 	r.server.quota = nil
-	v.Leave() // which tells the call
+	v.Leave() // This starts the waiting call.
 	requireRPC(t, errInternal, <-ended)
 	v = limiter.Arrive("", putOf("k"))
 	require.True(t, v.Inside(), "the seat has not come back")
 	v.Leave()
 }
 
-// TestSeatInTheLastMoment: a write that gets its seat while the word is on its way that it has
-// waited for too long has all the time that writes have.
+// A write that gets its seat just as its wait times out still has the whole RequestTimeout.
 func TestSeatInTheLastMoment(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
@@ -359,7 +357,7 @@ func TestSeatInTheLastMoment(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
-// asRoot is a context of root, for calls and within the server.
+// asRoot returns a context with root's token, for clients and for calls inside the server.
 func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Context {
 	t.Helper()
 	login, err := client.Authenticate(ctx, &pb.AuthenticateRequest{Name: auth.Root, Password: auth.Root})
@@ -368,12 +366,11 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 	return metadata.NewIncomingContext(metadata.NewOutgoingContext(ctx, md), md)
 }
 
-// TestAsyncCallsEnd: while the disk does not answer, calls end in time, whatever they wait for,
-// and give their seats back.
+// While the disk hangs, calls end in time and free their seats, wherever they wait.
 func TestAsyncCallsEnd(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // three, and one for leases
+	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Three seats, and one for leases.
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // for which the second waits until it is canceled
+	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // The second call is cancelled before this timeout.
 	free := func() bool {
 		for range 3 {
 			v := limiter.Arrive("", putOf("k"))
@@ -408,13 +405,13 @@ func TestAsyncCallsEnd(t *testing.T) {
 	third := begin(short, "third")
 	require.Eventually(t, func() bool { return r.taken.Load() == 3 }, 20*time.Second, time.Millisecond)
 	require.False(t, free())
-	// Who comes now waits for a seat, for no longer than it may.
+	// A further call waits for a seat until MaxWait.
 	requireRPC(t, rpctypes.ErrGRPCRequestTooManyRequests, <-begin(t.Context(), "fourth"))
 	leaves, leave := context.WithCancel(t.Context())
 	fifth := begin(leaves, "fifth")
 	require.Eventually(t, func() bool { return r.taken.Load() == 5 }, 20*time.Second, time.Millisecond)
 	leave()
-	// It may have waited for too long by then.
+	// Its wait may have timed out by then.
 	require.Contains(t, []codes.Code{codes.Canceled, codes.ResourceExhausted}, status.Code(<-fifth))
 	cancel()
 	require.Equal(t, codes.Canceled, status.Code(<-second))
@@ -434,7 +431,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	require.Error(t, <-gone)
 	require.Eventually(t, free, 20*time.Second, time.Millisecond)
 
-	// What was given up before it was evaluated has had no effect.
+	// Writes that were cancelled before their evaluation have no effect.
 	r.release()
 	require.Eventually(t, func() bool {
 		resp, err := r.Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), KeysOnly: true})
@@ -447,8 +444,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	require.Len(t, resp.Kvs, 3, "before, first, z")
 }
 
-// TestAsyncCallsTakeTurns: far more calls than seats, of which some are given up, are all
-// answered; and so they are while the server stops.
+// Far more calls than seats are all answered, although some are cancelled and the server stops.
 func TestAsyncCallsTakeTurns(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxInflight: 4})
 	require.NoError(t, err)
@@ -471,7 +467,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 					time.AfterFunc(time.Duration(rand.IntN(3000))*time.Microsecond, cancel)
 				}
 				resp, err := kv.Txn(ctx, kubeTxn(key, mod))
-				if err == nil && !resp.Succeeded { // One that was given up has been done.
+				if err == nil && !resp.Succeeded { // A cancelled write has taken effect.
 					resp, err = kv.Txn(ctx, kubeTxn(key, resp.Responses[0].GetResponseRange().Kvs[0].ModRevision))
 				}
 				if err == nil {
@@ -503,7 +499,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 	}
 }
 
-// TestReusedAnswers: an answer has nothing of the one before it in the same memory.
+// A reused answer keeps nothing of the previous one.
 func TestReusedAnswers(t *testing.T) {
 	var reuse reusedAnswers
 	first := cleared(&reuse.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})

@@ -11,14 +11,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// authServer serves etcd's Auth service. What it shows is as of now, wherever it was
-// changed.
+// authServer serves etcd's Auth service. Its reads are linearizable.
 type authServer struct {
 	*Server
 	pb.UnsafeAuthServer
 }
 
-// AuthStatus says whether authentication is on.
+// AuthStatus reports whether authentication is on.
 func (s *authServer) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
 	by, err := s.users.IdentifyLatest(ctx)
 	if err != nil {
@@ -27,7 +26,7 @@ func (s *authServer) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*
 	return &pb.AuthStatusResponse{Header: s.header(0), Enabled: by.State.Enabled(), AuthRevision: by.State.Revision()}, nil
 }
 
-// AuthEnable switches authentication on, which needs a user root.
+// AuthEnable turns authentication on. The user root must exist.
 func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.Enable(users.NewSecret()) })
 	if err != nil {
@@ -37,7 +36,7 @@ func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*
 	return &pb.AuthEnableResponse{Header: s.header(0)}, nil
 }
 
-// AuthDisable switches authentication off.
+// AuthDisable turns authentication off.
 func (s *authServer) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) (*pb.AuthDisableResponse, error) {
 	if err := s.changeAuth(ctx, (*auth.State).Disable); err != nil {
 		return nil, err
@@ -109,10 +108,10 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 	return &pb.AuthUserDeleteResponse{Header: s.header(0)}, nil
 }
 
-// UserChangePassword gives a user another password, and ends the tokens.
+// UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	var bad error // told only if the user has a password, and who asks may
+	var bad error // It is reported only to an administrator, and only if the user has a password.
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
 			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.
@@ -162,7 +161,7 @@ func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb
 	return &pb.AuthRoleAddResponse{Header: s.header(0)}, nil
 }
 
-// RoleGet shows a role's permissions, to root and to who has it.
+// RoleGet shows a role's permissions, to root and to the users who have the role.
 func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
 	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {

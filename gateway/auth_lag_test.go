@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// switchOn makes the first changes of users, and does not tell of them.
+// switchOn adds root and turns authentication on, without telling the server.
 func switchOn(t *testing.T, store *fakeStore) {
 	t.Helper()
 	for _, change := range []func(*auth.State) ([]auth.Write, error){
@@ -41,8 +41,7 @@ func toRecords(writes []auth.Write) (records []mvcc.RecordWrite) {
 	return records
 }
 
-// TestMemberThatLags has a member that does not know yet that there are users: what it
-// lets pass is refused where it is done.
+// A member does not know yet that there are users. The store refuses the writes that it lets pass.
 func TestMemberThatLags(t *testing.T) {
 	store := newFakeStore()
 	done := 0
@@ -76,7 +75,7 @@ func TestMemberThatLags(t *testing.T) {
 	}
 }
 
-// TestReadOfMemberThatLags has reads that learn while they wait that there are users.
+// Reads are refused if the first users appear while they wait.
 func TestReadOfMemberThatLags(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{{Key: []byte("a"), Value: []byte("secret")}}
 	r := &pb.RangeRequest{Key: []byte("a")}

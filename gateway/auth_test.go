@@ -22,8 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// populate makes root and alice, who may read and write a, and switches
-// authentication on.
+// populate adds root and alice, who may read and write the key a, and turns authentication on.
 func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	t.Helper()
 	ctx := within(t)
@@ -43,7 +42,7 @@ func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	s.users.Invalidate()
 }
 
-// revoke takes alice's role without this server being told, as where it lags.
+// revoke revokes alice's role without telling the server, as on a member that lags.
 func (f *fakeStore) revoke(t *testing.T) {
 	t.Helper()
 	version, rows, err := f.Records(auth.Table)
@@ -56,8 +55,7 @@ func (f *fakeStore) revoke(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestRevokedWhereItLags has a server let nothing through that it takes for
-// permitted, because it does not know yet that it is not.
+// A server that has not applied a revocation yet refuses the revoked requests all the same.
 func TestRevokedWhereItLags(t *testing.T) {
 	for name, call := range map[string]func(ctx context.Context, kv pb.KVClient) error{
 		"put": func(ctx context.Context, kv pb.KVClient) error {
@@ -114,7 +112,7 @@ func TestRevokedWhereItLags(t *testing.T) {
 	}
 }
 
-// TestUnreadableUsers lets nobody in when users and roles can not be read.
+// If users and roles cannot be read, every request is refused.
 func TestUnreadableUsers(t *testing.T) {
 	store := newFakeStore()
 	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "meta", Value: []byte("?")}})
@@ -124,11 +122,11 @@ func TestUnreadableUsers(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 }
 
-// passwordStore lets nobody be authenticated until goOn is closed.
+// passwordStore blocks logins until goOn is closed.
 type passwordStore struct {
 	*fakeStore
 	goOn chan struct{}
-	// now counts who has come so far.
+	// now counts the blocked logins.
 	now atomic.Int64
 }
 
@@ -139,8 +137,7 @@ func (s *passwordStore) RecordsNow(ctx context.Context, table string) (int64, ma
 	return s.fakeStore.RecordsNow(ctx, table)
 }
 
-// TestWrongPasswordsAreTakenInTurn: however many strangers come, processors are left for
-// others, and who knows the password is let in among them.
+// A flood of wrong passwords leaves processors for other requests, and the right password still works.
 func TestWrongPasswordsAreTakenInTurn(t *testing.T) {
 	const many = 64
 	store := &passwordStore{fakeStore: newFakeStore(), goOn: make(chan struct{})}

@@ -15,19 +15,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// What is told and sent at a time.
 const (
-	// backupChunk is how much of a file is in a message.
+	// backupChunk bounds the bytes of a file in one message.
 	backupChunk = 128 << 10
-	// backupFiles and backupAhead bound the files that are told in a message: their
-	// number, and how much of them was read for their checksums. The second is what is
-	// read before the client says whether it wants it.
+	// backupFiles bounds the files that one message announces. backupAhead bounds the bytes that are read
+	// for their checksums, before the client says which files it wants.
 	backupFiles = 1000
 	backupAhead = 64 << 20
 )
 
-// backupServer serves backups of the files of the state. As Snapshot it is for
-// administrators.
+// backupServer serves backups of the state's files. Like Snapshot, it is only for administrators.
 type backupServer struct {
 	*Server
 	backuppb.UnsafeBackupServer
@@ -35,7 +32,7 @@ type backupServer struct {
 
 type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.CreateResponse]
 
-// Create sends what the client does not have of a checkpoint.
+// Create sends the files of a checkpoint that the client does not have.
 func (s *backupServer) Create(stream backupStream) error {
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
@@ -53,7 +50,7 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(b *backupSender) (err error) {
-	// What is raised now is raised in the backup, or was lowered after its revision.
+	// Read the alarms before the checkpoint, so that the head misses none that is disarmed afterwards.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
@@ -117,7 +114,7 @@ func (b *backupSender) sendAll() error {
 	return nil
 }
 
-// tell tells the client of the next files, and returns how many.
+// announce sends the names and checksums of the next files, and returns their number.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < backupFiles && read < backupAhead; n++ {

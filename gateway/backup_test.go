@@ -25,8 +25,8 @@ func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
-// TestSlowCopiesEnd has clients take a backup and a snapshot slowly. stallGuard needs a timer, so only
-// copyLimit can end the calls. The member releases the files.
+// Clients read a backup and a snapshot slowly. stallGuard needs a timer, so only copyLimit can end the
+// calls. The member then releases the files.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10

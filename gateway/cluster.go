@@ -17,7 +17,7 @@ type clusterServer struct {
 	pb.UnsafeClusterServer
 }
 
-// MemberList lists the members, as of now if the client asks for that.
+// MemberList lists the members. It is linearizable if the client asks for that.
 func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	members := s.store.Members()
 	if r.Linearizable {
@@ -32,7 +32,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 	return &pb.MemberListResponse{Header: s.memberHeader(), Members: membersOf(members)}, nil
 }
 
-// MemberAdd adds a member, which can be started then.
+// MemberAdd adds a member, which can then be started.
 func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
 	urls, err := member.ParseURLs(r.PeerURLs)
 	if err != nil {
@@ -76,7 +76,7 @@ func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 	return &pb.MemberUpdateResponse{Header: s.memberHeader(), Members: membersOf(members)}, nil
 }
 
-// MemberPromote makes a learner, which must have caught up, a voter.
+// MemberPromote makes a learner a voter. The learner must have caught up.
 func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err

@@ -12,16 +12,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// A wireMessage is an answer that is encoded already. It lets many streams
-// send one encoding: SendMsg takes it like any other message.
+// A wireMessage is a response that is already encoded, so that many streams can share the encoding.
+// SendMsg takes it like any other message.
 type wireMessage interface {
-	// WireBuffers returns the encoding. Each buffer has a reference that is the
-	// caller's, who frees it when the bytes have been sent.
+	// WireBuffers returns the encoding. The caller owns one reference to each buffer, and frees it when
+	// the bytes are sent.
 	WireBuffers() mem.BufferSlice
 }
 
-// codec encodes protobuf, and counts the bytes as etcd does. It has the buffers
-// of what is received and sent.
+// codec encodes and decodes protobuf in pooled buffers, and counts the bytes as etcd does.
 type codec struct {
 	sent, received atomic.Int64
 	buffers        bufferpool.Pool
@@ -29,7 +28,7 @@ type codec struct {
 
 var _ encoding.CodecV2 = (*codec)(nil)
 
-// Name is the content subtype that clients ask for.
+// Name returns the content subtype that clients ask for.
 func (*codec) Name() string { return "proto" }
 
 // Marshal encodes v into buffers of the pool.
@@ -55,8 +54,7 @@ func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 			return buffers, nil
 		}
 	}
-	// Size leaves what it finds in m, and UseCachedSize takes it from there:
-	// nobody changes an answer in between.
+	// Size caches its results in m for UseCachedSize. A response does not change in between.
 	size := proto.Size(m)
 	c.sent.Add(int64(size))
 	b := c.buffers.Get(size)

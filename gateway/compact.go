@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Compact drops history. A physical compaction is answered when what it freed
-// has been deleted; that wait has no bound but the client's.
+// Compact drops old revisions. A physical compaction is answered when they are deleted. Only the client's
+// deadline bounds that wait.
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	by, err := s.users.Identify(ctx)
 	if err != nil {

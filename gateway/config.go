@@ -17,73 +17,67 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config of a Server. The zero value of every field is usable: it stands for
-// the default, which is etcd's where etcd has the setting.
+// Config configures a Server. A zero field means the default, which is etcd's if etcd has the setting.
 type Config struct {
-	// MaxRequestBytes bounds a write, as it would stand in the log.
+	// MaxRequestBytes bounds the size of a write, measured as etcd's log entry.
 	MaxRequestBytes int
 	// MaxTxnOps bounds the operations of a transaction's branch.
 	MaxTxnOps int
-	// StreamChunkBytes is about what a RangeStream sends at a time.
+	// StreamChunkBytes is the approximate size of a RangeStream's messages.
 	StreamChunkBytes int
 
-	// MaxConcurrentStreams bounds the calls under way on one connection.
+	// MaxConcurrentStreams bounds the concurrent calls on one connection.
 	MaxConcurrentStreams uint32
-	// MaxConnections bounds the connections of all listeners; more are closed
-	// as they come. One address may have three quarters of them.
+	// MaxConnections bounds the connections of all listeners; further ones are closed at once. One address
+	// may have three quarters of them.
 	MaxConnections int
-	// MaxPendingConnections bounds those of them that have not yet said what
-	// they speak; HandshakeTimeout is how long they may take. Past it the oldest
-	// silent one is closed for the one that comes (pkg/entrance).
+	// MaxPendingConnections bounds the connections whose protocol is not known yet, and HandshakeTimeout
+	// how long that may take. At the limit, a new connection replaces the oldest silent one
+	// (pkg/entrance).
 	MaxPendingConnections int
 	HandshakeTimeout      time.Duration
-	// Transport serves gRPC: one of the Transports, our own by default.
+	// Transport selects the implementation of gRPC. The default is our own.
 	Transport Transport
-	// StreamWorkers is the number of goroutines that stay to serve calls; 0
-	// starts one for each call.
+	// StreamWorkers is the number of long-lived goroutines that serve calls. With 0 each call starts one.
 	StreamWorkers uint32
 
-	// KeepaliveMinTime is the least time between pings that a client may send;
-	// KeepaliveInterval is when the server pings a silent client, and
-	// KeepaliveTimeout when it gives up waiting for the answer.
+	// KeepaliveMinTime is the shortest time that a client must leave between pings. The server pings a
+	// client that is silent for KeepaliveInterval, and waits KeepaliveTimeout for the answer.
 	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
 
-	// Serving is closed when the clients' listeners are served. The server is not ready
-	// before. If it is nil, they are served from the start.
+	// Serving is closed when the client listeners are served. The server is not ready before that. Nil
+	// means that they are served from the start.
 	Serving <-chan struct{}
 
 	// RequestTimeout bounds a write whose client sets no earlier deadline.
 	RequestTimeout time.Duration
-	// ElectionTimeout is the storage's. A stream whose client requires a leader
-	// ends when there has been none for three of it.
+	// ElectionTimeout is the store's. A stream that requires a leader ends after three such timeouts
+	// without one.
 	ElectionTimeout time.Duration
-	// SlowRequest is how long a call may take unnoticed. Slow ones are logged,
-	// at most one a second.
+	// SlowRequest is the duration from which a call is logged as slow. At most one is logged each second.
 	SlowRequest time.Duration
 	// WatchProgressInterval is how long a watch may be silent, if its client
 	// wants progress notifications.
 	WatchProgressInterval time.Duration
-	// MaxWatchResponseBytes bounds a response with the events of one revision: 2 GiB, which is
-	// what clients of etcd take.
+	// MaxWatchResponseBytes bounds a response with the events of one revision. The default is 2 GiB, the
+	// limit of etcd's clients.
 	MaxWatchResponseBytes int
 
-	// ServerVersion, ClusterVersion and StorageVersion are shown to clients.
-	// kube-apiserver does without some features if the first is not an etcd's
-	// that has them.
+	// ServerVersion, ClusterVersion and StorageVersion are shown to clients. kube-apiserver enables some
+	// features by the etcd version in ServerVersion.
 	ServerVersion, ClusterVersion, StorageVersion string
-	// ProductVersion is our own, which backups note.
+	// ProductVersion is Pebbledash's own version. Backups record it.
 	ProductVersion string
-	// QuotaBytes is what the versions of all keys may take, less than 0 is any;
-	// GroupQuotaBytes is the same of single groups, by name.
+	// QuotaBytes bounds the size of all versions of all keys; a negative value means no limit.
+	// GroupQuotaBytes does the same for single groups, by name.
 	QuotaBytes      int64
 	GroupQuotaBytes map[string]int64
 
-	// CorruptCheckTime and CompactHashCheckTime are how often the members are compared,
-	// and how often that is looked for after compactions, by the leader; 0 is never.
+	// The leader compares the members' data every CorruptCheckTime, and every CompactHashCheckTime if
+	// there was a compaction. 0 means never.
 	CorruptCheckTime, CompactHashCheckTime time.Duration
 
-	// Hub fans out the events of the store. Who opens the store makes it, since
-	// the store needs it first.
+	// Hub fans out the events of the store. The caller creates it, because the store needs it first.
 	Hub *watchcache.Hub
 	// Prefix is kube-apiserver's --etcd-prefix. Without it no read causes a progress notification.
 	Prefix route.Prefix
@@ -93,32 +87,30 @@ type Config struct {
 	// Search serves the Search service; nil refuses its calls.
 	Search SearchFunc
 
-	// Admission says when requests may come in; nil lets all in at once.
+	// Admission decides when requests may run. Nil admits all at once.
 	Admission *admission.Limiter
 
 	// TLS, if set, secures the listeners of Serve. Certificates are read at
 	// each handshake, so its functions may renew them.
 	TLS *tls.Config
 
-	// Tokens makes the tokens of users that log in; simple ones if it is nil.
+	// Tokens issues the tokens of users. Nil means simple tokens.
 	Tokens auth.Mint
-	// BcryptCost is what passwords are hashed with; bcrypt's default if it is out of
-	// bounds. CommonNames has clients without a token be the users that their
-	// certificates name.
+	// BcryptCost is the cost of password hashes; one out of range means bcrypt's default. CommonNames
+	// makes the common name of a client's certificate its user name, if it sends no token.
 	BcryptCost  int
 	CommonNames bool
 
-	// DisableJSON leaves out the API as JSON, below /v3/ of the clients' ports.
+	// DisableJSON turns off the JSON API below /v3/.
 	DisableJSON bool
-	// CORSOrigins are the origins whose pages a browser lets ask the clients' ports,
-	// and HostWhitelist the names by which those may be asked over HTTP without TLS.
-	// "*", or none, is all.
+	// CORSOrigins are the origins whose web pages may use the client ports. HostWhitelist has the host
+	// names that HTTP requests without TLS may use. "*" or an empty list allows all.
 	CORSOrigins, HostWhitelist []string
 
 	// Profiling serves profiles of the process below /debug/pprof/.
 	Profiling bool
-	// TracerProvider is told of calls; nil of none. TracesPerMillion is how many of a
-	// million, besides those whose clients want it.
+	// TracerProvider receives the spans of calls; nil turns tracing off. TracesPerMillion is the sampling
+	// rate for calls whose clients send no trace context.
 	TracerProvider   trace.TracerProvider
 	TracesPerMillion int32
 	// Routes say which resources have request counters of their own.
@@ -126,8 +118,8 @@ type Config struct {
 
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// Registerer and Gatherer are where metrics are kept and read for /metrics.
-	// By default the Server has a registry of its own.
+	// Registerer takes the metrics, and Gatherer reads them for /metrics. By default the Server has a
+	// registry of its own.
 	Registerer prometheus.Registerer
 	Gatherer   prometheus.Gatherer
 
@@ -135,7 +127,7 @@ type Config struct {
 	Clock  clock.Clock
 }
 
-// Transport names what serves gRPC on the clients' ports.
+// Transport names an implementation of gRPC for the client ports.
 type Transport string
 
 // The Transports: our own (gateway/transport), and grpc-go's.
@@ -149,8 +141,7 @@ const DefaultQuotaBytes = 2 << 30
 
 const (
 	defaultMaxRequestBytes = 1536 << 10
-	// recvOverhead is what a message may be larger than MaxRequestBytes before
-	// gRPC refuses to read it.
+	// recvOverhead is how far a message may exceed MaxRequestBytes before gRPC refuses to read it.
 	recvOverhead = 512 << 10
 )
 

@@ -177,21 +177,21 @@ func TestSilentConnections(t *testing.T) {
 		require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second))) //nolint:forbidigo // A socket's deadline.
 		n, err := io.Copy(io.Discard, c)
 		require.LessOrEqual(t, n, int64(100), "at most gRPC's SETTINGS")
-		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "still open") // A reset is as good as an end.
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "still open") // A reset counts as closed.
 	}
 	pending := func() bool { return s.mux.Connections().Pending() == 2 }
 	first := open("")
 	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 }, 20*time.Second, time.Millisecond)
 	second := open("")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
-	// There is no room for a third: it gets that of the oldest.
+	// There is no room for a third, so it replaces the oldest.
 	require.NoError(t, put(t, addr))
 	ended(first)
 	third := open("PRI *")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
 	require.Zero(t, s.mux.Connections().Refused())
 
-	// gRPC would wait for the silent ones for as long as they may take.
+	// gRPC alone would wait for the silent connections until their handshakes time out.
 	s.Stop(within(t))
 	ended(second)
 	ended(third)

@@ -8,9 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// watchMembers compares the members from time to time, while this one leads: every
-// CorruptCheckTime, and every CompactHashCheckTime if there was a compaction. Who
-// differs raises the alarm CORRUPT.
+// watchMembers compares the members' data while this member leads: every CorruptCheckTime, and every
+// CompactHashCheckTime if there was a compaction. It raises the alarm CORRUPT for a member that differs.
 func (s *Server) watchMembers() {
 	always, stopAlways := s.every(s.cfg.CorruptCheckTime)
 	defer stopAlways()
@@ -35,7 +34,7 @@ func (s *Server) watchMembers() {
 	}
 }
 
-// every returns when to do something, never if d is 0, until stop is called.
+// every returns a channel that ticks every d, or never if d is 0.
 func (s *Server) every(d time.Duration) (when <-chan time.Time, stop func()) {
 	if d == 0 {
 		return nil, func() {}

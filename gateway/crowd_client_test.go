@@ -39,11 +39,11 @@ func (s *socket) Read(b []byte) (int, error) {
 type line struct {
 	*grpc.ClientConn
 	socket atomic.Pointer[socket]
-	// leaving says that no more calls are begun, cut that those under way may fail.
+	// After leaving is set no new calls begin. After cut is set running calls may fail.
 	leaving, cut atomic.Bool
 }
 
-// hold has the client read nothing until it is released.
+// hold stops the client from reading until release is called.
 func (l *line) hold() (release func()) {
 	s, held := l.socket.Load(), make(chan struct{})
 	if s != nil {
@@ -57,7 +57,7 @@ func (l *line) hold() (release func()) {
 	}
 }
 
-// breakOff ends the connection as a host does that has lost it.
+// breakOff resets the connection, like a host that has lost it.
 func (l *line) breakOff() {
 	l.cut.Store(true)
 	if s := l.socket.Load(); s != nil {
@@ -68,7 +68,7 @@ func (l *line) breakOff() {
 	}
 }
 
-// worker is one of a client's, with keys of its own that nobody else changes.
+// worker sends requests for a client, on keys that no other worker changes.
 type worker struct {
 	*crowd
 	client string
@@ -76,17 +76,17 @@ type worker struct {
 	dice   *rand.Rand
 	line   *line
 	ctx    context.Context //nolint:containedctx // It is the line's.
-	// mods are the revisions at which the keys were changed last, as far as the worker knows.
+	// mods has the last revision of each key, as far as the worker knows.
 	mods map[spot]int64
 	puts int
 }
 
 func (w *worker) kv() pb.KVClient { return pb.NewKVClient(w.line) }
 
-// lastsAtMost is how long any call may take that nobody gives up.
+// lastsAtMost bounds the duration of a call that is not cancelled.
 const lastsAtMost = time.Minute
 
-// call has a call made, and says whether it was answered. Some are given up before.
+// call makes a call and reports whether it was answered. It cancels some calls.
 func (w *worker) call(what string, do func(context.Context) error) bool {
 	ctx, cancel := context.WithTimeout(w.ctx, lastsAtMost)
 	defer cancel()
@@ -110,7 +110,7 @@ func (w *worker) call(what string, do func(context.Context) error) bool {
 	return false
 }
 
-// excuse complains about an error that nothing explains.
+// excuse fails the test unless the error is expected.
 func (w *worker) excuse(what string, err error, givesUp bool) {
 	code := status.Code(err)
 	switch {
@@ -126,7 +126,7 @@ func (w *worker) excuse(what string, err error, givesUp bool) {
 
 var errComplained = errors.New("the answer is wrong")
 
-// wrong complains about an answer.
+// wrong fails the test because of a wrong answer.
 func (w *worker) wrong(format string, args ...any) error {
 	w.complain(format, args...)
 	return errComplained
@@ -145,12 +145,12 @@ func (w *worker) value(at spot) []byte {
 	case 0:
 		size = 200 << 10
 	case 1, 2, 3:
-		size = 40 << 10 // more than maxAsyncBytes
+		size = 40 << 10 // More than maxAsyncBytes.
 	}
 	return fmt.Appendf(make([]byte, 0, 100+size), "%v %d %s", at, w.puts, slices.Repeat([]byte{byte('a' + w.puts%26)}, size))
 }
 
-// wrote is told of a change that was acknowledged.
+// wrote records an acknowledged change.
 func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) error {
 	if rev <= before {
 		return w.wrong("%s of %v has revision %d, after %d was told to somebody", call, at, rev, before)
@@ -164,7 +164,7 @@ func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) er
 	return nil
 }
 
-// read is told of an answer with one key, or none.
+// read records an answer with at most one key.
 func (w *worker) read(call string, at spot, rev int64, kvs []*mvccpb.KeyValue) error {
 	c := claim{call: call, at: at, rev: rev, want: standing{changed: unknown}}
 	w.mods[at] = 0
@@ -256,7 +256,7 @@ func (w *worker) get(ctx context.Context) error {
 // forbidden asks for another client's key.
 func (w *worker) forbidden(ctx context.Context) error {
 	if w.plain {
-		return nil // Nothing is.
+		return nil // Without users nothing is forbidden.
 	}
 	key := []byte(spot{"pods", "quiet", "k"}.String())
 	var err error
@@ -274,8 +274,7 @@ func (w *worker) forbidden(ctx context.Context) error {
 	return err
 }
 
-// list lists: own keys of a resource, or all of configmaps, which are many; whole, in pages, or as a
-// stream.
+// list lists the worker's keys of a resource, or the many configmaps: at once, in pages, or as a stream.
 func (w *worker) list(ctx context.Context) error {
 	at := spot{w.key().resource, w.client, ""}
 	if w.dice.IntN(4) == 0 {
@@ -348,7 +347,7 @@ func (w *worker) list(ctx context.Context) error {
 	return nil
 }
 
-// pause is for who does nothing for a while.
+// pause waits for a while.
 func (w *worker) pause(most time.Duration) {
 	select {
 	case <-clock.Real{}.After(time.Duration(w.dice.Int64N(int64(most)))):
@@ -398,7 +397,7 @@ func (w *worker) watch(ctx context.Context) error {
 			}
 			return nil
 		case !resp.Created:
-			seen.to = max(seen.to, resp.Header.Revision) // It is told that it is up to date.
+			seen.to = max(seen.to, resp.Header.Revision) // A progress notification.
 		}
 		if w.dice.IntN(5) == 0 {
 			w.pause(50 * time.Millisecond)
@@ -434,7 +433,7 @@ func (w *worker) lease(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A key of its own, which no put can come late for that was given up.
+	// Use a separate key, which no cancelled put can still overwrite.
 	at, before := w.key(), w.latest.Load()
 	at.name = fmt.Sprintf("%s-lease-%d", w.name, w.puts)
 	value := w.value(at)
@@ -495,7 +494,7 @@ func (w *worker) work() {
 	}
 }
 
-// visit connects a client, has its workers work for a while, and leaves in one of many ways.
+// visit connects a client, runs its workers for a while, and leaves in one of several ways.
 func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	l := c.dial(client)
 	ctx, cancel := context.WithCancel(c.t.Context())
@@ -508,19 +507,19 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(dice.Int64N(int64(most)))) }
 	silent := time.Second
 	if c.long && dice.IntN(4) == 0 {
-		silent = 3 * maxHold / 2 // for which lists give up their seats
+		silent = 3 * maxHold / 2 // Lists give up their seats in this time.
 	}
 	pause(1500 * time.Millisecond)
 	switch dice.IntN(6) {
-	case 0: // It ends what it has begun.
-	case 1: // It gives up all calls.
+	case 0: // It finishes its calls.
+	case 1: // It cancels all calls.
 		l.leaving.Store(true)
 		cancel()
 	case 2: // It closes the connection.
 		l.leaving.Store(true)
 		l.cut.Store(true)
 		_ = l.Close()
-	case 3: // It is gone.
+	case 3: // It disappears.
 		l.leaving.Store(true)
 		l.breakOff()
 	case 4: // It reads nothing for a while.
@@ -528,7 +527,7 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 		pause(silent)
 		release()
 		pause(time.Second)
-	case 5: // It reads nothing, and is gone.
+	case 5: // It reads nothing, and then disappears.
 		release := l.hold()
 		pause(silent)
 		l.leaving.Store(true)

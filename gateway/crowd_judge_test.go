@@ -38,7 +38,7 @@ func (s spot) has(other spot) bool {
 	return s.resource == other.resource && (s.client == "" || s.client == other.client) && (s.name == "" || s.name == other.name)
 }
 
-// keys returns the range that is asked for.
+// keys returns the range of the spot.
 func (s spot) keys() (key, end []byte) {
 	key = []byte(s.String())
 	if s.name != "" {
@@ -49,11 +49,11 @@ func (s spot) keys() (key, end []byte) {
 	return key, end
 }
 
-// fact is an event: what a key was changed to.
+// fact is an event: the new state of a key.
 type fact struct {
 	at  spot
 	rev int64
-	// sum stands for the whole pair; 0 is a deleted one.
+	// sum is a hash of the key-value pair, or 0 for a deletion.
 	sum uint64
 }
 
@@ -77,8 +77,7 @@ func factOf(e *mvccpb.Event) fact {
 	return f
 }
 
-// standing is what a spot has after a revision: how many keys, their sums, and when it was changed
-// last.
+// standing is the state of a spot after a revision: its number of keys, their sums, and its last change.
 type standing struct {
 	count   int64
 	sum     uint64
@@ -90,7 +89,7 @@ func (s *standing) add(kv *mvccpb.KeyValue) {
 	s.sum ^= sumOf(kv)
 }
 
-// claim is what an answer has said: that at a revision a spot is as it should be.
+// claim is an answer's statement about the state of a spot at a revision.
 type claim struct {
 	call string
 	at   spot
@@ -101,15 +100,14 @@ type claim struct {
 
 const unknown = -1
 
-// sighting is the events that a watch has sent for from to to.
+// sighting has the events that a watch has sent between two revisions.
 type sighting struct {
 	at       spot
 	from, to int64
 	events   []fact
 }
 
-// judge holds all that clients were told to one history of the store, which a watch of all keys
-// has told.
+// judge checks all answers against one history of the store, which comes from a watch of all keys.
 type judge struct {
 	mu      sync.Mutex
 	history []fact
@@ -161,7 +159,7 @@ func (j *judge) apply(f fact) {
 	}
 }
 
-// settle judges what there is, and forgets it. The history has to be complete.
+// settle checks the collected answers and forgets them. The history must be complete.
 func (j *judge) settle() (verdicts []string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -45,8 +45,8 @@ var (
 	crowdSeed = flag.Uint64("crowd-seed", 0, "the seed of TestCrowd; 0 is a new one. With an odd one there are neither TLS nor users")
 )
 
-// crowd are clients that do what they like, and the server that they do it to: with far
-// fewer seats than there are calls, and with TLS and users or with neither.
+// crowd is a server and clients that act at random. There are far fewer seats than calls. It has either
+// both TLS and users, or neither.
 type crowd struct {
 	t       *testing.T
 	server  *Server
@@ -55,16 +55,17 @@ type crowd struct {
 	judge   *judge
 	// identities are the clients' certificates.
 	identities map[string]*tls.Config
-	// plain says that there are neither TLS nor users: memory is then sent from where it lies.
+	// plain is set if there are neither TLS nor users. The server then sends from memory without copying.
 	plain bool
-	// long says that there is time for clients that read nothing for long.
+	// long is set if the run is long enough for clients that stall.
 	long bool
 
-	// latest is the greatest revision that anybody was told of, since that at which the round began.
+	// latest is the greatest revision that any client has seen. since is the revision at which the round
+	// began.
 	latest, since          atomic.Int64
 	calls, failed, refused atomic.Int64
 	complaints             atomic.Int64
-	// stopped says that the server stops.
+	// stopped is set once the server begins to stop.
 	stopped atomic.Bool
 }
 
@@ -105,7 +106,7 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	require.NoError(t, err)
 	limiter, err := admission.New(admission.Config{MaxInflight: 8, MaxMutatingInflight: 8, Resources: resources, Registerer: c.metrics})
 	require.NoError(t, err)
-	// The cache is small, so that it is soon full, and watches that are behind read from the store.
+	// The cache is small, so that it fills soon and slow watches read from the store.
 	hub := watchcache.NewHub(watchcache.Config{
 		Registerer: c.metrics, Resources: route.Prefix(prefix), WindowBytes: 4 << 20, PreviousBytes: 1 << 20, MaxBytes: 16 << 20,
 	})
@@ -156,12 +157,12 @@ func (c *crowd) dial(client string) *line {
 			return s, nil
 		}))
 	if err != nil {
-		panic(err) // The address is always good.
+		panic(err) // The address is always valid.
 	}
 	return l
 }
 
-// furnish makes the users, and objects that make lists long.
+// furnish creates the users, and enough objects for long lists.
 func (c *crowd) furnish() {
 	t := c.t
 	root := c.dial(auth.Root)
@@ -203,8 +204,8 @@ func (c *crowd) furnish() {
 	}
 }
 
-// follow tells the judge all that happens, from a revision on, until what it returns is called:
-// that waits until everything has been told.
+// follow passes all events from a revision on to the judge. The returned function waits for the remaining
+// events, and stops.
 func (c *crowd) follow(from int64) (finish func()) {
 	t := c.t
 	root := c.dial(auth.Root)
@@ -248,7 +249,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 	}
 }
 
-// compact compacts what has been seen, now and then, until ctx ends.
+// compact compacts the revisions that the judge has seen, now and then, until ctx ends.
 func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-chan struct{} {
 	ended := make(chan struct{})
 	go func() {
@@ -270,7 +271,7 @@ func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-c
 	return ended
 }
 
-// quiet is a client that asks for little, and gets it: until stopping is set.
+// quiet is a modest client whose requests must all succeed, until stopping is set.
 func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
 	l := c.dial("quiet")
 	defer l.Close()
@@ -295,7 +296,7 @@ func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
 	return worst
 }
 
-// waited says how many calls have waited for a seat, and how many of them were given up then.
+// waited returns how many calls have waited for a seat, and how many of those were cancelled.
 func (c *crowd) waited() (all, givenUp int) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
@@ -312,7 +313,7 @@ func (c *crowd) waited() (all, givenUp int) {
 	return all, givenUp
 }
 
-// busy says what is still under way, by calls and by metrics that should be 0.
+// busy lists the running calls, and the metrics of atZero that are not 0.
 func (c *crowd) busy(atZero ...string) (list []string) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
@@ -336,7 +337,8 @@ func (c *crowd) busy(atZero ...string) (list []string) {
 	return list
 }
 
-// storeAtZero are 0 when the store rests, which goes on with writes whose callers have left.
+// storeAtZero are the metrics that are 0 when the store is idle. It finishes writes whose callers have
+// left.
 var storeAtZero = []string{
 	"etcd_server_proposals_pending",
 	"pebbledash_group_inflight_bytes",
@@ -349,7 +351,7 @@ var storeAtZero = []string{
 	"pebbledash_revline_waiters",
 }
 
-// serverAtZero are 0 when the server serves nobody.
+// serverAtZero are the metrics that are 0 when the server has no clients.
 var serverAtZero = []string{
 	"etcd_debugging_mvcc_pending_events_total",
 	"etcd_debugging_mvcc_watch_stream_total",
@@ -364,17 +366,16 @@ var serverAtZero = []string{
 	"pebbledash_gateway_pending_connections",
 }
 
-// heap is what is in use, in MiB.
+// heap returns the live heap in MiB.
 func heap() int {
 	var m runtime.MemStats
 	runtime.GC()
-	runtime.GC() // which frees what the first has found in pools
+	runtime.GC() // The second collection empties the pools.
 	runtime.ReadMemStats(&m)
 	return int(m.HeapAlloc >> 20)
 }
 
-// round has all clients come and go for a while, and then holds what they were told to what has
-// happened.
+// round lets all clients come and go for a while, and then checks their answers against the history.
 func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Duration) {
 	t := c.t
 	finish := c.follow(c.latest.Load() + 1)
@@ -404,7 +405,7 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 		c.calls.Swap(0), c.failed.Swap(0), c.refused.Swap(0), worst, runtime.NumGoroutine(), heap())
 }
 
-// stop stops the server while all clients are there, some of whom read nothing.
+// stop stops the server while all clients are connected, and some do not read.
 func (c *crowd) stop(clients map[string][]*worker) {
 	var all sync.WaitGroup
 	for name, workers := range clients {
@@ -434,7 +435,7 @@ func (c *crowd) stop(clients map[string][]*worker) {
 	c.t.Logf("stopped in %v", took)
 }
 
-// rest waits until nothing is under way.
+// rest waits until the server is idle.
 func (c *crowd) rest() {
 	all := slices.Concat(serverAtZero, storeAtZero)
 	var left []string
@@ -453,8 +454,7 @@ func assertEventually(done func() bool) bool {
 	return false
 }
 
-// TestCrowd: whatever clients do, and however they leave, calls end, answers are right, and
-// nothing stays behind.
+// Whatever clients do and however they leave, calls end, answers are right, and nothing leaks.
 func TestCrowd(t *testing.T) {
 	length, seed := *crowdFor, *crowdSeed
 	if length == 0 {
@@ -491,7 +491,7 @@ func TestCrowd(t *testing.T) {
 		switch now := heap(); {
 		case i == 0:
 			goroutines, mib = runtime.NumGoroutine(), now
-		// Those of a connection end a moment after it.
+		// A connection's goroutines end shortly after it.
 		case !assertEventually(func() bool { return runtime.NumGoroutine() <= goroutines+20 }):
 			t.Errorf("%d goroutines after the first round, and %d now", goroutines, runtime.NumGoroutine())
 		case now > mib+64:

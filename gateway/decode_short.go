@@ -8,16 +8,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Most requests are a put, a read of one key, or what kube-apiserver makes of these: one
-// condition, and one operation in each branch. These are decoded here, without a copy: keys and
-// values are parts of the message. Whatever has something else in it is protobuf's to decode, or to
-// refuse.
+// Most requests are a put, a read of one key, or a transaction of kube-apiserver with one comparison and
+// one operation in each branch. This file decodes them without copying: keys and values point into the
+// message. It leaves any other message to protobuf.
 
-// errLong says that protobuf would copy much.
+// errLong means that protobuf would have to copy a large request.
 var errLong = errors.New("gateway: the request is for another goroutine to decode")
 
-// The decoders return requests that have parts of b. They return an error where protobuf does, and
-// errLong for what is long and not decoded here.
+// The decoders return requests that point into b. They fail where protobuf does, and with errLong for a
+// large request that they cannot decode themselves.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fields{b: b}
@@ -44,7 +43,7 @@ func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	return &t.txn, f.end(b, &t.txn)
 }
 
-// end has protobuf decode b if there was something else in it.
+// end lets protobuf decode b if it has fields that were not decoded here.
 func (f *fields) end(b []byte, into proto.Message) error {
 	if !f.other {
 		return nil
@@ -52,7 +51,7 @@ func (f *fields) end(b []byte, into proto.Message) error {
 	if len(b) > maxAsyncBytes {
 		return errLong
 	}
-	return proto.Unmarshal(b, into) // which begins anew
+	return proto.Unmarshal(b, into) // It resets into first.
 }
 
 // unmarshalSharing is Unmarshal for gateway/transport's Config.Sharing.
@@ -65,7 +64,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 		t := new(shortTxn)
 		f.txn(t)
 		r.Compare, r.Success, r.Failure = t.txn.Compare, t.txn.Success, t.txn.Failure
-	default: // which has no values
+	default: // Other requests have no values.
 		return false
 	}
 	if f.other {
@@ -76,7 +75,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 	return true
 }
 
-// shortTxn has room for a transaction of kube-apiserver's.
+// shortTxn holds a transaction of kube-apiserver in one allocation.
 type shortTxn struct {
 	txn              pb.TxnRequest
 	compare          pb.Compare
@@ -101,7 +100,7 @@ type shortOp struct {
 // changed.
 type fields struct {
 	b []byte
-	// other says that there was something that is not decoded here.
+	// other is set if the message has something that is not decoded here.
 	other bool
 }
 

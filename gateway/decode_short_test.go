@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// decoded decodes a request of each kind, here and by protobuf.
+// decoded decodes a request of each kind, with our decoders and with protobuf.
 func decoded(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) {
 	put, get, del := new(pb.PutRequest), new(pb.RangeRequest), new(pb.DeleteRangeRequest)
 	errs[0][0] = decodePut(b, put)
@@ -24,7 +24,7 @@ func decoded(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) {
 	return ours, theirs, errs
 }
 
-// FuzzDecodeShort decodes requests beside protobuf.
+// FuzzDecodeShort compares our decoders with protobuf.
 func FuzzDecodeShort(f *testing.F) {
 	for _, m := range []proto.Message{
 		putOf("k"), &pb.PutRequest{Key: []byte("k"), Lease: 5, PrevKv: true, IgnoreValue: true, IgnoreLease: true},
@@ -61,7 +61,7 @@ func FuzzDecodeShort(f *testing.F) {
 	})
 }
 
-// TestDecodeShort: what kube-apiserver sends is decoded here.
+// kube-apiserver's requests are decoded without protobuf.
 func TestDecodeShort(t *testing.T) {
 	b, err := proto.Marshal(kubeTxn("k", 7))
 	require.NoError(t, err)
@@ -72,7 +72,7 @@ func TestDecodeShort(t *testing.T) {
 	}), 1.)
 }
 
-// TestDecodeLong: a long request is decoded without a copy, or left to others.
+// A long request is decoded without a copy, or refused with errLong.
 func TestDecodeLong(t *testing.T) {
 	value := make([]byte, 2*maxAsyncBytes)
 	put := &pb.PutRequest{Key: []byte("k"), Value: value}

@@ -20,10 +20,10 @@ type electionServer struct {
 
 var errNoLeaderKey = errors.New(`"leader" field must be provided`)
 
-// nobody is the lease of who does not stand for anything.
+// nobody is the lease ID of a session that does not campaign.
 const nobody = -1
 
-// Campaign waits until the caller leads. Who leaves does not stand any more.
+// Campaign waits until the caller is the leader. A cancelled call withdraws the candidate.
 func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.CampaignResponse, error) {
 		session, err := orphan(ctx, client, r.Lease)
@@ -41,7 +41,7 @@ func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignReq
 	})
 }
 
-// Proclaim gives the leader another value.
+// Proclaim changes the leader's value.
 func (s *electionServer) Proclaim(ctx context.Context, r *electionpb.ProclaimRequest) (*electionpb.ProclaimResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.ProclaimResponse, error) {
 		e, err := resume(ctx, client, r.Leader)
@@ -55,7 +55,7 @@ func (s *electionServer) Proclaim(ctx context.Context, r *electionpb.ProclaimReq
 	})
 }
 
-// Resign lets the next one lead.
+// Resign gives up the leadership.
 func (s *electionServer) Resign(ctx context.Context, r *electionpb.ResignRequest) (*electionpb.ResignResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.ResignResponse, error) {
 		e, err := resume(ctx, client, r.Leader)
@@ -69,7 +69,7 @@ func (s *electionServer) Resign(ctx context.Context, r *electionpb.ResignRequest
 	})
 }
 
-// Leader says who leads.
+// Leader returns the current leader.
 func (s *electionServer) Leader(ctx context.Context, r *electionpb.LeaderRequest) (*electionpb.LeaderResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.LeaderResponse, error) {
 		session, err := orphan(ctx, client, nobody)
@@ -84,7 +84,7 @@ func (s *electionServer) Leader(ctx context.Context, r *electionpb.LeaderRequest
 	})
 }
 
-// Observe tells who leads, and every value, until the caller leaves.
+// Observe streams each new leader and value until the call ends.
 func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.ServerStreamingServer[electionpb.LeaderResponse]) error {
 	client, ctx, end, err := s.callAs(stream.Context())
 	if err != nil {
@@ -95,7 +95,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 	if err != nil {
 		return callError(ctx, err)
 	}
-	// The channel is closed when ctx ends, and when the watch behind it does.
+	// The channel is closed when ctx or the underlying watch ends.
 	for resp := range concurrency.NewElection(session, string(r.Name)).Observe(ctx) {
 		if err := stream.Send(&electionpb.LeaderResponse{Header: resp.Header, Kv: resp.Kvs[0]}); err != nil {
 			return err
@@ -104,7 +104,7 @@ func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.Server
 	return callError(ctx, ctx.Err())
 }
 
-// resume is the election that key shows its owner to lead.
+// resume returns the election that the owner of key leads.
 func resume(ctx context.Context, client *clientv3.Client, key *electionpb.LeaderKey) (*concurrency.Election, error) {
 	if key == nil {
 		return nil, errNoLeaderKey

@@ -10,15 +10,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Lists are most of the bytes that a server sends, so their answers are encoded
-// here: without reflection, and into chunks, so that a large list needs no
-// large buffer and gives its chunks back one after another as they are sent.
+// Lists are most of the bytes that a server sends, so this file encodes them without reflection. It
+// encodes into chunks: a large list needs no large buffer, and each chunk is freed as soon as it is sent.
 
 const (
 	// listChunk is the size of a chunk.
 	listChunk = 64 << 10
-	// aliasValue is from what size on a value is not copied, but handed to gRPC where
-	// it lies: a list in memory is sent from there, however many ask for it.
+	// aliasValue is the size from which a value is passed to gRPC without a copy. So all readers of a
+	// cached list share its values.
 	aliasValue = 1 << 10
 )
 
@@ -44,8 +43,7 @@ func sizeRange(r *pb.RangeResponse) int {
 	return n
 }
 
-// encodeRange encodes a RangeResponse; if stream is set, as the one field of a
-// RangeStreamResponse.
+// encodeRange encodes a RangeResponse. If stream is set, it wraps it in a RangeStreamResponse.
 func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.BufferSlice, int) {
 	size := sizeRange(r)
 	total := size
@@ -84,20 +82,19 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	return w.out, total
 }
 
-// maxNumber is what a field of a number takes at most, and also the tag and
-// the length before bytes.
+// maxNumber is the greatest size of a varint field, and of the tag and length of a bytes field.
 const maxNumber = 1 + 10
 
 // listWriter writes fields into chunks.
 type listWriter struct {
 	pool *bufferpool.Pool
 	out  mem.BufferSlice
-	// b is what has been written to chunk, and shares its memory.
+	// b is the written part of chunk.
 	chunk *[]byte
 	b     []byte
-	// aliases are what belongs between the bytes of b.
+	// aliases are the values that belong between the bytes of b.
 	aliases []alias
-	// left is how much of the whole is not in out.
+	// left is the number of bytes that are not in out yet.
 	left int
 }
 
@@ -111,14 +108,13 @@ type alias struct {
 func (w *listWriter) room() {
 	if cap(w.b)-len(w.b) < maxNumber {
 		w.cut()
-		// There is room for a number after the last byte too, so what fits
-		// into one chunk takes one.
+		// Ask for room for one more number, so that a message that fits into one chunk needs no second.
 		w.chunk = w.pool.Get(min(w.left+maxNumber, listChunk))
 		w.b = (*w.chunk)[:0]
 	}
 }
 
-// cut moves what has been written to out.
+// cut moves the written bytes to out.
 func (w *listWriter) cut() {
 	if w.chunk == nil {
 		return

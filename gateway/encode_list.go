@@ -9,24 +9,23 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// firstPart is the size of the buffer that a list begins with: most are short.
+// firstPart is the size of a list's first buffer. Most lists are short.
 const firstPart = 4 << 10
 
-// listPart is a part of a list as it is sent: keys and values as fields of a RangeResponse, in a buffer
-// that was copied to once, from where the store has them. The zero listPart with a pool and a size
-// is empty.
+// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value
+// is copied once, from the store. With pool and most set, the zero value is an empty part.
 type listPart struct {
 	pool *bufferpool.Pool
-	// most is how many bytes it takes, unless they are one key and its value.
+	// most bounds the bytes of a part, unless it has only one key.
 	most int
-	// b is what was written, in the memory of buffer.
+	// b is the written part of buffer.
 	buffer *[]byte
 	b      []byte
-	// keys are in it, and bytes of keys and values.
+	// keys counts the keys in the part, and bytes the size of keys and values.
 	keys, bytes int64
 }
 
-// add adds a key, or returns false if there is no room: then take comes first.
+// add appends kv. It returns false if the part is full; then call take first.
 func (p *listPart) add(kv *mvccpb.KeyValue) bool {
 	size := pbencode.SizeKV(kv)
 	n := pbencode.SizeField(size)
@@ -40,12 +39,12 @@ func (p *listPart) add(kv *mvccpb.KeyValue) bool {
 	return true
 }
 
-// grow makes room for so many bytes more.
+// grow makes room for n more bytes.
 func (p *listPart) grow(n int) {
 	if n += len(p.b); n <= cap(p.b) {
 		return
 	}
-	// What is behind the first few keys is as a rule a long list.
+	// A list that outgrows its first buffer is usually long.
 	size := max(n, min(16*cap(p.b), p.most), firstPart)
 	buffer := p.pool.Get(size)
 	b := append((*buffer)[:0], p.b...)
@@ -55,8 +54,7 @@ func (p *listPart) grow(n int) {
 	p.buffer, p.b = buffer, b
 }
 
-// take returns what was written, nil if that is nothing, and empties the part. The next has room from
-// the beginning.
+// take returns the written bytes, or nil, and empties the part.
 func (p *listPart) take() mem.Buffer {
 	var b mem.Buffer
 	if p.buffer != nil {
@@ -67,21 +65,21 @@ func (p *listPart) take() mem.Buffer {
 	return b
 }
 
-// drop lets go of what was written.
+// drop frees the written bytes.
 func (p *listPart) drop() {
 	if b := p.take(); b != nil {
 		b.Free()
 	}
 }
 
-// listEnd is what a RangeResponse has besides keys and values.
+// listEnd has the fields of a RangeResponse other than keys and values.
 type listEnd struct {
-	header *pb.ResponseHeader // nil for none
+	header *pb.ResponseHeader // It may be nil.
 	more   bool
 	count  int64
 }
 
-// before are the fields that come before the keys, behind those that are the list, and padding.
+// before appends the fields that precede the keys, and behind those that follow them.
 func (e *listEnd) before(b []byte) []byte { return appendAnswerHeader(b, e.header) }
 
 func (e *listEnd) behind(b []byte) []byte {
@@ -94,16 +92,16 @@ func (e *listEnd) behind(b []byte) []byte {
 // rangeChunk is an encoded RangeStreamResponse.
 type rangeChunk struct {
 	buffers mem.BufferSlice
-	// keys, bytes and count are what it has.
+	// keys, bytes and count describe the contents.
 	keys, bytes, count int64
 }
 
 var _ wireMessage = (*rangeChunk)(nil)
 
-// WireBuffers implements wireMessage. gRPC asks once.
+// WireBuffers implements wireMessage. gRPC calls it once.
 func (c *rangeChunk) WireBuffers() mem.BufferSlice { return c.buffers }
 
-// chunk makes a message of what was written, which is taken.
+// chunk turns the written bytes into a message, and empties the part.
 func (p *listPart) chunk(end listEnd) *rangeChunk {
 	c := &rangeChunk{keys: p.keys, bytes: p.bytes, count: end.count}
 	before, behind := end.before(nil), end.behind(nil)

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// Answers about a key or two are most of the calls, so gateway/transport has them written here,
-// behind each other into what it sends.
+// Most responses have only a key or two. This file encodes them straight into the output buffer of
+// gateway/transport.
 
 // The tags of the fields that are written. They are part of etcd's protocol, and should not be
 // changed.
@@ -21,8 +21,8 @@ const (
 	opRangeAnswer, opPutAnswer, opDeleteAnswer = 1<<3 | 2, 2<<3 | 2, 3<<3 | 2
 )
 
-// appendShort appends the encoding of an answer, as protobuf has it. It returns false for one that
-// is not short: then b is what it was.
+// appendShort appends the protobuf encoding of a response. For one that is not short it returns b
+// unchanged, and false.
 func (c *codec) appendShort(b []byte, m any) ([]byte, bool) {
 	to, ok := b, false
 	switch m := m.(type) {
@@ -54,7 +54,7 @@ func appendAnswerHeader(b []byte, h *pb.ResponseHeader) []byte {
 	return pbencode.AppendNum(b, headTerm, h.RaftTerm)
 }
 
-// appendKVs returns false if they are too many, or too large.
+// appendKVs returns false if the keys and values are too large together.
 func appendKVs(b []byte, tag byte, kvs ...*mvccpb.KeyValue) ([]byte, bool) {
 	n := len(b) + transport.MaxShort
 	for _, kv := range kvs {
@@ -115,14 +115,14 @@ func appendOp(b []byte, op *pb.ResponseOp) (to []byte, ok bool) {
 		to, ok = appendRange(append(b, opRangeAnswer, 0), r.ResponseRange)
 	case *pb.ResponseOp_ResponseDeleteRange:
 		to, ok = appendDeleted(append(b, opDeleteAnswer, 0), r.ResponseDeleteRange)
-	default: // A transaction in one.
+	default: // A nested transaction.
 		return b, false
 	}
 	return endField(to, at), ok
 }
 
-// endField writes the length of a field that goes from at to the end, for which there is one byte
-// before it.
+// endField writes the length of the field whose contents are b[at:]. One byte before at is reserved for
+// it.
 func endField(b []byte, at int) []byte {
 	n := len(b) - at
 	if more := protowire.SizeVarint(uint64(n)) - 1; more > 0 {

@@ -17,22 +17,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// errInternal answers a request that made our own code panic. It names no
-// cause: the log has it.
+// errInternal answers a request that caused a panic. Only the log has the cause.
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
-// errAnswerTooLong answers who can't be told so much at once.
+// errAnswerTooLong refuses a request whose answer exceeds a limit.
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answer is too long for this member, and nothing was changed: "+
 	"keys and values of 64 MiB fit; ask the leader, or for less")
 
-// errMirroring answers where it is not known from where a migration is.
+// errMirroring refuses a write during a migration whose source is not known.
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is on, and no other changes are taken until it is ended")
 
-// A row translates one sentinel of the storage into what etcd answers.
+// A translation maps one sentinel of the storage to etcd's error.
 type translation struct{ storage, grpc error }
 
-// rows has a row for every exported sentinel below storage that a request can
-// meet (a test looks). The frequent ones come first.
+// translations has a row for each exported sentinel below storage that a request can meet
+// (TestEverySentinelHasARow). The frequent ones come first.
 var translations = [...]translation{
 	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
 	{mvcc.ErrFutureRevision, rpctypes.ErrGRPCFutureRev},
@@ -55,7 +54,7 @@ var translations = [...]translation{
 	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: keys and values of 48 MiB "+
 		"may be changed at once until all members have been upgraded; delete a smaller range")},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
-	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // tried again by the member, as a rule
+	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // The member usually retries instead.
 	{revline.ErrEnded, rpctypes.ErrGRPCLeaderChanged},
 	{member.ErrRemoved, rpctypes.ErrGRPCStopped},
 	{auth.ErrPermissionDenied, rpctypes.ErrGRPCPermissionDenied},
@@ -75,7 +74,7 @@ var translations = [...]translation{
 	{auth.ErrRoleNotGranted, rpctypes.ErrGRPCRoleNotGranted},
 	{auth.ErrPermissionNotGranted, rpctypes.ErrGRPCPermissionNotGranted},
 	{auth.ErrInvalidAuthMgmt, rpctypes.ErrGRPCInvalidAuthMgmt},
-	// For these etcd has no code.
+	// etcd has no code for these.
 	{auth.ErrNoPasswordUser, status.Error(codes.Unknown, auth.ErrNoPasswordUser.Error())},
 	{auth.ErrVerifyOnly, status.Error(codes.Unknown, auth.ErrVerifyOnly.Error())},
 	{member.ErrMemberNotFound, rpctypes.ErrGRPCMemberNotFound},
@@ -91,14 +90,13 @@ var translations = [...]translation{
 	{member.ErrNoTimes, status.Error(codes.FailedPrecondition, member.ErrNoTimes.Error())},
 	{member.ErrForgotten, status.Error(codes.Aborted, member.ErrForgotten.Error())},
 	{member.ErrMoments, status.Error(codes.InvalidArgument, member.ErrMoments.Error())},
-	// gRPC tells the client "context canceled" and "context deadline exceeded",
-	// as etcd leaves it to do.
+	// As in etcd, gRPC itself translates these two.
 	{context.Canceled, context.Canceled},
 	{context.DeadlineExceeded, context.DeadlineExceeded},
 }
 
-// toGRPC translates an error of the storage. One that is gRPC's already
-// passes; one without a row becomes Unknown with its text, as in etcd.
+// toGRPC translates an error of the storage. A gRPC status passes unchanged. As in etcd, any other error
+// becomes Unknown with its text.
 func toGRPC(err error) error {
 	if err == nil {
 		return nil
@@ -108,13 +106,13 @@ func toGRPC(err error) error {
 			return translations[i].grpc
 		}
 	}
-	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // A wrapped status has lost its meaning.
+	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // A wrapped status does not count.
 		return s.GRPCStatus().Err()
 	}
 	return status.Error(codes.Unknown, err.Error())
 }
 
-// unimplemented refuses what etcd can do and this store can not.
+// unimplemented refuses a request that this server does not support.
 func unimplemented(text string) error {
 	return status.Error(codes.Unimplemented, "pebbledash: "+text)
 }

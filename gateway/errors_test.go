@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// notShown are the sentinels below storage that no request meets, and why.
+// notShown has the sentinels below storage that never reach a client, and the reasons.
 var notShown = map[string]string{
 	"snapshot.ErrDamaged":        "restoring fails with it, without a server",
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",

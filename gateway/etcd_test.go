@@ -22,15 +22,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// record names an empty etcd 3.7.4 with default flags, of whose answers
-// testdata/etcd-3.7.txt is made:
+// record is the address of an empty etcd 3.7.4 with default flags. Its answers replace
+// testdata/etcd-3.7.txt:
 //
 //	go test ./gateway -run TestAnswersLikeEtcd -args -record=127.0.0.1:2379
 var record = flag.String("record", "", "endpoint of a fresh etcd whose answers to record")
 
-// TestAnswersLikeEtcd asks a member what etcd was asked, and holds that it
-// says the same, to the letter. What is different on purpose is not asked here
-// but tested beside the code that makes the difference.
+// TestAnswersLikeEtcd sends the recorded requests to a member, and requires exactly etcd's answers.
+// Deliberate differences are tested beside the code that makes them.
 func TestAnswersLikeEtcd(t *testing.T) {
 	golden := filepath.Join("testdata", "etcd-3.7.txt")
 	if *record != "" {
@@ -47,7 +46,7 @@ func TestAnswersLikeEtcd(t *testing.T) {
 	}
 }
 
-// What differs from run to run.
+// These parts of the answers differ from run to run.
 var variable = []struct {
 	pattern *regexp.Regexp
 	name    string
@@ -72,7 +71,7 @@ func render(m proto.Message, err error) string {
 	return text
 }
 
-// interviewer asks one thing after another and keeps the answers.
+// interviewer sends requests in order, and records the answers.
 type interviewer struct {
 	ctx     context.Context
 	kv      pb.KVClient
@@ -286,7 +285,7 @@ func (i *interviewer) askRanges() {
 	r.SortOrder, r.SortTarget, r.Limit = pb.RangeRequest_ASCEND, pb.RangeRequest_VALUE, 3
 	i.rng("by value", r)
 	r = all()
-	r.SortTarget = pb.RangeRequest_VALUE // With a limit etcd sorts what it happens to have.
+	r.SortTarget = pb.RangeRequest_VALUE // With a limit etcd sorts only the keys that it has read.
 	i.rng("by value, without an order", r)
 }
 

@@ -29,8 +29,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fakeStore answers what a test tells it to. Functions that are nil answer
-// with revision 7 and nothing else.
+// fakeStore answers with the functions that a test sets. A nil function answers with only revision 7.
 type fakeStore struct {
 	// dead is the result of Alive.
 	dead error
@@ -38,29 +37,29 @@ type fakeStore struct {
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
 	stream func(context.Context, *evaluate.Range, func(...*mvccpb.KeyValue) error) (evaluate.Result, error)
-	// extent is what a long list begins with; streams counts those.
+	// extent is the measurement of a long list. streams counts the long lists.
 	extent  evaluate.Extent
 	streams atomic.Int64
-	// confirm waits for a quorum; nil has one.
+	// confirm waits for a quorum. If it is nil, there is one.
 	confirm func(context.Context) error
 	leader  atomic.Uint64
-	// learner says that this member is one.
+	// learner makes this member a learner.
 	learner atomic.Bool
-	// change is asked before the members, or who leads, would change.
+	// change is called before each change of the members or the leader.
 	change func(verb string, id uint64, urls ...string) error
 
 	snapshot func(begin func(size int64) io.Writer) error
-	// history is called before versions are told.
+	// history is called before versions are sent.
 	history func(context.Context) error
-	// bytes is what all groups have, and each.
+	// bytes is the size of the store, and of each group.
 	bytes atomic.Int64
 
 	// different are the members that differ.
 	different []uint64
 
-	// changed is told of changes of records.
+	// changed is called after each change of records.
 	changed   func(table string)
-	recordsMu sync.Mutex // guards the fields below
+	recordsMu sync.Mutex // It guards the fields below.
 	tables    map[string]map[string][]byte
 	versions  map[string]int
 }
@@ -312,7 +311,7 @@ func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64,
 	}
 	f.versions[table]++
 	if f.changed != nil {
-		// Whoever is told reads the table.
+		// changed reads the table.
 		f.recordsMu.Unlock()
 		f.changed(table)
 		f.recordsMu.Lock()
@@ -352,7 +351,7 @@ func dial(tb testing.TB, addr string, opts ...grpc.DialOption) *grpc.ClientConn 
 	return cc
 }
 
-// within is a context that ends before the test's patience.
+// within returns a context with a timeout for calls that hang.
 func within(tb testing.TB) context.Context {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), 20*time.Second)
@@ -360,7 +359,7 @@ func within(tb testing.TB) context.Context {
 	return ctx
 }
 
-// tapWith lets a call of a client of that version come by.
+// tapWith passes a call with that client version to tap.
 func tapWith(s *Server, version string) error {
 	_, err := s.tap(context.Background(), &tap.Info{
 		FullMethodName: pb.KV_Put_FullMethodName,

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// The fuzzers take what may come from the wire, and hold that the checks never
-// panic and that whatever passes them can be translated and answered.
+// The fuzzers send arbitrary messages. The checks must never panic, and a request that passes them must be
+// translated and answered.
 
 func seed(f *testing.F, messages ...proto.Message) {
 	f.Helper()
@@ -27,8 +27,7 @@ func seed(f *testing.F, messages ...proto.Message) {
 	f.Add([]byte("\xff\xff\xff\xff"))
 }
 
-// known drops fields that we do not know: they do not get into the log, so the
-// quick looks at a request's size do not count them.
+// known drops unknown fields. They do not reach the log, so the quick size checks do not count them.
 var known = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {

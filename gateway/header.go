@@ -6,7 +6,7 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 type headers struct {
 	clusterID, memberID uint64
 	raft                raftStatus
-	// revision is asked where an answer has no revision of its own.
+	// revision returns the current revision, for answers that have none of their own.
 	revision func() int64
 }
 
@@ -20,9 +20,8 @@ func newHeaders(store Store) headers {
 	}
 }
 
-// fill completes h, which may be part of a larger allocation. The revision
-// must be one that is safe to show: the store's answer to this very request,
-// or 0 for the store's current revision.
+// fill completes h, which may be part of a larger allocation. revision must come from the store's answer
+// to this request, or be 0 for the current revision. Another one may not be safe to show.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.revision()
@@ -31,8 +30,7 @@ func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader
 	return hs.fillMember(h)
 }
 
-// fillMember completes h but for the revision, which the answers about the
-// cluster's members do not have.
+// fillMember completes h except for the revision, which the answers of the Cluster service do not have.
 func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	h.ClusterId = hs.clusterID
 	h.MemberId = hs.memberID

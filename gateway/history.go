@@ -19,17 +19,17 @@ import (
 )
 
 const (
-	// maxHistories bounds the histories that are read at once, and with them their memory.
+	// maxHistories bounds the concurrent reads of the history, and so their memory.
 	maxHistories = 4
-	// maxHistoryWait is how long others wait for their turn.
+	// maxHistoryWait is how long a further read waits for its turn.
 	maxHistoryWait = 15 * time.Second
 )
 
-// historyServer serves the History service, to who may read the same keys now.
+// historyServer serves the History service, to users who may read the same keys now.
 type historyServer struct {
 	*Server
 	historypb.UnsafeHistoryServer
-	// running has a token for each history that is read.
+	// running has a token for each running read.
 	running chan struct{}
 }
 
@@ -80,8 +80,8 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 	return err
 }
 
-// tell reads the versions of keys for who may read them. Errors of begin and emit are returned as
-// they are, all others as gRPC has them.
+// readVersions reads the versions of keys. It returns errors of begin and emit unchanged, and translates
+// all others to gRPC.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt
@@ -112,8 +112,8 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	return toGRPC(err)
 }
 
-// History does for who asks over HTTP what the History service does, with what this member knows.
-// emit may end it by an error, which is returned as it is.
+// History serves the versions of keys to an HTTP caller, from this member's state. An error of emit ends
+// the read, and is returned unchanged.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible
@@ -136,8 +136,7 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}, emit)
 }
 
-// HistoryTurn waits until one more history may be read of the member. Whoever reads it calls done at the
-// end.
+// HistoryTurn waits until one more read of the history may run. The caller must call done after its read.
 func (s *Server) HistoryTurn(ctx context.Context) (done func(), err error) {
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// tell returns the keys of the versions that a server tells.
+// tell returns the keys of the versions that a server sends.
 func tell(ctx context.Context, client historypb.HistoryClient, r *historypb.VersionsRequest) (keys []string, err error) {
 	stream, err := client.Versions(ctx, r)
 	if err != nil {
@@ -39,7 +39,7 @@ func tell(ctx context.Context, client historypb.HistoryClient, r *historypb.Vers
 	}
 }
 
-// TestHistoryPermission tells the past of a key to who may read the key.
+// Only a user who may read a key gets its history.
 func TestHistoryPermission(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost}, store)
@@ -70,7 +70,7 @@ func TestHistoryPermission(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
-// patient is a clock that tells of who asks for a history.
+// patient is a clock that reports each request for a turn.
 type patient struct {
 	*clock.Manual
 	waits chan struct{}
@@ -84,7 +84,7 @@ func (p patient) NewTimer(d time.Duration) clock.Timer {
 	return timer
 }
 
-// TestHistoryWaits has more histories asked for than are read at once.
+// TestHistoryWaits requests more histories than may be read at once.
 func TestHistoryWaits(t *testing.T) {
 	store, manual := newFakeStore(), patient{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	running, goOn := make(chan struct{}), make(chan struct{})

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// ask asks for a page as on a client's port.
+// ask requests a page as on a client port.
 func ask(s *Server, method, path string) (code int, body string) {
 	return askHandler(s.http.Handler, method, path)
 }
@@ -48,7 +48,7 @@ func TestProbesOfStore(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, code, "profiles are served by default")
 }
 
-// The rows of the table of probes in docs/http.md that a process passes too quickly to be asked.
+// These rows of the table of probes in docs/http.md pass too quickly to be tested with a real process.
 func TestProbesFromStartToStop(t *testing.T) {
 	store, serving := newFakeStore(), make(chan struct{})
 	s := New(Config{Serving: serving}, store)
@@ -132,7 +132,7 @@ func TestMetrics(t *testing.T) {
 	require.Equal(t, 45+7, all-len(own))
 }
 
-// checkedStore knows more than etcd of what may be wrong.
+// checkedStore has readiness checks of its own.
 type checkedStore struct {
 	*fakeStore
 	wrong atomic.Pointer[string]
@@ -150,8 +150,7 @@ func (s *checkedStore) Checks() []member.Check {
 	}
 }
 
-// The listeners of metrics have all pages, and the store's checks; the clients' have
-// what etcd has.
+// The metrics listeners have all pages and the store's checks. The client ports have only etcd's.
 func TestOps(t *testing.T) {
 	store := &checkedStore{fakeStore: newFakeStore()}
 	s := New(Config{Profiling: true}, store)
@@ -171,7 +170,7 @@ func TestOps(t *testing.T) {
 	expect("/readyz?exclude=disk", http.StatusOK, "ok\n")
 	expect("/readyz/disk", http.StatusServiceUnavailable, "[-]disk failed: full\n\n")
 	expect("/readyz/group_core", http.StatusOK, "ok\n")
-	// What a restart does not mend does not make it less alive.
+	// A failure that a restart cannot mend does not affect liveness.
 	expect("/livez?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/healthz?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/readyz/nonsense", http.StatusNotFound, "404 page not found\n")

@@ -20,14 +20,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// A call comes by tap, before it has a goroutine, and then by unary or stream.
+// A call passes tap before it has a goroutine, and then stream or unary (unary_call.go).
 
-// patience is for how many election timeouts a stream that requires a leader
-// lives without one. New calls are refused at once; to end a stream is dearer.
+// leaderlessTimeouts is the number of election timeouts that a stream which requires a leader survives
+// without one. New calls are refused at once, but ending a stream costs its client more.
 const leaderlessTimeouts = 3
 
-// tap refuses calls that their metadata forbids, and counts clients' versions.
-// It runs on the connection's reader and may not wait.
+// tap refuses calls because of their metadata, and counts the versions of clients. It runs on the
+// connection's reader and must not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	m := s.metrics.methods[info.FullMethodName]
 	if m == nil {
@@ -59,18 +59,18 @@ func requiresLeader(md metadata.MD) bool {
 	return len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
 }
 
-// stream is around every call of many messages. What it needs is in the serverStream: a watch waits
-// below it, and a stack that is little used becomes small.
+// stream is the interceptor of streaming calls. It keeps its state in the serverStream and not on the
+// stack, so that the stack of an idle watch can shrink.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	wrapped := s.beginStream(ss, info.FullMethod)
 	defer wrapped.end(&err)
 	if s.headers.raft.IsLearner() && info.FullMethod != pb.Maintenance_Snapshot_FullMethodName && info.FullMethod != backuppb.Backup_Create_FullMethodName {
-		return rpctypes.ErrGRPCNotSupportedForLearner // as in etcd
+		return rpctypes.ErrGRPCNotSupportedForLearner // As in etcd.
 	}
 	return handler(srv, wrapped)
 }
 
-// serverStream counts messages, and may end before its connection's stream.
+// serverStream counts the messages of a stream. Its context may end before that of the underlying stream.
 type serverStream struct {
 	grpc.ServerStream
 	server  *Server
@@ -79,7 +79,7 @@ type serverStream struct {
 	ctx     context.Context
 	began   time.Time
 	traced  *tracedCall
-	// cancel ends ctx when there is no leader; nil if the client does not mind.
+	// cancel ends ctx when there is no leader. It is nil if the client requires none.
 	cancel context.CancelCauseFunc
 }
 
@@ -98,13 +98,13 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 	return wrapped
 }
 
-// end is deferred by who serves the stream.
+// end must be deferred. It recovers from a panic, and records the outcome of the stream.
 func (ss *serverStream) end(err *error) {
 	s := ss.server
 	if p := recover(); p != nil {
 		*err = s.panicError(ss.method, p)
 	}
-	// The handler saw its context end and does not know why.
+	// The handler saw only that its context had ended.
 	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is our own.
 		*err = rpctypes.ErrGRPCNoLeader
 	}
@@ -144,7 +144,7 @@ func (ss *serverStream) received(m any) {
 
 // leaderStreams are the streams that end when there is no leader.
 type leaderStreams struct {
-	// mu guards streams; nothing is taken after it.
+	// mu guards streams. No other lock is taken while it is held.
 	mu      sync.Mutex
 	streams map[*serverStream]context.CancelCauseFunc
 }
@@ -195,15 +195,15 @@ func (s *Server) watchLeader() {
 	}
 }
 
-// caught turns a panic of a handler into an answer. The request is not logged:
-// it may hold a value.
+// panicError logs the panic of a handler, and returns the error for the client. It does not log the
+// request, which may hold a value.
 func (s *Server) panicError(method string, p any) error {
 	s.log.Error("a request caused a panic; only this request failed",
 		slog.String("method", method), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
 	return errInternal
 }
 
-// codeOf is the code that gRPC answers err with.
+// codeOf returns the code that gRPC sends for err.
 func codeOf(err error) codes.Code {
 	switch {
 	case err == nil:

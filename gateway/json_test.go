@@ -32,7 +32,7 @@ func postJSON(t *testing.T, url string, body io.Reader) (int, string) {
 	return resp.StatusCode, string(answer)
 }
 
-// openWebSocket opens one that ends before the test's patience.
+// openWebSocket opens a WebSocket whose reads time out if they hang.
 func openWebSocket(t *testing.T, url string, header http.Header) *websocket.Conn {
 	t.Helper()
 	ctx := within(t)
@@ -64,7 +64,7 @@ func TestJSONAfterTheEnd(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Queues are told who asks, and not by the client.
+// Admission sees the client's real address, and not one that the client claims.
 func TestJSONHasTheClientsAddress(t *testing.T) {
 	store := newFakeStore()
 	came := make(chan string, 1)
@@ -83,7 +83,7 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 	require.Equal(t, "127.0.0.1", <-came)
 }
 
-// A message is bounded, and not the body that it is in: a watch may go on for ever.
+// Each message is bounded, but the body is not, because a watch may be endless.
 func TestJSONIsBounded(t *testing.T) {
 	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
 	limit := 2 * (1000 + recvOverhead)
@@ -94,19 +94,19 @@ func TestJSONIsBounded(t *testing.T) {
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(padded(limit)))
 	require.Equal(t, http.StatusBadRequest, code)
 	require.Contains(t, body, "etcdserver: request is too large")
-	// What comes behind a message is not read for ever either.
+	// Data after the message is bounded too.
 	code, _ = postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(`{"key":"aw=="}`+strings.Repeat(" ", 2*limit)))
 	require.Equal(t, http.StatusOK, code)
 
 	conn := openWebSocket(t, "ws://"+addr+"/v3/watch", nil)
 	create := `{"create_request":{"key":"aw=="}` + strings.Repeat(" ", limit/2) + `}`
-	for range 4 { // together more than the limit
+	for range 4 { // Together they exceed the limit.
 		require.NoError(t, conn.WriteMessage(websocket.TextMessage, []byte(create)))
 		_, answer, err := conn.ReadMessage()
 		require.NoError(t, err)
 		require.Contains(t, string(answer), "created")
 	}
-	// It may be cut off before all of it is sent.
+	// The server may close the connection before the write ends.
 	if conn.WriteMessage(websocket.TextMessage, []byte(create+strings.Repeat(" ", limit))) == nil {
 		_, answer, err := conn.ReadMessage()
 		require.Error(t, err, "%s", answer)
@@ -129,7 +129,7 @@ func TestWebSocketsAreForAllowedOrigins(t *testing.T) {
 	require.ErrorIs(t, open("http://example.net:80"), websocket.ErrBadHandshake)
 }
 
-// TestPagesOfOtherOriginsChangeNothing: a browser sends a form's request without asking.
+// A browser sends a form without a preflight, so the server must refuse it.
 func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	store := newFakeStore()
 	var puts atomic.Int64
@@ -142,7 +142,7 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 		header http.Header
 		code   int
 	}{
-		{nil, http.StatusOK}, // no browser
+		{nil, http.StatusOK}, // Not a browser.
 		{http.Header{"Origin": {"https://example.com"}}, http.StatusOK},
 		{http.Header{"Origin": {"https://example.com"}, "Sec-Fetch-Site": {"cross-site"}}, http.StatusOK},
 		{http.Header{"Origin": {"http://example.com:8080"}}, http.StatusOK},
@@ -167,7 +167,7 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	}
 }
 
-// Requests that do not end by themselves end with the server.
+// Endless requests end when the server stops.
 func TestStopEndsJSON(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{})
 	waiting := make(chan struct{}, 1)
@@ -190,7 +190,7 @@ func TestStopEndsJSON(t *testing.T) {
 	_, body := postJSON(t, "http://"+w.addr+"/v3/lock/unlock", strings.NewReader(`{"key":"aw=="}`))
 	require.Contains(t, body, "server stopped")
 	<-stopped
-	for err = nil; err == nil; { // It may be told why.
+	for err = nil; err == nil; { // An error message may come first.
 		_, _, err = ws.ReadMessage()
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// maxLeaseIDs bounds how many IDs are tried for a client that chose none. Two
-// of 2^63 meet so seldom that a second try is a formality.
+// maxLeaseIDs bounds the random IDs that are tried for a lease. Among 2^63 IDs even one collision is
+// unlikely.
 const maxLeaseIDs = 4
 
 // leaseServer serves etcd's Lease service.
@@ -25,7 +25,7 @@ type leaseServer struct {
 	pb.UnsafeLeaseServer
 }
 
-// LeaseGrant makes a lease, with the client's ID or one of ours.
+// LeaseGrant creates a lease, with the client's ID or a random one.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	by, err := s.users.Identify(ctx)
 	if err == nil {
@@ -40,7 +40,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	began, id, lost := s.clock.Now(), r.ID, false
 	for try := 1; ; try++ {
 		if r.ID == 0 && !lost {
-			id = rand.Int64() // Never negative, as etcd's are not.
+			id = rand.Int64() // Like etcd's IDs, it is never negative.
 		}
 		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Known)
 		switch {
@@ -49,7 +49,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// Nobody else knows the ID: the lease was granted by the try that was lost with its leader.
+			// No client knows this ID, so the attempt that was lost with its leader has granted the lease.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)
@@ -82,7 +82,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	return &pb.LeaseRevokeResponse{Header: s.header(res.Revision)}, nil
 }
 
-// LeaseTimeToLive tells what remains of a lease, -1 of one that is not there.
+// LeaseTimeToLive returns the remaining time of a lease, or -1 if it does not exist.
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 	if err := s.permitted(ctx, users.Known); err != nil {
 		return nil, err
@@ -125,11 +125,10 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	return &pb.LeaseLeasesResponse{Header: s.header(0), Leases: leases}, nil
 }
 
-// LeaseKeepAlive renews leases for as long as the stream lives, one after
-// another in the order of the requests.
+// LeaseKeepAlive renews leases in the order of the requests, until the stream ends.
 func (s *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
-	// Recv ends with the stream and not before, so it has a goroutine of its
-	// own; that one ends with this call, which ends the stream.
+	// Recv cannot be interrupted, so it runs on its own goroutine. Returning from here ends the stream,
+	// and so that goroutine.
 	ended := make(chan error, 1)
 	go func() {
 		defer func() {
@@ -159,8 +158,8 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			s.streamFailed(stream.Context(), err, s.metrics.keepAliveReceive)
 			return err
 		}
-		// The header is from before the renewal: a client must not see a
-		// renewal at a revision at which the lease was gone already.
+		// Take the header before the renewal. A client must not see a renewal at a revision at which the
+		// lease was already gone.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
 		if err := s.permitted(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err

@@ -9,14 +9,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service. A lock is the one of etcd's client
-// library, so that it excludes those that take it without the service.
+// lockServer serves etcd's Lock service with the mutex of etcd's client library. So it also excludes
+// clients that use this mutex directly.
 type lockServer struct {
 	*Server
 	lockpb.UnsafeLockServer
 }
 
-// Lock waits for a lock. Who leaves gives up its place.
+// Lock waits for a lock. A cancelled call gives up its place in the queue.
 func (s *lockServer) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.LockResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*lockpb.LockResponse, error) {
 		session, err := orphan(ctx, client, r.Lease)
@@ -31,7 +31,7 @@ func (s *lockServer) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.L
 	})
 }
 
-// Unlock gives a lock up.
+// Unlock releases a lock.
 func (s *lockServer) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lockpb.UnlockResponse, error) {
 	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*lockpb.UnlockResponse, error) {
 		resp, err := client.Delete(ctx, string(r.Key))
@@ -42,8 +42,7 @@ func (s *lockServer) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lock
 	})
 }
 
-// orphan is a session of somebody else's lease, which is not kept alive here. Lease
-// 0 is a new one.
+// orphan returns a session for the client's lease, without keeping it alive. Lease 0 grants a new one.
 func orphan(ctx context.Context, client *clientv3.Client, lease int64) (*concurrency.Session, error) {
 	session, err := concurrency.NewSession(client,
 		concurrency.WithLease(clientv3.LeaseID(lease)), concurrency.WithContext(ctx))

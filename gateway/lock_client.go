@@ -35,9 +35,8 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	return client, bound, end, nil
 }
 
-// detachedKV sees transactions through, also if the caller has left: it is a transaction
-// that takes a place in a queue, and who doesn't know whether it has one can't give it
-// up. The server bounds how long it takes.
+// detachedKV completes transactions even if the caller has left. A transaction takes the place in a lock's
+// queue, and the place can be given up only if its outcome is known. The server bounds the wait.
 type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
@@ -45,17 +44,17 @@ func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
 	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 
-// maxPlaceTries bounds how often a place in a queue is asked for.
+// maxPlaceTries bounds the attempts to take a place in a queue.
 const maxPlaceTries = 3
 
-// retryingTxn asks again for a place in a queue if the leader was lost meanwhile: a caller that has its place
-// already is told so, and keeps it.
+// retryingTxn tries again to take a place in a queue after a change of the leader. That is safe: a caller
+// that already has its place keeps it.
 type retryingTxn struct {
 	clientv3.Txn
 	takesPlace bool
 }
 
-// If implements clientv3.Txn. Only a transaction that takes a place requires that a key is not there.
+// If implements clientv3.Txn. Only a transaction that takes a place requires a key to be absent.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
@@ -88,7 +87,7 @@ func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	}
 }
 
-// asCaller does a call by calls in the name of its caller (callAs).
+// asCaller runs do with a client that acts for the caller of ctx (callAs).
 func asCaller[R any](
 	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
 ) (*R, error) {

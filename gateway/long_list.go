@@ -17,27 +17,26 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// An answer to a Range is one message, and may be as long as the store. What is longer than maxAtOnce
-// is sent while it is read, if gateway/transport serves: then it takes some buffers, whatever its
-// length, and the client has the first keys while the last are read.
+// The answer to a Range is one message, and may be as large as the store. With gateway/transport, an
+// answer over maxAtOnce is sent while it is read. It then needs only a few buffers, and the client gets
+// the first keys while the last are read.
 //
-// The length of a message comes before it. So the store walks over the keys first, without reading
-// their values. That gives a bound that is some bytes for each key too high, and padding makes up for
-// it: fields with a count, of which the last counts, as protobuf has it.
+// A message begins with its length. So the store first walks over the keys without reading their values.
+// The resulting bound is a few bytes too high for each key. Padding fills the gap: repeated count fields,
+// of which protobuf keeps only the last.
 
-// maxAtOnce is how many bytes of keys and values a Range is answered with from memory.
+// maxAtOnce bounds the bytes of keys and values in an answer that is built in memory.
 const maxAtOnce = 256 << 10
 
-// usualLimit is the longest message that clients of gRPC take unless they are told otherwise. etcd's own
-// take 2 GiB.
+// usualLimit is the default limit of gRPC clients on a message. etcd's clients take 2 GiB.
 const usualLimit = 4 << 20
 
-// errPadded says that only padding would make a list longer than usualLimit: it is to be answered from
+// errPadded means that only its padding would make a list exceed usualLimit. Such a list is built in
 // memory.
 var errPadded = errors.New("gateway: a list is too long with padding")
 
-// mayBeLong says whether a range can be sent while it is read. Sorted and filtered ones need to be known
-// whole, and without values there is nothing that is long.
+// mayBeLong reports whether a range can be sent while it is read. Sorting and filtering need the whole
+// range, and a range without values is not long.
 func mayBeLong(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
@@ -50,14 +49,13 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.Long
-	// left is what the keys may still take of the length that was said, and missing how many of
-	// them are to come.
+	// left is the part of the announced length that remains for keys. missing counts the keys to come.
 	left, missing int64
 	end           listEnd
-	// waited is how long the client was waited for, keys and bytes what was sent.
+	// waited is the time spent waiting for the client. keys and bytes count what was sent.
 	waited      time.Duration
 	keys, bytes int64
-	// padded is for errPadded.
+	// padded is set when begin returns errPadded.
 	padded bool
 }
 
@@ -83,14 +81,14 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuSha
 	case err == nil:
 		err = l.finish()
 	case l.out != nil && status.Code(err) == codes.Unknown:
-		// The store could not read on. The client is to try again, maybe at another member, as if the
-		// connection had broken.
+		// The store failed in the middle. Make the client retry, perhaps at another member, as after a
+		// broken connection.
 		err = status.Error(codes.Unavailable, err.Error())
 	}
 	return l, err
 }
 
-// begin says how long the answer is.
+// begin announces the length of the answer.
 func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.end = listEnd{l.server.header(e.Revision), e.Count > e.Keys, e.Count}
 	l.part.grow(firstPart)
@@ -118,7 +116,7 @@ func (l *longList) take(kv *mvccpb.KeyValue) error {
 	return nil
 }
 
-// send sends what is in part, once the client has taken what was sent before.
+// send sends the current part, once the client has taken the previous one.
 func (l *longList) send() error {
 	l.keys, l.bytes = l.keys+l.part.keys, l.bytes+l.part.bytes
 	b := l.part.take()
@@ -141,10 +139,11 @@ func (l *longList) send() error {
 	return l.out.Send(b)
 }
 
-// errMeasured says that the store has had something else than it said in the beginning.
+// errMeasured means that the keys of a list do not match the store's measurement.
 var errMeasured = status.Error(codes.Internal, "pebbledash: a list is not as long as it was measured")
 
-// finish sends what is left. Nobody shall take a part of a list for the whole.
+// finish sends the rest. It fails if keys are missing, so that no client mistakes a part for the whole
+// list.
 func (l *longList) finish() error {
 	if l.left < minPadding || l.missing != 0 {
 		return errMeasured
@@ -168,7 +167,8 @@ func (l *longList) finish() error {
 	return l.send()
 }
 
-// behind are the fields that come behind padding: so there always is a count.
+// behind appends the fields that follow the padding. They always include a count, which overrides the
+// padding.
 func (l *longList) behind(b []byte) []byte {
 	if l.end.count == 0 {
 		return append(b, rangeCount, 0)
@@ -177,21 +177,21 @@ func (l *longList) behind(b []byte) []byte {
 }
 
 const (
-	// minPadding is the least that a field takes.
+	// minPadding is the size of the smallest field.
 	minPadding = 2
 	// paddingPart is how much padding is made at a time.
 	paddingPart = 16 << 10
 )
 
-// appendPadding appends n bytes of fields with a count.
-// REQUIRES: another follows, and n is at least minPadding.
+// appendPadding appends n bytes of count fields.
+// REQUIRES: another count follows, and n is at least minPadding.
 func appendPadding(b []byte, n int) []byte {
 	for n > 0 {
 		size := min(n, maxNumber)
 		if n-size == 1 {
 			size--
 		}
-		// The least number that takes so many bytes besides its tag.
+		// The smallest number whose field takes size bytes.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

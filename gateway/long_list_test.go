@@ -57,7 +57,7 @@ func manyKVs(n, bytes int) (kvs []*mvccpb.KeyValue) {
 	return kvs
 }
 
-// A list that is sent while it is read is the same to the client.
+// A list that is sent while it is read looks the same to the client.
 func TestLongLists(t *testing.T) {
 	kvs := manyKVs(3000, 1000)
 	kvs[7].Value, kvs[8].Value = nil, make([]byte, 3*streamChunkBytes)
@@ -78,13 +78,13 @@ func TestLongLists(t *testing.T) {
 	for range 3 {
 		list(all, true)
 	}
-	// Who wants something else is answered from memory.
+	// Other kinds of lists are built in memory.
 	list(all, false, grpc.UseCompressor(gzip.Name))
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortOrder: pb.RangeRequest_DESCEND}, false)
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, KeysOnly: true}, false)
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, MinModRevision: 1}, false)
 
-	// Nobody takes a part for the whole.
+	// The client never gets a part of a list as the whole.
 	stream, res := store.stream, evaluate.Result{Revision: fakeRevision, Count: want.Count, More: true}
 	for _, sent := range []int{0, 10, 2500, 2999} {
 		for fault, code := range map[error]codes.Code{errors.New("a disk that does not answer"): codes.Unavailable, nil: codes.Internal} {
@@ -95,7 +95,7 @@ func TestLongLists(t *testing.T) {
 			require.Equal(t, code, status.Code(err), err)
 		}
 	}
-	// Clients try again what can go well then.
+	// A failure in the middle has a code that makes clients retry.
 	var failed atomic.Bool
 	store.stream = func(ctx context.Context, r *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		if !failed.Swap(true) {
@@ -109,7 +109,7 @@ func TestLongLists(t *testing.T) {
 	list(all, true)
 }
 
-// A list that was expected to be long, and has nothing.
+// A list that is expected to be long turns out to be empty.
 func TestLongListIsEmpty(t *testing.T) {
 	store := longStore(nil)
 	store.extent = evaluate.Extent{Revision: fakeRevision}
@@ -125,7 +125,7 @@ func TestLongListIsEmpty(t *testing.T) {
 	require.True(t, proto.Equal(&pb.RangeResponse{Header: s.header(fakeRevision)}, got), got)
 }
 
-// TestPaddingFits: clients that take no more than is usual in gRPC get what fits.
+// Padding never pushes a list over the default limit of gRPC clients.
 func TestPaddingFits(t *testing.T) {
 	kvs := manyKVs(20, 210_000)
 	store := longStore(kvs)
@@ -147,7 +147,7 @@ func TestPaddingFits(t *testing.T) {
 	}
 }
 
-// Who does not read a list lets go of the store in the end, and of the seats before.
+// A list that is not read first frees its seats, and later releases the store.
 func TestLongListIsNotRead(t *testing.T) {
 	store, manual := longStore(manyKVs(600, 64<<10)), clock.NewManual(time.Unix(1, 0))
 	l, err := admission.New(admission.Config{MaxInflight: 16})
@@ -169,7 +169,7 @@ func TestLongListIsNotRead(t *testing.T) {
 	require.Error(t, stream.RecvMsg(new(pb.RangeResponse)))
 }
 
-// TestLongListsTakeLittle: lists that are not read take some buffers each, however long they are.
+// A list that is not read takes only a few buffers, however long it is.
 func TestLongListsTakeLittle(t *testing.T) {
 	const lists, keys, most = 16, 1000, 4 * streamChunkBytes
 	store, manual := longStore(nil), clock.NewManual(time.Unix(1, 0))

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// callerOf is the name on the certificate of who a call is made for.
+// callerOf returns the common name of a call's certificate.
 func callerOf(ctx context.Context) string {
 	if p, ok := peer.FromContext(ctx); ok {
 		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok && len(info.State.PeerCertificates) > 0 {
@@ -31,8 +31,7 @@ func callerOf(ctx context.Context) string {
 	return "nobody"
 }
 
-// The calls of which a lock is made are made in the name of who wants it, and nobody
-// else can say that a call is.
+// The calls that take a lock act for the lock's caller. No client can claim to act for another.
 func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	serverTLS, clientTLS := certify(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
@@ -67,7 +66,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	}()
 	require.Equal(t, call{"gateway", "secret", "3.7"}, <-calls)
 
-	// While that goes on its name can't be borrowed.
+	// Other calls cannot borrow the identity while that call runs.
 	id := <-ids
 	require.NotEmpty(t, id)
 	kv := pb.NewKVClient(dial(t, plain.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials())))
@@ -91,8 +90,8 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	require.Equal(t, "nobody", (<-calls).name)
 }
 
-// TestCallsThatWaitKeepNobodyOut: locks that wait for others, and what browsers wait for,
-// are no clients' streams on one connection, of which there may be few.
+// The limit on a connection's streams does not apply to the loopback, so waiting locks and JSON calls keep
+// nobody out.
 func TestCallsThatWaitKeepNobodyOut(t *testing.T) {
 	const calls = 5
 	store := newFakeStore()

@@ -13,14 +13,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
-// maintenanceServer serves etcd's Maintenance service for those who may: all of it for
-// administrators, and what only shows something for everybody who is somebody.
+// maintenanceServer serves etcd's Maintenance service. Every user may ask for the status and list alarms.
+// The rest is for administrators.
 type maintenanceServer struct {
 	*Server
 	pb.UnsafeMaintenanceServer
 }
 
-// Status tells how this member is doing.
+// Status returns the state of this member.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	if err := s.permitted(ctx, users.Known); err != nil {
 		return nil, err
@@ -49,9 +49,8 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return resp, nil
 }
 
-// Defragment has nothing to do but wait for what the last compaction frees: the store
-// gives space back by itself. Cron jobs that defragment etcd go on working, and who
-// compacts, defragments and disarms the alarm has the space.
+// Defragment only waits until the last compaction has freed its space, because the store reclaims space by
+// itself. So cron jobs for etcd keep working, and so does the sequence compact, defragment, disarm.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -94,7 +93,7 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	}, nil
 }
 
-// MoveLeader hands leadership to another member; to the leader it is done already.
+// MoveLeader transfers the leadership to another member. A transfer to the leader does nothing.
 func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -116,8 +115,8 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade refuses: another version can not read this store in place. To
-// cancel what can not be begun is no error, as in etcd.
+// Downgrade refuses, because another version cannot read this store in place. As in etcd, cancelling a
+// downgrade that has not begun is no error.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -137,7 +136,7 @@ func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeReques
 	}
 }
 
-// clusterVersion says whether v is major.minor or major.minor.patch.
+// clusterVersion reports whether v is major.minor or major.minor.patch.
 func clusterVersion(v string) bool {
 	parts := strings.Split(v, ".")
 	for _, p := range parts {

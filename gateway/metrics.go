@@ -18,15 +18,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// maxClientVersions bounds the values of the label that clients choose
-// themselves; the rest is counted as "other".
+// maxClientVersions bounds the values of the label client_api_version, which clients choose. Further ones
+// count as "other".
 const maxClientVersions = 32
 
-// maxClientVersion is how long such a value may be; a longer one is "other" too.
+// maxClientVersion bounds the length of such a value. A longer one counts as "other" too.
 const maxClientVersion = 32
 
-// serverMetrics are etcd's metrics of its client side, with etcd's names.
-// Counters are looked up when the server starts, not for each call.
+// serverMetrics are the metrics of client traffic, with etcd's names where etcd has them. Counters are
+// looked up once, when the server starts.
 type serverMetrics struct {
 	methods map[string]*methodMetrics
 
@@ -37,8 +37,8 @@ type serverMetrics struct {
 	largeWatchBytes                 prometheus.Gauge
 
 	clientRequests *prometheus.CounterVec
-	// versions has the counters of the clients' versions: *[2]prometheus.Counter
-	// by version, of unary calls and of streams. It only grows.
+	// versions maps a client version to a *[2]prometheus.Counter, for unary calls and for streams. It only
+	// grows.
 	versions     sync.Map
 	versionCount atomic.Int32
 }
@@ -52,20 +52,18 @@ type methodMetrics struct {
 	handled                 [codes.Unauthenticated + 1]prometheus.Counter
 	// handling is nil unless metrics are extensive.
 	handling prometheus.Observer
-	// request is the time that storage requests take, of successes and
-	// failures; nil of a method that is none.
+	// request measures successful and failed requests. It is nil unless etcd measures the method.
 	request *requestSeconds
-	// readonly is request of a transaction that only reads.
+	// readonly replaces request for a transaction that only reads.
 	readonly *requestSeconds
-	// resources has the counters of a method with keys, by the number of the
-	// resource; nil of another.
+	// resources has a counter for each resource, by its number. It is nil for a method without keys.
 	resources []prometheus.Counter
 	routed    *route.Resources
 }
 
 type requestSeconds struct{ failed, succeeded prometheus.Observer }
 
-// requestTypes names the methods of which etcd measures the time.
+// requestTypes has the methods whose duration etcd measures, and their labels.
 var requestTypes = map[string]string{
 	"Range": "Range", "Put": "Put", "DeleteRange": "DeleteRange", "Txn": "Txn", "Compact": "Compaction",
 	"LeaseGrant": "LeaseGrant", "LeaseRevoke": "LeaseRevoke",
@@ -237,7 +235,7 @@ func callType(m grpc.MethodInfo) string {
 	}
 }
 
-// countVersion counts a call of a client of that version.
+// countVersion counts a call by the version of its client.
 func (m *serverMetrics) countVersion(version string, stream bool) {
 	if len(version) > maxClientVersion {
 		version = "other"
@@ -261,7 +259,7 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 	}
 }
 
-// countResource counts a request of a method with keys.
+// countResource counts a request by the resource of its first key.
 func (m *methodMetrics) countResource(req any) {
 	if m.resources != nil {
 		m.resources[m.routed.Of(firstKey(req))].Inc()
@@ -299,7 +297,7 @@ func firstKeyOf(op *pb.RequestOp) []byte {
 	case *pb.RequestOp_RequestDeleteRange:
 		return u.RequestDeleteRange.GetKey()
 	}
-	return nil // One within one is not looked into.
+	return nil // Nested transactions are not searched.
 }
 
 func (m *methodMetrics) finish(code codes.Code) {
@@ -327,7 +325,7 @@ func (m *methodMetrics) observe(req any, took time.Duration, err error) {
 	}
 }
 
-// onlyRanges says whether a transaction has none but ranges in its branches.
+// onlyRanges reports whether the branches of a transaction have only ranges.
 func onlyRanges(req any) bool {
 	txn, ok := req.(*pb.TxnRequest)
 	if !ok {

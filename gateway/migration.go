@@ -22,14 +22,13 @@ import (
 )
 
 const (
-	// finishedRow is the row of member.MirrorTable that says how the last migration has
-	// ended.
+	// finishedRow is the row of member.MirrorTable that describes the last finished migration.
 	finishedRow = "finished"
-	// maxMirrorBytes bounds what one batch of a mirror may have: a revision is not taken
-	// apart. What goes to another member must be less than peer.MaxPayloadBytes.
+	// maxMirrorBytes bounds one batch of a mirror, and so one revision. It must be less than
+	// peer.MaxPayloadBytes, because a batch may be forwarded.
 	maxMirrorBytes = 32 << 20
-	// maxMirrors bounds the mirrors at once, and with them what batches take: one is all
-	// that is needed, and another one that waits for a first to be noticed as gone.
+	// maxMirrors bounds the concurrent mirrors, and so the memory of their batches. One is enough, but a
+	// new one may arrive before the server notices that the last has gone.
 	maxMirrors = 4
 	// maxSourceName bounds the name of a source.
 	maxSourceName = 4 << 10
@@ -51,23 +50,23 @@ func newMigrationServer(s *Server) *migrationServer {
 	return m
 }
 
-// migration is a row of member.MirrorTable: a migration that is on, or that was ended.
+// migration is a row of member.MirrorTable: a running or a finished migration.
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the snapshot that it has begun with.
+	// Base is the compacted revision of its first snapshot.
 	Base int64 `json:"base"`
-	// Empty says that there was nothing when it began. Before that is known nothing may
-	// be mirrored.
+	// Empty is set once the cluster is known to have been empty at the start. Nothing may be mirrored
+	// before that.
 	Empty bool `json:"empty,omitempty"`
-	// Revision is where it has ended.
+	// Revision is the revision at which it has finished.
 	Revision int64 `json:"revision,omitempty"`
 }
 
 // migrations are the rows of member.MirrorTable at a version.
 type migrations struct {
 	version int64
-	// on is nil if none is.
+	// on is the running migration, or nil.
 	on, finished *migration
 }
 
@@ -82,7 +81,7 @@ func loadMigrations(version int64, rows map[string][]byte, err error) (migration
 	return m, err
 }
 
-// migrations returns those that are applied here, migrationsNow those of now.
+// migrations returns the migrations that this member has applied. migrationsNow is linearizable.
 func (s *Server) migrations() (migrations, error) {
 	return loadMigrations(s.store.Records(member.MirrorTable))
 }
@@ -91,7 +90,7 @@ func (s *migrationServer) migrationsNow(ctx context.Context) (migrations, error)
 	return loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
 }
 
-// errMigrating refuses a change while a migration is on.
+// errMigrating returns the error for a write during a migration.
 func (s *Server) errMigrating() error {
 	m, err := s.migrations()
 	if err != nil || m.on == nil {
@@ -102,7 +101,7 @@ func (s *Server) errMigrating() error {
 		m.on.Name, member.FormatID(m.on.ClusterID))
 }
 
-// mayChange refuses changes of what is no key while a migration is on.
+// mayChange refuses a change of users or roles during a migration.
 func (s *Server) mayChange(ctx context.Context) error {
 	m, err := loadMigrations(s.store.RecordsNow(ctx, member.MirrorTable))
 	if err == nil && m.on != nil {
@@ -111,7 +110,7 @@ func (s *Server) mayChange(ctx context.Context) error {
 	return err
 }
 
-// writeRow changes the migrations, whose version must be that of m still.
+// writeRow writes a row, if the table still has the version of m.
 func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migration) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error
@@ -128,7 +127,7 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 	return err
 }
 
-// again does something until nobody has changed the migrations meanwhile.
+// retry calls do for an administrator, and again after each concurrent change of the migrations.
 func (s *migrationServer) retry(ctx context.Context, do func(context.Context, migrations) error) error {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return err
@@ -146,9 +145,8 @@ func (s *migrationServer) retry(ctx context.Context, do func(context.Context, mi
 	}
 }
 
-// Begin begins a migration, or goes on with one. The order matters: first the cluster
-// takes no other changes, then those that were under way are through, and only then is
-// it looked whether there is anything.
+// Begin starts or resumes a migration. The order matters: the cluster first refuses other writes, then
+// waits for those in flight, and only then checks that it is empty.
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
@@ -196,7 +194,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	return s.Status(ctx, &migrationpb.StatusRequest{})
 }
 
-// contents says what the cluster has, if it has anything.
+// contents describes the data of the cluster. It returns "" if the cluster is empty.
 func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	revision, err := s.store.ReadIndex(ctx)
 	if err != nil {
@@ -220,7 +218,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	return "", nil
 }
 
-// Status tells how far the migration is, with everything that was acknowledged.
+// Status returns the progress of the migration. It is linearizable.
 func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -246,7 +244,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	return resp, nil
 }
 
-// mustBeFrom refuses what comes of another cluster than the one that is mirrored.
+// mustBeFrom returns an error unless a migration from that cluster is running.
 func (m *migrations) mustBeFrom(clusterID uint64) error {
 	switch {
 	case m.on == nil || !m.on.Empty:
@@ -258,9 +256,9 @@ func (m *migrations) mustBeFrom(clusterID uint64) error {
 	return nil
 }
 
-// Mirror takes batches over, one after another.
+// Mirror applies batches, one after another.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
-	// Once before anything is taken, and below for each batch.
+	// Check before the first batch is read, and again for each batch.
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
 	}
@@ -304,7 +302,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 	}
 }
 
-// receiveMirror puts a batch together.
+// receiveMirror receives the messages of one batch.
 func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) (*evaluate.Mirror, uint64, error) {
 	var r migrationpb.MirrorRequest
 	if err := stream.RecvMsg(&r); err != nil {
@@ -330,7 +328,7 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	}
 }
 
-// appendMirrored adds revisions, the first of which may go on with the last.
+// appendMirrored appends revisions to op. The first may continue op's last revision.
 func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	for _, rev := range revisions {
 		n := len(op.Revisions)
@@ -347,13 +345,13 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	}
 }
 
-// Finish ends the migration. If it is cut short after the users are there, it is done
-// again by an administrator of theirs.
+// Finish ends the migration. If it is interrupted after it has written the users, one of their
+// administrators must call it again.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		if m.on == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
-			return nil // the answer was lost
+			return nil // The answer to an earlier call was lost.
 		}
 		err := m.mustBeFrom(r.ClusterId)
 		if err == nil {
@@ -385,7 +383,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 	return &migrationpb.FinishResponse{Header: s.header(revision)}, nil
 }
 
-// takeUsers gives the cluster the source's users and roles, unless it has them.
+// takeUsers writes the source's users and roles, unless the cluster has them already.
 func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row) error {
 	version, there, err := s.store.RecordsNow(ctx, auth.Table)
 	if err != nil {
@@ -412,7 +410,7 @@ func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row
 	return err
 }
 
-// Abort ends the migration where it is.
+// Abort ends the migration, and keeps the data that was copied.
 func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migrationpb.AbortResponse, error) {
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		if m.on == nil {

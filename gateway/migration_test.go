@@ -29,7 +29,7 @@ func (e *endless) RecvMsg(m any) error {
 	return nil
 }
 
-// TestMirrorIsBounded: a revision that is too long is refused before all of it is in memory.
+// A revision that is too large is refused before all of it is in memory.
 func TestMirrorIsBounded(t *testing.T) {
 	e := &endless{}
 	_, _, err := receiveMirror(e)

@@ -8,24 +8,20 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice: a put beside a put of the same
-// key, or beside a delete that covers it, is refused, at any depth, if both can
-// run. The two branches of a nested transaction exclude each other. Deletes may
-// overlap: the second finds nothing.
+// A transaction may not change a key twice. So a put is refused if another put of its key, or a delete
+// that covers it, can run with it, at any depth. The two branches of a nested transaction exclude each
+// other. Deletes may overlap: the second finds nothing.
 //
-// The order of the operations does not count. etcd refuses a delete in one
-// nested transaction before a put in the next, but lets the put before the
-// delete pass, and it takes the end "\x00", which is no end at all, for a key:
-// then it fails when it applies the transaction, and again at every restart.
+// The order of the operations does not matter here. etcd refuses a delete in one nested transaction before
+// a put in the next, but accepts the put before the delete. It also mistakes the open end "\x00" for a
+// key. In both cases it fails when it applies the transaction, and again at every restart.
 
-// A span is the keys of a delete.
+// A span has the keys of a delete.
 type span struct {
 	start, end []byte
-	// point says that the span is start alone, open that it has no end; end is
-	// then not set.
+	// point is set if the span is only start, and open if it has no end. In both cases end is nil.
 	point, open bool
-	// owner numbers the operation of the list under examination that the span
-	// is in; see write.
+	// owner is as in putKey.
 	owner int32
 }
 
@@ -42,7 +38,8 @@ func spanOf(r *pb.DeleteRangeRequest, owner int32) span {
 	return s
 }
 
-// reaches says whether key, which is not before s.start, is in s.
+// reaches reports whether key is in s.
+// REQUIRES: key is not before s.start.
 func (s *span) reaches(key []byte) bool {
 	switch {
 	case s.open:
@@ -54,7 +51,7 @@ func (s *span) reaches(key []byte) bool {
 	}
 }
 
-// farther says whether s ends after t.
+// farther reports whether s ends after t.
 func (s *span) farther(t *span) bool {
 	if s.open || t.open {
 		return s.open && !t.open
@@ -69,26 +66,25 @@ func (s *span) farther(t *span) bool {
 	if c := bytes.Compare(sEnd, tEnd); c != 0 {
 		return c > 0
 	}
-	// A point holds its own end, a range does not.
+	// A point includes its end; a range does not.
 	return s.point && !t.point
 }
 
-// A write is a key that some put may write.
+// A putKey is the key of a put.
 type putKey struct {
 	key []byte
-	// owner numbers the operation of the list under examination that the put
-	// is in. Two changes of one owner need no examination: they have had it, or
-	// are in branches that exclude each other.
+	// owner is the index of the top-level operation that contains the put. Two changes of one owner need
+	// no check: they were checked already, or are in branches that exclude each other.
 	owner int32
 }
 
-// changes is what a list of operations may change.
+// changes has the puts and deletes of a list of operations.
 type changes struct {
 	puts []putKey
 	dels []span
 }
 
-// smallTxn is the length up to which comparing each with each is cheapest.
+// smallTxn is the length up to which comparing all pairs is cheapest.
 const smallTxn = 8
 
 // checkOverlaps checks a branch of a transaction.
@@ -135,8 +131,8 @@ func checkSmall(ops []*pb.RequestOp) error {
 	return nil
 }
 
-// changesOf returns what ops may change, or an error if a key may be changed
-// twice. Its time is n log n for each level of nesting.
+// changesOf returns the changes of ops, or an error if a key may be changed twice. It takes n log n time
+// for each level of nesting.
 func changesOf(ops []*pb.RequestOp) (changes, error) {
 	var all changes
 	for i, op := range ops {
@@ -172,8 +168,8 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Of the deletes that start at or before the key, far reaches farthest, and
-	// next is the farthest of another owner than far's.
+	// Of the deletes that start at or before the key, far reaches farthest. next is the farthest one with
+	// a different owner.
 	var far, next *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

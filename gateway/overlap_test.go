@@ -61,13 +61,13 @@ func TestCheckOverlaps(t *testing.T) {
 			want = nil
 		}
 		require.Equal(t, want, checkOverlaps(c.list), c.name)
-		// The other of the two ways to examine a list.
+		// A longer list takes the other algorithm.
 		require.Equal(t, want, checkOverlaps(append(filler[:len(filler):len(filler)], c.list...)), c.name)
 	}
 }
 
-// A change is one put or delete, with the branches that lead to it: txn names
-// a nested transaction and branch which of its two.
+// A change is one put or delete, with the branches that lead to it. txn names a nested transaction, and
+// branch one of its two branches.
 type change struct {
 	put, end []byte // put, or start and end of a delete
 	isPut    bool
@@ -96,7 +96,7 @@ func allChanges(list ops, path []step) (all []change) {
 	return all
 }
 
-// collide says whether both can run and change a key twice.
+// collide reports whether both changes can run and change the same key.
 func collide(a, b change) bool {
 	for i := range min(len(a.path), len(b.path)) {
 		if a.path[i].txn != b.path[i].txn {
@@ -129,7 +129,7 @@ func covers(del change, key []byte) bool {
 	}
 }
 
-// overlapsByDefinition compares each change with each.
+// overlapsByDefinition compares all pairs of changes.
 func overlapsByDefinition(list ops) bool {
 	all := allChanges(list, nil)
 	for i := range all {

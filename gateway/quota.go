@@ -12,21 +12,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// What a request is taken to add beside its keys and values, as in etcd.
+// The bytes that a request is assumed to add besides its keys and values, as in etcd.
 const (
 	leaseOverhead = 64
 	keyOverhead   = 256
 )
 
-// quota bounds what the versions of all keys take, and those of some groups. Who
-// reaches it raises an alarm, and until that is disarmed nothing may grow: in the whole
-// store, or in the group.
+// quota bounds the size of all versions of keys, in the store and in single groups. A request that reaches
+// a quota raises an alarm. Until that is disarmed, the store or the group may not grow.
 type quota struct {
 	store  Store
 	alarms *alarms
 	routes *route.Table
 	member uint64
-	// bytes is of all groups together, of those of each; 0 is no bound.
+	// bytes is the quota of the store, or 0 for none. of has the quotas of groups.
 	bytes int64
 	of    map[mvcc.GroupID]int64
 }
@@ -44,7 +43,7 @@ func newQuota(cfg *Config, store Store, a *alarms) *quota {
 	return q
 }
 
-// cost is what a request may add to the store; one that adds nothing is never refused.
+// cost returns the bytes that a request may add. A request that adds nothing is never refused.
 func cost(op evaluate.Op) int64 {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -105,7 +104,7 @@ func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 }
 
 // shortage returns why writes would soon be refused, and the remedy. It returns "" if a tenth of every
-// quota is free, and no alarm forbids to use it.
+// quota is free and no alarm NOSPACE is raised.
 func (q *quota) shortage() string {
 	const text = "%s takes %d bytes, over 90%% of its quota of %d: restart the members with a greater %s"
 	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }

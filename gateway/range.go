@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// streamChunkBytes is how many bytes of keys and values a RangeStream sends at
-// a time, unless one key has more; up to two such chunks are held for a stream.
+// streamChunkBytes bounds the keys and values in one message of a RangeStream, unless a single key is
+// larger. A stream holds up to two such chunks.
 const streamChunkBytes = 256 << 10
 
 // kvServer serves etcd's KV service.
@@ -24,8 +24,8 @@ type kvServer struct {
 	pb.UnsafeKVServer
 }
 
-// Range answers from one revision. The header shows the current one, even
-// where the client chose an older one to read at.
+// Range reads keys at one revision. The header has the current revision, even if the client reads at an
+// older one.
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
@@ -41,19 +41,18 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	return &a.resp, nil
 }
 
-// mayList is the rule for a range.
+// mayList returns the rule for a range.
 func mayList(r *pb.RangeRequest) users.Rule {
 	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
 }
 
-// streamError marks an error of sending, which is the client's and not the
-// store's, so that it can pass the store unchanged.
+// streamError marks an error of sending, so that it can be told from the store's own errors.
 type streamError struct{ error }
 
 func (e streamError) Unwrap() error { return e.error }
 
-// RangeStream answers like Range, in chunks: header, more and count come with
-// the last one only, so the chunks merged are Range's answer.
+// RangeStream is Range in chunks. Only the last has the header, more and count, so the merged chunks equal
+// the answer of Range.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt
@@ -94,7 +93,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
 	}
 	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
-		err = rpctypes.ErrGRPCAuthOldRevision // as in etcd, though all has been sent
+		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, although everything was sent.
 	}
 	var sending streamError
 	if errors.As(err, &sending) {

@@ -9,25 +9,24 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// readDelayLimit is for how long reads wait for one before them: as a rule one takes some
+// readDelayLimit bounds how long a read waits for those before it in its batch. A read usually takes
 // microseconds, but it may need the disk.
 const readDelayLimit = time.Millisecond
 
-// readBatch are reads of one key that have come together. A goroutine answers them one after
-// the other. When one keeps it for long, what was answered is sent, and another goroutine goes
-// on with the rest.
+// A readBatch has reads of one key each. One goroutine answers them in order. If that takes too long, the
+// finished answers are sent, and another goroutine takes over the remaining reads.
 type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
 
-	// mu guards handoff: those who were given the seats of reads that were answered.
+	// mu guards handoff, which collects the seats of answered reads.
 	mu      sync.Mutex
 	handoff admission.Handoff
 }
 
 func (b *readBatch) answer() {
 	var answers transport.Answers
-	var relieved atomic.Bool // Another goroutine has the rest.
+	var relieved atomic.Bool // Another goroutine has taken over.
 	if b.next.Load() < int64(len(b.reads))-1 {
 		defer time.AfterFunc(readDelayLimit, func() {
 			relieved.Store(true)
@@ -50,7 +49,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify tells those who were given seats.
+// notify passes on the seats of the answered reads.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff
@@ -59,7 +58,7 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// relieve is called when the reads take long.
+// relieve sends the finished answers, and takes over the remaining reads.
 func (b *readBatch) relieve() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// slowStore does not answer reads of the key slow before it is closed.
+// slowStore blocks reads of the key "slow" until over is closed.
 type slowStore struct {
 	Store
 	over chan struct{}
@@ -29,9 +29,9 @@ func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, 
 	return s.Store.Read(ctx, op, serializable, checked)
 }
 
-// TestSeatOfReadBeforeSlowOne: who gets the seat of a read does not wait for those that came with it.
+// A read that gets its seat from a batch does not wait for a slow read in that batch.
 func TestSeatOfReadBeforeSlowOne(t *testing.T) {
-	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // two, and two for lists
+	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Two seats, and two for lists.
 	require.NoError(t, err)
 	slow := slowStore{over: make(chan struct{})}
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {

@@ -5,8 +5,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// RecordsChanged is told of every change of the cluster's records (member.Config). It
-// does not wait.
+// RecordsChanged must be called after each change of a table of records (member.Config). It does not
+// block.
 func (s *Server) RecordsChanged(table string) {
 	switch table {
 	case alarm.Table:
@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReadRecords is RecordsChanged of every table: to be called once the changes are told,
-// for those before.
+// ReadRecords reads all tables again. Call it once RecordsChanged is connected, to catch up with earlier
+// changes.
 func (s *Server) ReadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

@@ -36,9 +36,8 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are how much a client may send ahead, and so
-	// what a connection can make the server hold. They stand still, where gRPC
-	// would send pings to estimate what is right and go up to 16 MiB.
+	// streamWindow and connWindow bound what a client may send ahead, and so the memory of a connection.
+	// They are fixed. By default gRPC would send pings to estimate them, and grow them up to 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
@@ -83,19 +82,17 @@ type Server struct {
 	leaderStreams leaderStreams
 	defragmented  sync.Once
 
-	// stopping is closed when the server begins to stop; calls that would last
-	// for ever end then.
+	// stopping is closed when the server begins to stop. Endless calls end then.
 	stopping chan struct{}
 	stopOnce sync.Once
 	// lifetime ends when stopping is closed.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
-	// background is for the goroutines that live as long as the server.
+	// background tracks the goroutines that live as long as the server.
 	background sync.WaitGroup
 }
 
-// New returns a server of store, which must be open. Stop or Close it, also if
-// Serve was never called.
+// New returns a server for an open store. Call Stop or Close, even if Serve was never called.
 func New(cfg Config, store Store) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{
@@ -138,7 +135,7 @@ func New(cfg Config, store Store) *Server {
 		backuppb.RegisterBackupServer(g, &backupServer{Server: s})
 		historypb.RegisterHistoryServer(g, s.history)
 		searchpb.RegisterSearchServer(g, searchServer{server: s})
-		// As in etcd the one name that is known is the empty one: the server.
+		// As in etcd, it knows only the empty service name, which stands for the server.
 		healthpb.RegisterHealthServer(g, s.health)
 	}
 	s.metrics.addMethods(&cfg, s.grpc)
@@ -155,10 +152,10 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached says whether what frees space should not have to wait.
+// QuotaReached reports whether an alarm NOSPACE is raised. Requests that free space should not wait then.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
-// grpcServer is what serves gRPC.
+// grpcServer is a *transport.Server or a *grpc.Server.
 type grpcServer interface {
 	grpc.ServiceRegistrar
 	GetServiceInfo() map[string]grpc.ServiceInfo
@@ -193,7 +190,7 @@ func (s *Server) newGRPCServer() grpcServer {
 	})
 }
 
-// options are grpc-go's.
+// options returns the options for a server of grpc-go.
 func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
@@ -225,8 +222,7 @@ func (s *Server) Serve(l net.Listener) error {
 	return s.serveGRPC(s.mux.Listener(l))
 }
 
-// ServeEither is Serve for a listener on which some clients speak TLS, as config has it,
-// and others do not.
+// ServeEither is Serve for a listener on which some clients speak TLS, with config, and others do not.
 func (s *Server) ServeEither(l net.Listener, config *tls.Config) error {
 	return s.serveGRPC(s.mux.EitherListener(l, config))
 }
@@ -239,8 +235,8 @@ func (s *Server) serveGRPC(l net.Listener) error {
 	return err
 }
 
-// ServeOps serves Ops on l, for probes, metrics and people; l may be a TLS
-// listener. It returns nil when the server stops.
+// ServeOps serves the pages of Ops on l, which may be a TLS listener. It returns nil when the server
+// stops.
 func (s *Server) ServeOps(l net.Listener) error {
 	err := s.ops.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) {
@@ -249,8 +245,8 @@ func (s *Server) ServeOps(l net.Listener) error {
 	return err
 }
 
-// Stop refuses new calls, ends watches and keep-alives, and waits until the
-// other calls are answered or ctx ends; those that remain are cut off.
+// Stop refuses new calls, ends watches and keep-alives, and waits until the other calls are answered. When
+// ctx ends, it cuts off the remaining ones.
 func (s *Server) Stop(ctx context.Context) {
 	s.beginStop()
 	done := make(chan struct{})
@@ -288,8 +284,7 @@ func (s *Server) beginStop() {
 	})
 }
 
-// streamFailed counts a stream that failed and was not simply left by its
-// client.
+// streamFailed logs and counts the failure of a stream, unless its client has just left.
 func (s *Server) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
 	if ctx.Err() != nil {
 		s.log.Debug("a client left its stream", slog.Any("err", err))

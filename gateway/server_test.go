@@ -27,7 +27,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// requireRPC holds that err is want, as a client sees it.
+// requireRPC requires that err is want, as a client sees it.
 func requireRPC(t *testing.T, want, err error) {
 	t.Helper()
 	require.Error(t, err)
@@ -253,7 +253,7 @@ func TestWritesAreBounded(t *testing.T) {
 			<-ctx.Done()
 			return evaluate.Result{}, ctx.Err()
 		}
-		// How long it takes to delete many keys the store knows.
+		// The store itself bounds the time to delete many keys.
 		_, ok := ctx.Deadline()
 		assert.False(t, ok)
 		return evaluate.Result{Deleted: 7}, nil
@@ -304,7 +304,7 @@ func TestRequireLeader(t *testing.T) {
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err, "who does not ask for a leader is not refused for want of one")
 
-	// The stream that is there lives on for a while.
+	// An existing stream survives for a while.
 	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
@@ -315,7 +315,7 @@ func TestRequireLeader(t *testing.T) {
 	}()
 	manual.WaitForTimers(1)
 	for err = nil; err == nil; {
-		manual.Advance(time.Second) // The ticker drops what nobody waits for.
+		manual.Advance(time.Second) // The ticker drops ticks that are not received.
 		select {
 		case err = <-ended:
 		case <-ctx.Done():
@@ -400,7 +400,7 @@ func TestStopIsBounded(t *testing.T) {
 	entered := make(chan struct{})
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		close(entered)
-		<-ctx.Done() // Cut off, not timed out: the timeout is seconds away.
+		<-ctx.Done() // The stop ends it; the timeout is seconds away.
 		return evaluate.Result{}, ctx.Err()
 	}
 	s, addr := serve(t, Config{}, store)

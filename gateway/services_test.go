@@ -28,8 +28,8 @@ func (anyLease) LeaseTimeToLive(_ context.Context, id int64, _ bool) (member.Lea
 	return member.LeaseInfo{ID: id, GrantedTTL: 9, TTL: 9}, nil
 }
 
-// TestAskedAgainOfTheNextLeader: some requests have the same effect the second time. They are sent again if the
-// leader was lost: the grant of a lease whose ID nobody else knows, and the request for a place in a queue.
+// Two idempotent requests are repeated after a change of the leader: the grant of a lease with a random
+// ID, and the request for a place in a lock's queue.
 func TestAskedAgainOfTheNextLeader(t *testing.T) {
 	for _, wasDone := range []bool{false, true} {
 		store := newFakeStore()
@@ -72,7 +72,7 @@ func TestAskedAgainOfTheNextLeader(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 2, places)
 
-		// Nobody knows whose the lease is, if it is there.
+		// With the client's ID, an existing lease may belong to another client.
 		grants = nil
 		_, err = pb.NewLeaseClient(cc).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 5, TTL: 9})
 		requireRPC(t, rpctypes.ErrGRPCLeaderChanged, err)
@@ -301,7 +301,7 @@ func TestCluster(t *testing.T) {
 	members(all, promoted.Members)
 }
 
-// What the storage refuses reaches the client as etcd's error.
+// The store's refusals reach the client as etcd's errors.
 func TestClusterRefuses(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
@@ -340,8 +340,7 @@ func TestClusterRefuses(t *testing.T) {
 	}
 }
 
-// A learner serves no more than etcd's does: serializable ranges, its status, and
-// snapshots.
+// As in etcd, a learner serves only serializable ranges, its status, and snapshots.
 func TestLearner(t *testing.T) {
 	store, hub := newFakeStore(), watchcache.NewHub(watchcache.Config{})
 	hub.Start(store, fakeRevision)
@@ -412,7 +411,7 @@ func TestLearner(t *testing.T) {
 	snapshot, err := maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
 	require.NoError(t, err)
 	_, err = snapshot.Recv()
-	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // not for a learner's sake
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // The learner does not refuse it.
 }
 
 func TestAuth(t *testing.T) {

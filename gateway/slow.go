@@ -11,14 +11,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// loggedKeyBytes bounds what a line shows of a key.
+// loggedKeyBytes bounds the bytes of a key in a log line.
 const loggedKeyBytes = 256
 
-// slow logs a slow call, or counts it for the next line. When all calls are slow, a
-// line for each would make them slower.
+// logSlow logs a slow call, or counts it for the next line. When all calls are slow, a line for each would
+// slow them further.
 func (s *Server) logSlow(method string, req any, took time.Duration, err error) {
 	if method == lockpb.Lock_Lock_FullMethodName || method == electionpb.Election_Campaign_FullMethodName {
-		return // They wait for others to be done.
+		return // These wait for other clients by design.
 	}
 	suppressed, ok := s.slowCalls.Allow(s.clock.Now())
 	if !ok {
@@ -33,7 +33,7 @@ func (s *Server) logSlow(method string, req any, took time.Duration, err error) 
 	s.log.LogAttrs(context.Background(), slog.LevelWarn, "slow request", append(attrs, subject(req)...)...)
 }
 
-// subject says what a request is about: its keys, never its values.
+// subject describes a request for the log, with its keys but never its values.
 func subject(req any) []slog.Attr {
 	key := func(k []byte) slog.Attr { return slog.String("key", string(k[:min(len(k), loggedKeyBytes)])) }
 	end := func(e []byte) slog.Attr { return slog.String("range_end", string(e[:min(len(e), loggedKeyBytes)])) }

@@ -11,11 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
-// snapshotChunk is how much of a snapshot is in a message; etcd has half of it.
+// snapshotChunk bounds the bytes of a snapshot in one message. etcd sends half as much.
 const snapshotChunk = 64 << 10
 
-// Snapshot sends a backup in etcd's file format. The checksum at its end is a message
-// of its own, as etcd has it.
+// Snapshot sends a backup in etcd's file format. As in etcd, the checksum at its end is a message of its
+// own.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
@@ -46,7 +46,7 @@ type snapshotSender struct {
 	stream  grpc.ServerStreamingServer[pb.SnapshotResponse]
 	version string
 	buf     []byte
-	// left is what is still to be sent.
+	// left counts the bytes that are still to be sent.
 	left int64
 	// inTime is from copyLimit.
 	inTime func() error
@@ -55,7 +55,7 @@ type snapshotSender struct {
 // snapshotSum is the length of the checksum at the end.
 const snapshotSum = 32
 
-// Write implements io.Writer. What fills a message by itself is not copied.
+// Write implements io.Writer. It does not buffer data that fills a whole message.
 func (s *snapshotSender) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
@@ -81,7 +81,7 @@ func (s *snapshotSender) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// flush sends what is kept.
+// flush sends the buffered bytes.
 func (s *snapshotSender) flush() error {
 	if len(s.buf) == 0 {
 		return nil
@@ -97,7 +97,7 @@ func (s *snapshotSender) send(blob []byte) error {
 		return err
 	}
 	s.left -= int64(len(blob))
-	// What etcd says is left does not count the checksum.
+	// As in etcd, RemainingBytes does not include the checksum.
 	return s.stream.Send(&pb.SnapshotResponse{
 		RemainingBytes: uint64(max(s.left-snapshotSum, 0)), Blob: blob, Version: s.version,
 	})

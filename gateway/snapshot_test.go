@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// snapshotSink is a stream that keeps what is sent, and fails after some messages.
+// snapshotSink is a stream that records its messages, and fails after some of them.
 type snapshotSink struct {
 	grpc.ServerStreamingServer[pb.SnapshotResponse]
 	got  []*pb.SnapshotResponse
@@ -39,8 +39,8 @@ func (s *snapshotSink) Send(r *pb.SnapshotResponse) error {
 	return nil
 }
 
-// TestSnapshotMessages writes files of all lengths, in pieces of all lengths: messages
-// are full but for the last, and the checksum has one of its own.
+// TestSnapshotMessages writes files of all lengths, in pieces of all lengths. All messages but the last
+// are full, and the checksum has its own.
 func TestSnapshotMessages(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)
@@ -83,8 +83,8 @@ func TestSnapshotMessages(t *testing.T) {
 	}
 }
 
-// TestSnapshotFails ends a stream with an error if the store fails in the middle, if it
-// writes less than it has told, and if the client goes away.
+// The stream ends with an error if the store fails in the middle, writes less than it announced, or the
+// client leaves.
 func TestSnapshotFails(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	page := make([]byte, snapshotChunk)

@@ -15,18 +15,17 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// While a list or a backup is sent, the store keeps what it was when that began, also what
-// is deleted meanwhile. So a client that does not read is not waited for without end.
+// While a list or a backup is sent, the store keeps its old state, including data that is deleted
+// meanwhile. So the server waits only a limited time for a client that does not read.
 
 const (
-	// maxStall is for how long such a call waits for its client altogether, and
-	// stallCredit what each message that the client has taken gives back of it. So who
-	// takes a message now and then gets to the end, and who takes none does not.
+	// maxStall is the total time that such a call may wait for its client. Each message that the client
+	// takes adds stallCredit back, up to maxStall. So a slow client finishes, and a stalled one does not.
 	maxStall    = time.Minute
 	stallCredit = 10 * time.Second
 )
 
-// holdsStore are the methods whose calls keep something of the store while they last.
+// holdsStore has the methods whose calls pin a state of the store.
 var holdsStore = map[string]bool{
 	pb.KV_RangeStream_FullMethodName:          true,
 	pb.Maintenance_Snapshot_FullMethodName:    true,
@@ -37,13 +36,13 @@ var holdsStore = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has not read, or answered, for too long")
 
-// stallGuard ends a call when the client keeps it waiting. It is for the goroutine of the handler.
+// stallGuard ends a call whose client keeps it waiting. It belongs to the handler's goroutine.
 type stallGuard struct {
 	server *Server
 	method string
-	// left is for how long the client may be waited for.
+	// left is how much longer the call may wait.
 	left time.Duration
-	// stopping ends the wait too; nil for a call that a stopping server finishes.
+	// stopping ends the wait too. It is nil for a call that a stopping server finishes.
 	stopping <-chan struct{}
 }
 
@@ -78,8 +77,8 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait does what waits for the client. If that takes too long it is left behind: it ends
-// when the handler has returned, for gRPC ends the call then.
+// wait runs do, which waits for the client. If that takes too long, wait returns without it. do then ends
+// when the handler returns, because gRPC ends the call.
 func (p *stallGuard) wait(do func() error) error {
 	done := make(chan error, 1)
 	start := p.server.clock.Now()
@@ -98,14 +97,13 @@ func (p *stallGuard) wait(do func() error) error {
 	}
 }
 
-// afterMessage returns for how long a client may still be waited for that has taken a message after
-// a while.
+// afterMessage returns the time that is left after a client has taken a message.
 func afterMessage(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }
 
-// changedNothing reports whether an answer is that of a call that has only read. The transport repeats
-// such a call rather than keep its answer for a client that is behind.
+// changedNothing reports whether an answer belongs to a call that has only read. For a client that is
+// behind, the transport repeats such a call instead of keeping its answer.
 func changedNothing(answer any) bool {
 	switch a := answer.(type) {
 	case *pb.RangeResponse, *heldAnswer:

@@ -15,10 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestWhoDoesNotReadIsNotWaitedFor: a list and a snapshot let go of the store although
-// their clients, which are there, take nothing; and who reads slowly gets all of it.
+// A list and a snapshot release the store if their connected client reads nothing. A slow client gets
+// everything.
 func TestWhoDoesNotReadIsNotWaitedFor(t *testing.T) {
-	const chunks = 600 // more than the largest window of a client and the sockets take
+	const chunks = 600 // More than the client's largest window and the sockets hold.
 	chunk := make([]byte, 64<<10)
 	store, manual := newFakeStore(), clock.NewManual(time.Unix(1, 0))
 	sent, ended := make(chan struct{}), make(chan error, 1)
@@ -69,7 +69,7 @@ func TestWhoDoesNotReadIsNotWaitedFor(t *testing.T) {
 			late := within(t).Done()
 			for over := false; !over; {
 				select {
-				case <-sent: // what the connection takes by itself
+				case <-sent: // The connection's buffers take these.
 				case err := <-ended:
 					require.ErrorIs(t, err, errStalled)
 					over = true

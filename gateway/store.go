@@ -13,20 +13,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Store is what the gateway asks of the storage: the part of *member.Member
-// that it uses. All methods may be called concurrently.
+// Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a request that may change something and returns when its effects
-	// are committed and applied here. If the request was checked against a table of
-	// records, evaluate.ErrRecordsChanged says that there is a newer version, and that
-	// nothing was done.
+	// Do runs a write, and returns when its effects are committed and applied here. It returns
+	// evaluate.ErrRecordsChanged, without any effect, if the checked table has a newer version.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
-	// Read answers a *evaluate.Range, or a *evaluate.Txn that can change
-	// nothing. The wait for a linearizable read's confirmation is bounded by
-	// the store, with group.ErrTimeout, if ctx has no earlier deadline.
+	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. The store bounds the wait of a
+	// linearizable read, and then returns group.ErrTimeout.
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
-	// RangeStream is Read for who takes the keys of a range one by one, in order.
-	// The Result has Revision, More and Count and no KVs.
+	// RangeStream is Read that passes the keys of a range to w, in order. The Result has Revision, More
+	// and Count, but no KVs.
 	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked member.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
 	// Alive reads a key from the local state, and waits for no other member.
@@ -38,9 +34,8 @@ type Store interface {
 	// WantProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
 	WantProgress(key []byte, revision int64)
 
-	// Revision is the greatest revision that may be shown; Closed is the greatest
-	// up to which every change can be read here; Compacted is the compacted one, 0
-	// if there never was a compaction.
+	// Revision is the greatest revision that may be shown. Closed is the greatest up to which every change
+	// can be read here. Compacted is the revision of the last compaction, or 0.
 	Revision() int64
 	Closed() int64
 	Compacted() int64
@@ -53,60 +48,59 @@ type Store interface {
 	LeaseRenew(ctx context.Context, id int64) (ttl int64, err error)
 	LeaseTimeToLive(ctx context.Context, id int64, keys bool) (member.LeaseInfo, error)
 	Leases(ctx context.Context) ([]int64, error)
-	// LeaseKeys are the keys that are attached to a lease here.
+	// LeaseKeys returns the keys of a lease, as this member has applied them.
 	LeaseKeys(id int64) ([][]byte, error)
 
 	Status() member.Status
 	auth.Members
 	HashKV(ctx context.Context, rev int64) (member.HashResult, error)
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
-	// Members are the members as far as this one knows; MembersNow has every change
-	// that was acknowledged before the call.
+	// Members returns the members as this one knows them. MembersNow is linearizable.
 	Members() []member.Info
 	MembersNow(ctx context.Context) ([]member.Info, error)
-	// The changes of the members return those that there are after it.
+	// These changes return the members after the change.
 	MemberAdd(ctx context.Context, peerURLs []string, learner bool) (added member.Info, members []member.Info, err error)
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
-	// Records are a table of the cluster's records and its version, as applied here;
-	// RecordsNow has everything that was acknowledged before the call. WriteRecords
-	// changes a table if its version is still that one (evaluate.ErrRecordsChanged).
+	// Records returns a table and its version, as this member has applied them. RecordsNow is
+	// linearizable. WriteRecords changes a table if it still has that version, and otherwise returns
+	// evaluate.ErrRecordsChanged.
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	RecordsNow(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
-	// Bytes are what all versions of keys take that no compaction has freed,
-	// GroupBytes those of one group.
+	// Bytes returns the size of all versions of keys that no compaction has freed. GroupBytes does so for
+	// one group.
 	Bytes() int64
 	GroupBytes(group mvcc.GroupID) int64
-	// Snapshot writes a backup in etcd's file format to what begin returns, which is
-	// told its length first. It has everything that was acknowledged before the call,
-	// if anybody can confirm that. The versions are noted in the file.
+	// Snapshot calls begin with the size of a backup in etcd's file format, and writes the backup to the
+	// result. If a quorum can be reached, it has every write that was acknowledged before the call. The
+	// file records the two versions.
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
-	// Checkpoint fixes the state in files, for a backup, with what Snapshot would have.
+	// Checkpoint pins the files of the state for a backup. It has the same writes as a Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes the changes after a mark. CheckMark only checks that the history contains it.
 	WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error
 	CheckMark(ctx context.Context, mark backup.Mark) error
-	// Versions are those of keys, also such as compactions have freed.
+	// Versions reads the versions of keys, including those that compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
-	// Compare compares what the members have.
+	// Compare compares the data of the members.
 	Compare(ctx context.Context) (member.Comparison, error)
-	// MoveLeader hands this member's lead to another voter.
+	// MoveLeader transfers this member's leadership to another voter.
 	MoveLeader(ctx context.Context, to uint64) error
-	// CompactWait returns when what a compaction at rev freed has been deleted.
+	// CompactWait returns when the versions that a compaction at rev has freed are deleted.
 	CompactWait(ctx context.Context, rev int64) error
 }
 
-// raftStatus is what every answer shows of raft. A Store should have it, made
-// of atomic loads: without it each answer asks for the whole Status.
+// raftStatus has the parts of raft's status that every call needs. A Store should implement it with atomic
+// loads. Otherwise each call asks for the whole Status.
 type raftStatus interface {
 	Leader() uint64
 	Term() uint64
 	IsLearner() bool
 }
 
-// statusOnly gives a Store without a raftStatus one.
+// statusOnly implements raftStatus with Status.
 type statusOnly struct{ Store }
 
 func (s statusOnly) Leader() uint64  { return s.Status().Leader }

@@ -18,17 +18,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// Calls of one answer, and RangeStream, may be traced. A call that is has a
-// tracing.Request in its context, on which the rooms mark their steps; when it ends
-// it becomes a span, with a child for each stretch of its way. Other streams live as
-// long as their clients, and are not traced.
+// Unary calls and RangeStream may be traced. A traced call has a tracing.Request in its context, on which
+// each package marks its steps. When the call ends, it becomes a span with a child for each stretch
+// between steps. Other streams live as long as their clients, and are not traced.
 
 // tracer makes the spans. A nil tracer makes none.
 type tracer struct {
 	tracer trace.Tracer
 	clock  clock.Clock
-	// perMillion is how many calls of a million are traced of those whose client
-	// does not say.
+	// perMillion is the sampling rate for calls without a trace context.
 	perMillion uint64
 }
 
@@ -43,8 +41,7 @@ func newTracer(cfg *Config) *tracer {
 	}
 }
 
-// tracedCall is a call that is traced. Its methods may be called on nil, which is
-// one that is not.
+// tracedCall is a traced call. A nil *tracedCall stands for an untraced one, and end may be called on it.
 type tracedCall struct {
 	*tracer
 	ctx   context.Context
@@ -52,8 +49,7 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin begins a call's span, if it is to be traced: its client says so, or says
-// nothing and chance does.
+// begin starts the span of a call if it is sampled: by its client's trace context, or else at random.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parents) > 0 && isUnwanted(parents[0]) {
@@ -82,16 +78,15 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnwanted says whether a client has a trace and does not want this call in it.
-// Clients that trace send it with every call, most of which are not traced: they
-// should cost no more than this look at version and flags.
+// isUnwanted reports whether a traceparent says that the call is not sampled. Tracing clients send one
+// with every call, and most are not sampled, so this looks only at version and flags.
 func isUnwanted(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
 }
 
-// withParent puts the span in which the client has sent the call into ctx, if it
-// has: the W3C's traceparent.
+// withParent adds the client's span to ctx, from the W3C traceparent. It reports whether there is a valid
+// one.
 func (t *tracer) withParent(ctx context.Context, parents []string) (context.Context, bool) {
 	if len(parents) == 0 {
 		return ctx, false
@@ -104,9 +99,9 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// stretches are the parts of a call's way that become spans of their own: from the
-// first step of from that it has passed to the first of to. One whose end it has
-// not passed ends with the call: that is where it failed.
+// stretches are the child spans of a call. Each runs from the first step in from that the call has passed
+// to the first such step in to. If the call has passed none in to, it failed there, and the stretch ends
+// with the call.
 var stretches = []struct {
 	name     string
 	from, to []tracing.Step
@@ -124,7 +119,7 @@ var stretches = []struct {
 	{"read", []tracing.Step{tracing.Reading}, []tracing.Step{tracing.Read}},
 }
 
-// end ends the call's span and makes those of its stretches.
+// end ends the call's span, and creates its child spans.
 func (c *tracedCall) end(err error) {
 	if c == nil {
 		return
@@ -140,7 +135,7 @@ func (c *tracedCall) end(err error) {
 			to = now
 		}
 		if to.Before(from) {
-			continue // the others have committed it before it was logged here
+			continue // The other members committed the entry before this one logged it.
 		}
 		_, span := c.tracer.tracer.Start(c.ctx, s.name, trace.WithTimestamp(from))
 		if !ok {
@@ -156,8 +151,7 @@ func (c *tracedCall) end(err error) {
 	c.span.End(trace.WithTimestamp(now))
 }
 
-// canonical writes the name of a gRPC code as gRPC's specification does:
-// DeadlineExceeded as DEADLINE_EXCEEDED.
+// canonical spells a gRPC code as gRPC's specification does: DeadlineExceeded becomes DEADLINE_EXCEEDED.
 func canonical(code string) string {
 	switch code {
 	case "OK":
@@ -184,10 +178,10 @@ func (c *tracedCall) first(steps []tracing.Step) (at time.Time, ok bool) {
 	return at, false
 }
 
-// traced says whether a stream may be traced.
+// traced reports whether a streaming method may be traced.
 func traced(method string) bool { return method == pb.KV_RangeStream_FullMethodName }
 
-// trace returns what to mark the steps of a call on, nil if it is not traced.
+// trace returns the record of a call's steps, or nil if the call is not traced.
 func (s *Server) trace(ctx context.Context) *tracing.Request {
 	if s.tracer == nil {
 		return nil

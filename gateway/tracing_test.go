@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Traces that a client wants, and does not want, to be continued.
+// Trace contexts of a sampled and an unsampled call.
 const (
 	wantedParent   = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-01"
 	unwantedParent = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-00"
@@ -37,7 +37,7 @@ func recorder() (*tracetest.SpanRecorder, *sdktrace.TracerProvider) {
 	return r, sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(r))
 }
 
-// steps passes steps of a request, one a millisecond.
+// steps marks steps of a request, one each millisecond.
 func steps(ctx context.Context, c *clock.Manual, passed ...tracing.Step) {
 	for _, s := range passed {
 		c.Advance(time.Millisecond)
@@ -45,7 +45,7 @@ func steps(ctx context.Context, c *clock.Manual, passed ...tracing.Step) {
 	}
 }
 
-// stretch is a span as the tests look at it, in milliseconds of its call.
+// stretch is a span, in milliseconds since the start of its call.
 type stretch struct {
 	name     string
 	from, to int
@@ -99,7 +99,7 @@ func TestSpans(t *testing.T) {
 		{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"commit", 5, 6}, {"apply", 6, 7},
 	}, got)
 
-	// The log is another member's: nothing is known of it here.
+	// Another member writes the log, so this one has no such steps.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		steps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
 			tracing.Committed, tracing.Applied)
@@ -110,7 +110,7 @@ func TestSpans(t *testing.T) {
 	_, got = stretchesOf(t, spans())
 	require.Equal(t, []stretch{{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"apply", 5, 6}}, got)
 
-	// One that fails on its way shows where.
+	// The spans of a failed call show where it failed.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		steps(ctx, c, tracing.Submitted)
 		c.Advance(time.Second)
@@ -159,7 +159,7 @@ func TestSpans(t *testing.T) {
 	require.Equal(t, []stretch{{"point", 1, 2}, {"read", 3, 4}}, got)
 }
 
-// TestSpanOfQueue has a write wait for the one seat that there is.
+// TestSpanOfQueue makes a write wait for the only seat.
 func TestSpanOfQueue(t *testing.T) {
 	r, provider := recorder()
 	store := newFakeStore()
@@ -212,8 +212,7 @@ func TestSpanOfQueue(t *testing.T) {
 	require.Less(t, queued(), writes, "the first does not wait")
 }
 
-// TestWhoIsTraced asks for calls of clients that want a trace, that do not, and that
-// do not say.
+// TestWhoIsTraced sends calls that are sampled, that are not, and that have no trace context.
 func TestWhoIsTraced(t *testing.T) {
 	r, provider := recorder()
 	begin := func(perMillion int32, parent string) (*tracedCall, context.Context) {
@@ -264,7 +263,7 @@ func TestWhoIsTraced(t *testing.T) {
 	none.end(errors.New("a call that is not traced"))
 }
 
-// TestNotTracedIsFree counts what calls cost that are not traced.
+// Untraced calls cost almost no allocations.
 func TestNotTracedIsFree(t *testing.T) {
 	_, provider := recorder()
 	cfg := Config{TracerProvider: provider}.withDefaults()
@@ -275,7 +274,7 @@ func TestNotTracedIsFree(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }), 1.0)
 }
 
-// TestStretchesAreDocumented holds the operators' page to what there is.
+// docs/monitoring.md lists exactly the stretches.
 func TestStretchesAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)

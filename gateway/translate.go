@@ -6,12 +6,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// From the wire to the storage. All that is here is total: whatever passed
-// validate.go has a translation. The operations share the request's bytes,
-// which nobody writes to again.
+// This file turns requests into the store's operations. Every request that has passed validate.go can be
+// translated. The operations share the request's bytes, which must not change afterwards.
 
-// toRange keeps a negative revision: it is the current one, but in a transaction
-// it is one that a compaction has taken, if there was any.
+// toRange keeps a negative revision. It means the current one, but inside a transaction it counts as
+// compacted if there was any compaction.
 func toRange(r *pb.RangeRequest) evaluate.Range {
 	return evaluate.Range{
 		Key:        r.Key,
@@ -44,13 +43,12 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 	return evaluate.DeleteRange{Key: r.Key, End: r.RangeEnd, PrevKV: r.PrevKv}
 }
 
-// A txnCall is a translated transaction, in one allocation where it has no
-// more than one of each: that is what kube-apiserver sends.
+// A txnCall is a translated transaction. It needs only one allocation for kube-apiserver's transactions,
+// which have at most one comparison and one operation in each branch.
 type txnCall struct {
 	txn evaluate.Txn
-	// serializable says that the client asked for no more. A transaction that
-	// reads nothing but what it compares did not ask, so it is linearizable;
-	// in etcd it is not.
+	// serializable is set if all ranges ask for it. A transaction with only comparisons is linearizable,
+	// unlike in etcd.
 	serializable bool
 
 	compares [1]evaluate.Compare
@@ -59,7 +57,7 @@ type txnCall struct {
 	put      [1]evaluate.Put
 	del      [1]evaluate.DeleteRange
 	ranges   [2]evaluate.Range
-	// used counts what is taken of the arrays of operations.
+	// These count the used elements of put, del and ranges.
 	usedPuts, usedDels, usedRanges int
 }
 
@@ -118,8 +116,7 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 		*d = toDelete(u.RequestDeleteRange)
 		return d
 	case *pb.RequestOp_RequestTxn:
-		// As in etcd a client can not ask for less than a linearizable answer
-		// of a nested transaction.
+		// As in etcd, a nested transaction is always linearizable.
 		c.serializable = false
 		return &evaluate.Txn{
 			Compare: toCompares(u.RequestTxn.GetCompare(), nil),
@@ -144,14 +141,11 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 	return to
 }
 
-// toCompare translates a condition; holds says that it does whatever the
-// store has, and needs no evaluation.
+// toCompare translates a comparison. holds is set if it is always true, and so needs no evaluation.
 //
-// Numbers that are not in the enums have a meaning too, which is etcd's. An
-// unknown target is equal to everything. An unknown result always holds, only
-// that no comparison with a value holds of a key that does not exist. A
-// condition whose number or value belongs to another target, or is missing,
-// compares with 0 or with the empty value.
+// Numbers outside the enums mean what they mean in etcd. An unknown target equals everything. An unknown
+// result always holds, except for the value of a key that does not exist. If the operand is missing or
+// belongs to another target, it is 0 or the empty value.
 func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
 	switch c.Target {
@@ -212,7 +206,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
 	return cmp, false
 }
 
-// never is a condition that holds of no store: no key has a version below 0.
+// never returns a comparison that is always false: no key has a version below 0.
 func never(key []byte) evaluate.Compare {
 	return evaluate.Compare{Target: evaluate.CompareVersion, Result: evaluate.CompareLess, Key: key}
 }

@@ -137,8 +137,7 @@ func requireSameKeys(t *testing.T, from ops, to []evaluate.Op) {
 	}
 }
 
-// TestTxnAnswer has the shape that etcd 3.7.3 was seen to give: inner headers
-// have a revision and nothing else, those of nested transactions nothing.
+// As in etcd 3.7.3, inner headers have only a revision, and those of nested transactions are empty.
 func TestTxnAnswer(t *testing.T) {
 	kv := &mvccpb.KeyValue{Key: []byte("k"), ModRevision: 8}
 	call := toTxn(&pb.TxnRequest{Success: ops{opRange("k", ""), opPut("k"), opDel("d", ""), opTxn(nil, ops{opPut("n")})}})

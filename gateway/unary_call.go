@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// unaryCall does for a unary call what does not depend on its method: metrics, the trace, the log of
-// slow calls, and the panic barrier. Server.unary and asyncCall both use it.
+// unaryCall does the bookkeeping of a unary call: metrics, the trace, the log of slow calls, and the panic
+// barrier. Server.unary and asyncCall both use it.
 type unaryCall struct {
 	server  *Server
 	ctx     context.Context //nolint:containedctx // It is the call's.
@@ -77,8 +77,7 @@ func (s *Server) checkAvailable(req any) error {
 	return nil
 }
 
-// servedByLearner says whether a member that is a learner answers a request, as
-// etcd has it.
+// servedByLearner reports whether a learner answers a request, as in etcd.
 func servedByLearner(req any) bool {
 	switch r := req.(type) {
 	case *pb.StatusRequest:
@@ -89,8 +88,7 @@ func servedByLearner(req any) bool {
 	return false
 }
 
-// refusedWhenCorrupt says whether a request is one that etcd refuses while members
-// are known to differ.
+// refusedWhenCorrupt reports whether etcd refuses a request while the alarm CORRUPT is raised.
 func refusedWhenCorrupt(req any) bool {
 	switch req.(type) {
 	case *pb.RangeRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,

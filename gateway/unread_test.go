@@ -18,8 +18,7 @@ func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
-// TestUnreadReads: a put passes reads whose answers are not taken, and those whose answers were dropped
-// run again.
+// A put overtakes reads whose answers are not read. Reads whose answers were dropped run again.
 func TestUnreadReads(t *testing.T) {
 	const calls, size = 100, 1 << 20
 	r := newAsyncRig(t, Config{})

@@ -9,16 +9,15 @@ import (
 )
 
 const (
-	// maxTxnDepth bounds how deep transactions may nest. With etcd's default of
-	// 128 operations the rule about operations is the tighter one.
+	// maxTxnDepth bounds the nesting of transactions. With etcd's default of 128 operations, the limit on
+	// operations is reached first.
 	maxTxnDepth = 128
-	// maxTxnTotal times Config.MaxTxnOps bounds the operations of a transaction
-	// with all that are nested in it; etcd leaves that to the request's size.
+	// maxTxnTotal times Config.MaxTxnOps bounds the operations of a transaction, including nested ones.
+	// etcd bounds them only by the size of the request.
 	maxTxnTotal = 64
 	// maxLeaseTTL is etcd's, in seconds.
 	maxLeaseTTL = 9_000_000_000
-	// logOverhead is what etcd's log entry adds to a request's encoding; its
-	// limit is on the entry.
+	// logOverhead is the bytes that etcd's log entry adds to a request. etcd's limit applies to the entry.
 	logOverhead = 18
 )
 
@@ -28,7 +27,6 @@ var (
 	errStreamFiltered = status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
 )
 
-// checkRange checks a Range.
 func checkRange(r *pb.RangeRequest) error {
 	if len(r.GetKey()) == 0 {
 		return rpctypes.ErrGRPCEmptyKey
@@ -56,7 +54,6 @@ func checkRangeStream(r *pb.RangeRequest) error {
 	return nil
 }
 
-// checkPut checks a Put.
 func checkPut(r *pb.PutRequest) error {
 	switch {
 	case len(r.GetKey()) == 0:
@@ -69,7 +66,6 @@ func checkPut(r *pb.PutRequest) error {
 	return nil
 }
 
-// checkDelete checks a DeleteRange.
 func checkDelete(r *pb.DeleteRangeRequest) error {
 	if len(r.GetKey()) == 0 {
 		return rpctypes.ErrGRPCEmptyKey
@@ -77,8 +73,8 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
-// checkTxn checks a transaction with all that is nested in it. What passes
-// changes no key twice, whichever branches run.
+// checkTxn checks a transaction, including nested ones. One that passes changes no key twice, whichever
+// branches run.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	total := maxTxnTotal * maxOps
 	if err := checkTxnOps(r, maxOps, maxTxnDepth, &total); err != nil {
@@ -90,10 +86,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r for itself. An operation counts for
-// every transaction around it: a nested one may have what the longest list
-// beside it leaves of maxOps. total is what remains of the operations that all
-// may have together.
+// checkTxnOps checks each operation of r by itself. As in etcd, a nested transaction may have maxOps
+// operations minus the longest list of its parent. total is the remaining budget for all operations.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, total *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*total -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -126,13 +120,13 @@ func checkOp(op *pb.RequestOp, maxOps, maxDepth int, total *int) error {
 	case *pb.RequestOp_RequestTxn:
 		return checkTxnOps(u.RequestTxn, maxOps, maxDepth, total)
 	default:
-		// Nothing is asked for: etcd calls that a missing key.
+		// etcd reports an empty operation as a missing key.
 		return rpctypes.ErrGRPCKeyNotFound
 	}
 }
 
-// checkLeaseGrant checks a LeaseGrant. Any TTL below the least that the server
-// grants is raised to it, negative ones too, and any ID but 0 may be chosen.
+// checkLeaseGrant checks a LeaseGrant. A TTL below the minimum passes, even a negative one, and is raised
+// later. Any ID passes.
 func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
 	if r.GetTTL() > maxLeaseTTL {
 		return rpctypes.ErrGRPCLeaseTTLTooLarge
@@ -142,7 +136,7 @@ func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
 
 // checkPutSize refuses a Put whose log entry would be larger than limit.
 func checkPutSize(r *pb.PutRequest, limit int) error {
-	// 64 is more than all but the key and the value can take.
+	// The other fields take less than 64 bytes.
 	if len(r.Key)+len(r.Value)+64 <= limit {
 		return nil
 	}
@@ -151,8 +145,8 @@ func checkPutSize(r *pb.PutRequest, limit int) error {
 
 // checkTxnSize is checkPutSize for a transaction.
 func checkTxnSize(r *pb.TxnRequest, limit int) error {
-	// 128 is more than an operation can take beside its bytes; a branch with
-	// anything but puts and plain ranges is measured.
+	// An operation takes less than 128 bytes besides its keys and values. Nested transactions are
+	// measured.
 	bound := 64
 	for _, c := range r.Compare {
 		v, _ := c.TargetUnion.(*pb.Compare_Value)
@@ -181,7 +175,7 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 	return checkSize(r, limit)
 }
 
-// checkSize measures. It is for what is seldom sent or near the limit.
+// checkSize measures the encoding. It is for rare requests, and those near the limit.
 func checkSize(r proto.Message, limit int) error {
 	if proto.Size(r)+logOverhead > limit {
 		return rpctypes.ErrGRPCRequestTooLarge

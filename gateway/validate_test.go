@@ -44,7 +44,7 @@ func TestCheckRange(t *testing.T) {
 		name string
 		req  *pb.RangeRequest
 		want error
-		// stream is what RangeStream says to it.
+		// stream is the result for RangeStream.
 		stream error
 	}{
 		{"nothing", &pb.RangeRequest{}, rpctypes.ErrGRPCEmptyKey, rpctypes.ErrGRPCEmptyKey},
@@ -130,8 +130,7 @@ func TestCheckTxnOperations(t *testing.T) {
 		require.Equal(t, c.want, checkTxn(c.req, maxOps), c.name)
 	}
 
-	// etcd's rule bounds each path from the root, and leaves their number to
-	// the size of the request: 64 lists of 64 lists of ... pass it.
+	// etcd's rule bounds only each path from the root, so 64 lists of 64 lists and so on pass it.
 	wide := func(n, depth int) *pb.RequestOp {
 		op := opTxn(many(n), nil)
 		for range depth {
@@ -145,13 +144,12 @@ func TestCheckTxnOperations(t *testing.T) {
 	}
 	require.NoError(t, checkTxn(&pb.TxnRequest{Success: ops{wide(19, 2)}}, maxOps))
 	require.Equal(t, rpctypes.ErrGRPCTooManyOps, checkTxn(&pb.TxnRequest{Success: ops{wide(19, 3)}}, maxOps))
-	// With a higher limit of operations the depth has its own.
+	// With a higher limit on operations, the limit on depth applies.
 	require.Equal(t, rpctypes.ErrGRPCTooManyOps, checkTxn(&pb.TxnRequest{Success: ops{nested(200)}}, 1000))
 }
 
-// TestRequestSize holds the limit to the byte at which etcd 3.7.3 was seen to
-// draw it: a put of a key of one byte with 1,572,838 bytes of value passes, and
-// one with 1,572,840 does not.
+// The limit is that of etcd 3.7.3, to the byte. With a key of one byte, a value of 1,572,838 bytes passes,
+// and one of 1,572,840 does not.
 func TestRequestSize(t *testing.T) {
 	const limit = defaultMaxRequestBytes
 	put := func(n int) *pb.PutRequest { return &pb.PutRequest{Key: []byte("x"), Value: make([]byte, n)} }

@@ -22,31 +22,29 @@ import (
 )
 
 const (
-	// minProgressInterval is the least of Config.WatchProgressInterval.
+	// minProgressInterval is the minimum of Config.WatchProgressInterval.
 	minProgressInterval = 100 * time.Millisecond
-	// maxWatchRequests bounds the requests of a stream that have been received
-	// and not handled. A client that sends more without reading the answers is
-	// not read from.
+	// maxWatchRequests bounds the received requests of a stream that are not handled yet. The server stops
+	// reading from a client that sends more without reading the answers.
 	maxWatchRequests = 16
-	// maxEndedIDs bounds the ids of watches which a compaction ended and which
-	// their client has not canceled.
+	// maxEndedIDs bounds the IDs of watches that the server has ended and their client has not cancelled.
 	maxEndedIDs = 1 << 16
 
-	// autoWatchID in a request asks for an id; noWatchID in an answer is for no
-	// watch or for all.
+	// autoWatchID in a request asks the server to choose an ID. noWatchID in a response stands for no
+	// watch, or for all.
 	autoWatchID = 0
 	noWatchID   = -1
 )
 
-// The reasons of etcd that have no error code.
+// etcd's reasons for refusing a watch that have no error code.
 const (
 	reasonEmptyRange  = "mvcc: watcher range is empty"
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// watchServer serves etcd's Watch service (room [9] of the drawing in doc.go).
-// Which events a watch gets and when is the business of gateway/watchcache; here
-// requests become watchers, and what they are given becomes responses.
+// watchServer serves etcd's Watch service (see [9] in doc.go). It turns requests into watchers of
+// gateway/watchcache, and their deliveries into responses. The cache decides which events a watch gets,
+// and when.
 type watchServer struct {
 	*Server
 	pb.UnsafeWatchServer
@@ -57,8 +55,8 @@ type watchServer struct {
 	largeResponse chan struct{}
 	measuredBytes *semaphore.Weighted
 
-	// mu guards streams, which are told when the server or the hub stops.
-	// Nothing is taken after it.
+	// mu guards streams, which are woken when the server or the hub stops. No other lock is taken while it
+	// is held.
 	mu      sync.Mutex
 	streams map[*watchStream]struct{}
 }
@@ -93,8 +91,7 @@ func newWatchServer(s *Server) pb.WatchServer {
 	return ws
 }
 
-// wakeOnStop wakes every stream when the server stops, so that none has to listen
-// for that all the time.
+// wakeOnStop wakes every stream when the server stops, so that streams need not select on that.
 func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:
@@ -125,9 +122,9 @@ func (s *watchServer) remove(ws *watchStream) {
 // watchRPC is the server's end of a Watch call.
 type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 
-// Watch serves one stream. It needs a second goroutine, which receives, only where the stream does not
-// tell when something has come. While it waits for a client that does not read, its watchers
-// fall behind, which costs nothing; they catch up from then on.
+// Watch serves one stream. It needs a second goroutine for receiving only if the transport does not report
+// arrivals. While it waits for a client that does not read, its watchers fall behind at no cost, and catch
+// up later.
 func (s *watchServer) Watch(rpc watchRPC) error {
 	ws := &watchStream{
 		server:   s,
@@ -138,7 +135,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		notified: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	ws.woken.Store(true) // the server may have stopped by now
+	ws.woken.Store(true) // The server may have stopped by now.
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.wake)()
@@ -160,18 +157,19 @@ type watch struct {
 	prevKV   bool
 	fragment bool
 	notify   bool
-	// quiet says that no events have been sent since the last tick.
+	// quiet is set if no events were sent since the last tick.
 	quiet    bool
 	progress watchProgress
 }
 
-// watchStream is one Watch call. Except for the channels it is for the goroutine
-// of serve.
+// watchStream is one Watch call. Except for channels and atomics, its fields belong to the goroutine of
+// serve.
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// below is the stream of which arrivals tells what has come; nil once the client has said that
-	// it asks for nothing more. Where nobody tells, receive puts requests here, and why it ended.
+	// below is the stream whose requests arrivals reports. It becomes nil when the client closes its side.
+	// If the transport reports no arrivals, receive puts the requests into requests, and its final error
+	// into received.
 	below    *serverStream
 	arrivals transport.Arrivals
 	requests chan *pb.WatchRequest
@@ -179,20 +177,20 @@ type watchStream struct {
 	// corker gathers the responses to one publication into one write; nil with grpc-go.
 	corker transport.Corker
 
-	// called says that handlePending should have a look; see call.
+	// woken is set if handlePending may have work; see wake.
 	woken atomic.Bool
 	// progressWanted is set while a watch may be due a notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts how often handlePending was there.
+	// turn counts the calls of handlePending.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
 	nextID  int64
-	// ended has the ids of the watches that a compaction has ended. As in etcd
-	// such an id is in use until the client cancels it.
+	// ended has the IDs of the watches that the server has ended. As in etcd, such an ID stays in use
+	// until the client cancels it.
 	ended map[int64]struct{}
-	// notified are the watches with progress notifications; ticker runs, and
-	// ticks is its channel, once there has been one.
+	// notified has the watches with progress notifications. The first of them starts ticker, whose channel
+	// is ticks.
 	notified map[*watch]struct{}
 	ticker   clock.Ticker
 	ticks    <-chan time.Time
@@ -202,13 +200,14 @@ type watchStream struct {
 	message  eventsMessage
 }
 
-// call makes serve have a look at what is not a delivery. Anybody may call it.
+// wake makes serve call handlePending. Any goroutine may call it.
 func (ws *watchStream) wake() {
 	ws.woken.Store(true)
 	ws.events.Poke()
 }
 
-// connect has call called when a request has come, and uses the transport's corks if it has them.
+// connect arranges for wake to be called when a request arrives. It also uses the transport's corks, if it
+// has them.
 func (ws *watchStream) connect() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {
@@ -227,7 +226,7 @@ func (ws *watchStream) connect() {
 	go ws.receive()
 }
 
-// next returns a request that has come, nil if there is none.
+// next returns the next received request, or nil if there is none.
 func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 	if ws.below == nil {
 		select {
@@ -280,11 +279,11 @@ func (ws *watchStream) receive() {
 	}
 }
 
-// serve answers requests and brings events until the call ends.
+// serve answers requests and sends events until the call ends.
 func (ws *watchStream) serve(ctx context.Context) error {
 	d := &ws.delivery
 	for {
-		// Between two deliveries there is a look at everything else.
+		// Handle requests and ticks between two deliveries.
 		if err := ws.handlePending(ctx); err != nil {
 			return err
 		}
@@ -318,9 +317,8 @@ func (ws *watchStream) serve(ctx context.Context) error {
 	}
 }
 
-// wait returns when there may be something for handlePending or Next. It waits for as
-// few channels as possible: each one that a goroutine waits for is paid for at
-// every event.
+// wait returns when handlePending or Next may have work. It selects on as few channels as possible,
+// because each one adds to the cost of every event.
 func (ws *watchStream) wait() error {
 	if ws.ticks == nil {
 		<-ws.events.Wake()
@@ -334,11 +332,10 @@ func (ws *watchStream) wait() error {
 	}
 }
 
-// deliveriesPerTick is how many deliveries may pass before there is a look at
-// the ticker.
+// deliveriesPerTick is the number of deliveries between two checks of the ticker.
 const deliveriesPerTick = 16
 
-// handlePending does what is not a delivery, if call was woken.
+// handlePending handles ticks. After wake it also handles requests and the end of the call.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -352,10 +349,10 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 	if !ws.woken.Load() {
 		return nil
 	}
-	ws.woken.Store(false) // NB: before the look; who comes after it calls again.
+	ws.woken.Store(false) // NB: reset it first. A request that arrives later sets it again.
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
-			ws.wake() // There may be more, after what else there is to do.
+			ws.wake() // Handle the remaining requests after the next delivery.
 			break
 		}
 		r, err := ws.next(ctx)
@@ -394,14 +391,14 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 	case *pb.WatchRequest_ProgressRequest:
 		ws.events.RequestProgress()
 	default:
-		// As in etcd a request that nobody knows does not end the stream.
+		// As in etcd, an unknown request does not end the stream.
 		ws.server.log.Info("ignored a watch request of an unknown kind")
 	}
 	return nil
 }
 
-// create begins a watch. Unless it is refused, everything in its range above the
-// revision of the answer's header will be sent, if it has no start of its own.
+// create starts a watch. One without a start revision gets every event in its range after the revision in
+// the response's header.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	key, end := r.Key, r.RangeEnd
 	if len(key) == 0 {
@@ -458,14 +455,14 @@ func (ws *watchStream) inUse(id int64) bool {
 	return ended || ws.watches[id] != nil
 }
 
-// refuse answers a create request that can not be granted.
+// refuse answers a create request that cannot be granted.
 func (ws *watchStream) refuse(reason string) error {
 	return ws.send(&pb.WatchResponse{
 		Header: ws.server.header(0), WatchId: noWatchID, Created: true, Canceled: true, CancelReason: reason,
 	})
 }
 
-// cancel ends a watch. An id that is not known is not answered, as in etcd.
+// cancel ends a watch. As in etcd, an unknown ID gets no response.
 func (ws *watchStream) cancel(id int64) error {
 	if !ws.inUse(id) {
 		return nil
@@ -484,7 +481,7 @@ func (ws *watchStream) forget(w *watch) {
 	ws.server.resourceWatches.remove(w)
 }
 
-// deliver sends what the hub has given.
+// deliver sends a delivery of the hub.
 func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
 	if d.Watcher == nil {
 		for w := range ws.notified {
@@ -507,16 +504,16 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	return ws.sendEvents(w, d)
 }
 
-// compacted tells of a watch that a compaction has ended.
+// compacted tells the client that a compaction has ended a watch.
 func (ws *watchStream) compacted(w *watch, revision int64) error {
 	ws.end(w)
-	// As in etcd without a reason; but the header has a revision.
+	// As in etcd, it gives no reason. Unlike in etcd, the header has a revision.
 	return ws.send(&pb.WatchResponse{
 		Header: ws.server.header(0), WatchId: w.id, Canceled: true, CompactRevision: revision,
 	})
 }
 
-// end forgets a watch that its client has not canceled.
+// end ends a watch, and reserves its ID until the client cancels it.
 func (ws *watchStream) end(w *watch) {
 	ws.forget(w)
 	if len(ws.ended) >= maxEndedIDs {
@@ -546,7 +543,7 @@ func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	return err
 }
 
-// encoded returns an event as w wants it.
+// encoded returns the encoding of an event, with the previous value if w asks for it.
 func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
 	if !w.prevKV {
 		return e.Wire(), nil
@@ -559,7 +556,7 @@ func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
 	return ev, nil
 }
 
-// trim lets go of what m held, and of the space if that was exceptional.
+// trim drops the events of m, and also the slice if it has grown very large.
 func (ws *watchStream) trim(m *eventsMessage) {
 	const keep = 1024
 	clear(m.events)
@@ -579,9 +576,8 @@ func (ws *watchStream) sendMsg(m any) error {
 	return err
 }
 
-// startTicker begins the rhythm of progress notifications. As in etcd, each
-// stream has a slightly different one, so that those which were made together do
-// not notify together for ever.
+// startTicker starts the periodic progress notifications. As in etcd, each stream has a slightly different
+// interval, so that streams that start together drift apart.
 func (ws *watchStream) startTicker() {
 	if ws.ticker != nil {
 		return
@@ -592,8 +588,7 @@ func (ws *watchStream) startTicker() {
 	ws.ticks = ws.ticker.C()
 }
 
-// tick notifies the watches that want it and have been quiet for an interval, if
-// they have been given everything.
+// tick notifies the watches that have been quiet for an interval and have received all their events.
 func (ws *watchStream) tick() error {
 	for w := range ws.notified {
 		if w.quiet {

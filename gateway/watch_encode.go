@@ -7,14 +7,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
-// aliasBytes is from what size on an event is not copied into a message but handed
-// to gRPC where it lies.
+// aliasBytes is the size from which an event is passed to gRPC without a copy.
 const aliasBytes = 4 << 10
 
-// eventsMessage is a WatchResponse with events, which have been encoded already,
-// once for all watchers: what is left is to put them together.
-//
-// It is encoded when it is sent, and may be used again after that.
+// eventsMessage is a WatchResponse whose events are already encoded, once for all watchers. Sending it
+// only joins them. It may be reused after it is sent.
 type eventsMessage struct {
 	header   pb.ResponseHeader
 	id       int64
@@ -110,8 +107,8 @@ func (m *eventsMessage) appendBare(b []byte) []byte {
 	return b
 }
 
-// sendFragments sends m in parts of fewer than limit bytes each, but of one
-// event at least, as etcd cuts them. All but the last are marked.
+// sendFragments splits m as etcd does: each part is smaller than limit, but has at least one event. All
+// but the last are marked as fragments.
 func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	m.fragment = false
 	total := m.sizeBare()

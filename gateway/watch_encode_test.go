@@ -40,7 +40,7 @@ func randomKV(rnd *rand.Rand) *mvccpb.KeyValue {
 	}
 }
 
-// randomMessage returns a message, and what it says.
+// randomMessage returns a message, and the response that it encodes.
 func randomMessage(rnd *rand.Rand, events int) (*eventsMessage, *pb.WatchResponse) {
 	m := &eventsMessage{id: rnd.Int64N(3) - 1, fragment: rnd.IntN(2) == 0}
 	m.header.ClusterId, m.header.MemberId = rnd.Uint64(), rnd.Uint64()
@@ -77,7 +77,7 @@ func decode(t *testing.T, buffers mem.BufferSlice) *pb.WatchResponse {
 	return got
 }
 
-// What is encoded by hand is what protobuf would have encoded.
+// Our encoding equals protobuf's.
 func TestEventsMessage(t *testing.T) {
 	const seed = 3
 	rnd := rand.New(rand.NewPCG(seed, seed))
@@ -90,7 +90,7 @@ func TestEventsMessage(t *testing.T) {
 	}
 }
 
-// A field that protobuf gets one day would be lost.
+// Our encoder would lose a field that is added to the message.
 func TestEventsMessageKnowsAllFields(t *testing.T) {
 	for want, m := range map[string]proto.Message{
 		"header watch_id created canceled compact_revision cancel_reason fragment events": &pb.WatchResponse{},
@@ -130,7 +130,7 @@ func TestSendFragments(t *testing.T) {
 	require.ErrorIs(t, m.sendFragments(1, func(any) error { return errInternal }), errInternal)
 }
 
-// cutLikeEtcd says by protobuf's own sizes what etcd's server sends.
+// cutLikeEtcd returns the fragments that etcd would send, by protobuf's own sizes.
 func cutLikeEtcd(whole *pb.WatchResponse, limit int) (parts []*pb.WatchResponse) {
 	if proto.Size(whole) < limit || len(whole.Events) < 2 {
 		return []*pb.WatchResponse{whole}

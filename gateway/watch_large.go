@@ -16,21 +16,21 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// One revision may have any number of events. A client that takes fragments is given them while
-// they are read from the store. For others etcd's protocol wants all of them in one response:
+// One revision may have any number of events. A client that accepts fragments gets them while they are
+// read from the store. For other clients etcd's protocol requires one response with all events:
 //
-//  1. One response at a time is assembled in memory, which reads the events once.
-//  2. The others do not wait for its client. They read the events twice: to measure the response, and
-//     to send it in parts.
-//  3. grpc-go, JSON and compression need a whole message. Such responses are measured, and then assembled
-//     as soon as they fit in Config.MaxWatchResponseBytes together.
-//  4. One that is longer than gRPC's clients take ends the watch, with a reason. Its client then
-//     reads the keys anew. In etcd it would ask for the same events again, for ever.
+//  1. One such response at a time is assembled in memory, which reads the events once.
+//  2. Further responses do not wait for that one's client. They read the events twice: to measure the
+//     response, and to send it in parts.
+//  3. grpc-go, JSON and compression need a whole message. Such responses are measured, and assembled as
+//     soon as they fit into Config.MaxWatchResponseBytes together.
+//  4. A response that exceeds the limit of gRPC clients ends the watch, with a reason. The client then
+//     lists the keys again. With etcd it would ask for the same events forever.
 //
-// In both cases a client that does not read ends its call, as with a list (stalled.go).
+// In all cases the call ends if the client does not read, as with a list (stalled.go).
 
 const (
-	// responseBufferBytes is how long the parts of a response are.
+	// responseBufferBytes is the size of the parts of an assembled response.
 	responseBufferBytes = 1 << 20
 
 	reasonLargeRevision = "pebbledash: a revision has more events than fit in a response: read the keys anew, or watch with fragments"
@@ -38,7 +38,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged follows a compaction of previous values. The client resumes its watches.
+	// errResponseChanged means that a compaction has removed previous values since the response was
+	// measured. The client resumes its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: a watch response is not as long as it was measured")
 )
 
@@ -100,7 +101,8 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// encoding returns a function that gives events to take, encoded for w, until the server stops.
+// encoding returns a function that encodes events for w and passes them to take. It fails when the server
+// stops.
 func (ws *watchStream) encoding(w *watch, take func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.lifetime.Err() != nil {
@@ -257,7 +259,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 type wholeResponse struct {
 	parts [][]byte
 	size  int
-	// taken has one for each part that is not needed any more.
+	// taken gets a value for each part that gRPC has freed.
 	taken chan struct{}
 }
 
@@ -280,11 +282,11 @@ func (m *wholeResponse) WireBuffers() mem.BufferSlice {
 	for i := range m.parts {
 		buffers[i] = mem.NewBuffer(&m.parts[i], m)
 	}
-	m.parts = nil // Each goes when it is taken.
+	m.parts = nil // Each part can be collected once it is sent.
 	return buffers
 }
 
-// Get implements mem.BufferPool. Nobody calls it.
+// Get implements mem.BufferPool. It is never called.
 func (*wholeResponse) Get(length int) *[]byte {
 	b := make([]byte, length)
 	return &b

@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// largeRevision has revision 2 put keys, and 3 delete them, each with more events than are kept in
-// memory: they have to be read from the store.
+// largeRevision puts keys at revision 2 and deletes them at 3. Each has more events than the cache keeps,
+// so they are read from the store.
 func largeRevision(t *testing.T, cfg Config, keys int) *watched {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 1, ChunkEvents: 7})
@@ -49,8 +49,8 @@ func (w *watched) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, res
 	}
 }
 
-// TestWatchLargeRevision: a revision with very many events comes in one response, as in etcd, or in
-// fragments to those who want them, with previous values and filters.
+// A revision with very many events comes in one response, as in etcd, or in fragments if the watch asks
+// for them. Previous values and filters work with both.
 func TestWatchLargeRevision(t *testing.T) {
 	const keys = 200
 	w := largeRevision(t, Config{}, keys)
@@ -83,7 +83,7 @@ func TestWatchLargeRevision(t *testing.T) {
 			}
 		}
 	}
-	// A watch that wants nothing of it is told nothing of it.
+	// A watch of other keys gets no response.
 	r := on("0", "1")
 	r.StartRevision, r.Filters = 2, []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE}
 	w.create(r)
@@ -93,8 +93,7 @@ func TestWatchLargeRevision(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(w.server.metrics.largeWatchBytes))
 }
 
-// TestWatchResponseIsBounded: a revision that does not fit in a response ends the watch, with a
-// reason, and no other. In fragments it fits.
+// A revision that does not fit into a response ends only that watch, with a reason. In fragments it fits.
 func TestWatchResponseIsBounded(t *testing.T) {
 	w := largeRevision(t, Config{MaxWatchResponseBytes: 1 << 20}, 100)
 	r := on("0", "1")
@@ -110,8 +109,7 @@ func TestWatchResponseIsBounded(t *testing.T) {
 	require.Len(t, events, 100)
 }
 
-// TestLargeResponsesAreTaken: a client that does not read a large response ends its call, and the
-// next gets its own.
+// The call of a client that does not read a large response ends, and the next client gets its response.
 func TestLargeResponsesAreTaken(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
 	w := largeRevision(t, Config{Clock: manual}, 1000)
@@ -148,7 +146,7 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 	require.Len(t, events, 1000)
 }
 
-// watchLarge watches a largeRevision on a connection of its own, which takes little unless the stream is read.
+// watchLarge watches a largeRevision on its own connection, which buffers little.
 func (w *watched) watchLarge() pb.Watch_WatchClient {
 	w.Helper()
 	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
@@ -160,8 +158,7 @@ func (w *watched) watchLarge() pb.Watch_WatchClient {
 	return stream
 }
 
-// TestSlowReaderDelaysNoOtherWatch: while time stands still, a client gets its large responses beside
-// two that do not read theirs.
+// A client gets its large responses while two others do not read theirs, and no time passes.
 func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
@@ -186,8 +183,8 @@ func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 	}
 }
 
-// TestResponseInPartsIsBrokenOff: a stream that ends within a response ends with a code after which
-// etcd's clients resume, and delivers no part of the revision.
+// A stream that fails inside a response delivers no part of the revision. Its code makes etcd's clients
+// resume.
 func TestResponseInPartsIsBrokenOff(t *testing.T) {
 	w := largeRevision(t, Config{Transport: TransportPebbledash}, 200)
 	sent := func(n int64) {

@@ -23,7 +23,7 @@ import (
 
 // resourceWatches are the watches of whole resources that accept progress notifications.
 type resourceWatches struct {
-	// mu guards byRoot. Nothing is taken after it.
+	// mu guards byRoot. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	byRoot map[string]map[*watch]*watchStream
 }
@@ -43,7 +43,7 @@ func (s *Server) isRootKey(key []byte) bool {
 		return false
 	}
 	path, isObject := s.cfg.Prefix.ResourceOf(key)
-	return len(path) > 0 && !isObject && string(path) != "health" // which kube-apiserver's probes read
+	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read health.
 }
 
 // maybeWantProgress is step 1, for a read that was answered at a revision.
@@ -54,8 +54,8 @@ func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted has this member's watches of the resource with a root key report that they have reached
-// a revision, as soon as they have. It does not block.
+// ProgressWanted makes this member's watches of a resource report progress as soon as they reach revision.
+// root is the resource's root key. It does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all := &s.resourceWatches
 	all.mu.RLock()
@@ -68,7 +68,7 @@ func (s *Server) ProgressWanted(root []byte, revision int64) {
 	}
 }
 
-// want raises wanted. It reports whether that calls for a notification that was not due before.
+// want raises wanted. It reports whether that makes a new notification due.
 func (p *watchProgress) want(revision int64) bool {
 	for {
 		before := p.wanted.Load()
@@ -112,13 +112,13 @@ func (all *resourceWatches) remove(w *watch) {
 	}
 }
 
-// pushProgress is step 3. A busy stream looks at its watches once in as many turns as it has watches, so
-// that a turn takes constant time on average.
+// pushProgress is step 3. A busy stream with n watches checks them only every n turns, so that a turn
+// takes constant time on average.
 func (ws *watchStream) pushProgress(idle bool) error {
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
 		return nil
 	}
-	ws.progressWanted.Store(false) // NB: before the look; a later reader sets it again.
+	ws.progressWanted.Store(false) // NB: reset it first. A later reader sets it again.
 	for w := range ws.notified {
 		wanted := w.progress.wanted.Load()
 		if wanted <= w.progress.reported.Load() {

@@ -64,7 +64,7 @@ func TestReadPushesProgress(t *testing.T) {
 	}
 	expectNothing("3")
 
-	// An event says the same.
+	// An event makes the notification unnecessary.
 	w.store.write("/r/pods/a=1")
 	readAt(4, root)
 	w.expect("#0@4 /r/pods/a=1")

@@ -25,7 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// watchStore is a store of which only the history matters.
+// watchStore is a store that has only a history.
 type watchStore struct {
 	*fakeStore
 	hub *watchcache.Hub
@@ -126,7 +126,7 @@ func (s *watchStore) Previous(key []byte, rev int64) (prev *mvccpb.KeyValue, err
 	return prev, nil
 }
 
-// watched is a server of a watchStore and a stream of watches.
+// watched is a server of a watchStore, and one stream to it.
 type watched struct {
 	*testing.T
 	store  *watchStore
@@ -186,7 +186,7 @@ func (w *watched) expectError(want error) {
 	require.Equal(w, status.Convert(want).String(), status.Convert(err).String())
 }
 
-// renderWatch shows a response as #id@revision and what it says.
+// renderWatch formats a response as #id@revision and its contents.
 func renderWatch(r *pb.WatchResponse) string {
 	s := fmt.Sprintf("#%d@%d", r.WatchId, r.Header.GetRevision())
 	for word, set := range map[string]bool{"created": r.Created, "fragment": r.Fragment} {
@@ -282,7 +282,7 @@ func TestWatchRefused(t *testing.T) {
 	w.create(withID(0)) // 1 is in use.
 	w.expect("#-7@1 canceled", "#2@1 created")
 
-	// A request without meaning is passed over.
+	// An empty request is ignored.
 	require.NoError(t, w.stream.Send(&pb.WatchRequest{}))
 	w.requestProgress()
 	w.expect("#-1@1")
@@ -325,7 +325,7 @@ func TestWatchCompacted(t *testing.T) {
 	w.expect("#1@4 created", "#1@4 -a")
 	w.requestProgress()
 	w.expect("#-1@4")
-	// The id is the client's until it has canceled it.
+	// The ID stays in use until the client cancels it.
 	r := from(0)
 	w.create(from(2))
 	w.expect("#2@4 created", "#2@4 canceled compacted=4")
@@ -366,7 +366,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	const jittered = 1100 * time.Millisecond
 	c.Advance(jittered)
 	w.expect("#0@1")
-	// Events take the place of the next one.
+	// Events replace the next notification.
 	w.store.write("a=1")
 	got := map[string]bool{}
 	for range 2 {
@@ -377,7 +377,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	require.Equal(t, map[string]bool{"#0@2 a=1": true, "#1@2 a=1": true}, got)
 	w.store.write("other=1")
 	c.Advance(jittered)
-	w.requestProgress() // dropped: one has not begun
+	w.requestProgress() // It is dropped, because one watch has not begun.
 	w.cancel(2)
 	w.expect("#2@3 canceled")
 	c.Advance(jittered)
@@ -389,8 +389,8 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.expect("#1@3 canceled")
 }
 
-// A client that asks for much at once, and then for nothing more, still listens. Only where grpc-go serves
-// is there a goroutine that waits for it.
+// A client that sends many requests and then closes its side still gets events. Only grpc-go needs a
+// goroutine to receive them.
 func TestWatchHalfClosed(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
@@ -468,7 +468,7 @@ func TestWatchEnds(t *testing.T) {
 	})
 }
 
-// A client that does not read holds up nobody, and finds everything when it does.
+// A client that does not read delays no other, and gets all events when it reads again.
 func TestWatchSlowReader(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{WindowBytes: 1 << 20})
 	w.create(on("a", "z"))

@@ -99,16 +99,15 @@ func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// do runs a request that may change something. Its wait is bounded, whatever the
-// client said. evaluate.ErrRecordsChanged says that the table that the request was checked
-// against has changed.
+// do runs an operation that may change something, within the quotas. It waits at most RequestTimeout,
+// whatever the client's deadline. It does not translate the store's errors.
 func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
 	if err := s.quota.check(ctx, op); err != nil {
 		return evaluate.Result{}, err
 	}
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
-	// Who deletes many keys waits as long as the store gets on with that (storage/member, patience.go).
+	// A delete of a range may take as long as the store makes progress with it (storage/member).
 	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(s.clock.Now()) > s.cfg.RequestTimeout) {
 		var cancel context.CancelFunc
 		bounded, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
@@ -119,7 +118,7 @@ func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 		return res, s.errMigrating()
 	}
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		// It was our patience that ended, not the client's.
+		// RequestTimeout has passed, and not the client's deadline.
 		return res, rpctypes.ErrGRPCTimeout
 	}
 	return res, err

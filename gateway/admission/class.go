@@ -10,7 +10,7 @@ import (
 // what kube-apiserver calls a priority level.
 type Class uint8
 
-// The classes; the package's doc says why there are these.
+// The classes. The package comment explains them.
 const (
 	Exempt Class = iota
 	Leases
@@ -25,21 +25,20 @@ var classNames = [classes]string{"exempt", "leases", "mutating", "readonly", "li
 
 func (c Class) String() string { return classNames[c] }
 
-// kvService has the calls that the limits are about. What is not named below and
-// is no call of this service is exempt.
+// kvService is the prefix of the KV service's methods. Other methods are exempt, unless classify names
+// them.
 const kvService = "/etcdserverpb.KV/"
 
-// call is what the limiter knows of a request.
+// call describes a request to the limiter.
 type call struct {
 	class Class
 	key   []byte
-	// list is the range, if the request is a list; txn the transaction, if there
-	// are lists in it.
+	// list is set if the request is a list, and txn if it is a transaction with lists.
 	list *pb.RangeRequest
 	txn  *pb.TxnRequest
 }
 
-// classify says what a request is. It is cheap and allocates nothing.
+// classify describes a request. It is cheap and allocates nothing.
 func (l *Limiter) classify(method string, req any) call {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
@@ -80,8 +79,7 @@ func (l *Limiter) classify(method string, req any) call {
 	return call{class: Exempt}
 }
 
-// classifyTxn looks at the operations of both branches: which one it will be is
-// not known yet.
+// classifyTxn looks at both branches, because either may run.
 func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	var key []byte
 	if len(r.Compare) > 0 {
@@ -101,7 +99,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 			case *pb.RequestOp_RequestDeleteRange:
 				k = op.RequestDeleteRange.GetKey()
 				writes = true
-			default: // A transaction, or nothing: who nests them is not in a hurry.
+			default: // A nested transaction or an empty operation counts as a write.
 				writes, frees = true, false
 			}
 			if key == nil {
@@ -128,7 +126,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass is the class of a request about one key.
+// pointClass returns the class of a request for one key: Leases for a lease's key, and otherwise class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// kube-apiserver reads the root key itself before it answers a GET from its cache.
@@ -139,7 +137,7 @@ func (l *Limiter) pointClass(class Class, key []byte) Class {
 	return class
 }
 
-// isHealth says whether key is what health checks read.
+// isHealth reports whether key is the one that health checks read.
 func (l *Limiter) isHealth(key []byte) bool {
 	return string(key) == l.healthKey || string(key) == "health"
 }

@@ -10,8 +10,7 @@ import (
 	"text/tabwriter"
 )
 
-// Handler shows everything as text: gates, queues that are in use, flows, and what
-// is known of lists.
+// Handler serves a text page with the gates, the busy queues, the flows, and the estimates of lists.
 func (l *Limiter) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
@@ -25,14 +24,14 @@ func (l *Limiter) Handler() http.Handler {
 	})
 }
 
-// all are the resources, in the order of their names.
+// all returns the resources, sorted by name.
 func (l *Limiter) all() []*resource {
 	known := *l.resources.Load()
 	list := slices.SortedFunc(maps.Values(known), func(a, b *resource) int { return cmp.Compare(a.name, b.name) })
 	return append(list, l.other)
 }
 
-// allGates are those of the classes, and then those of resources.
+// allGates returns the gates of the classes, and then those of resources.
 func (l *Limiter) allGates() []*gate {
 	var list []*gate
 	for _, g := range l.gates {
@@ -48,7 +47,7 @@ func (l *Limiter) allGates() []*gate {
 	return list
 }
 
-// flow is a client's requests about a resource, at one gate.
+// flow identifies the requests of one client for one resource.
 type flow struct{ resource, client string }
 
 func (f flow) compare(g flow) int {
@@ -95,7 +94,7 @@ func (l *Limiter) dump(to io.Writer) {
 	_ = w.Flush() // The client may have left.
 }
 
-// dump shows the queues that are in use, and returns how many wait of each flow.
+// dump writes the busy queues, and returns the number of waiting requests in each flow.
 func (g *gate) dump(w io.Writer) map[flow]int {
 	g.mu.Lock()
 	defer g.mu.Unlock()

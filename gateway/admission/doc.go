@@ -1,6 +1,6 @@
 // Package admission decides whether a request may run now, must wait, or is refused (see [2] in
-// gateway/doc.go). The gateway calls [Limiter.Arrive] before it serves a call, [Visit.Wait] if it
-// has to wait, and [Visit.Leave] at the end.
+// gateway/doc.go). The gateway calls [Limiter.Arrive] before it serves a call, [Visit.Wait] or
+// [Ticket.Enqueue] if it has to wait, and [Visit.Leave] at the end.
 //
 // # Seats and queues
 //
@@ -11,8 +11,8 @@
 // that a flood fills its own queues and not those of others. Queues are bounded in length, bytes
 // and time. Beyond that the answer is etcd's "too many requests".
 //
-// A queue costs a lock and a change of goroutines. While seats are free and nobody waits, a request
-// needs only one atomic operation (gate.go).
+// While seats are free and nobody waits, a request needs only one atomic operation (gate.go).
+// Otherwise a [Ticket] takes it through the queues, with or without a goroutine.
 //
 // # Classes
 //
@@ -30,7 +30,7 @@
 // because one takes as long as thousands of single reads. Exempt requests show whether the member
 // lives, or are what an operator needs in an emergency. At the quota, requests that free space are
 // exempt too. Watches, keep-alives of leases and snapshots last long; they are bounded by number
-// where they are served, and pass here. Traffic between members uses other listeners.
+// where they are served, and are exempt here. Traffic between members uses other listeners.
 //
 // Comparing a password takes a tenth of a second of a processor, on purpose, and anybody may send
 // one. So passwords always have a limit, whatever the flags say.

@@ -8,15 +8,13 @@ import (
 )
 
 const (
-	// queues and handSize are those of kube-apiserver's busier priority levels:
-	// two flows have all their queues in common once in some billions.
+	// queues and handSize are those of kube-apiserver's busier priority levels. The chance that two flows
+	// share all their queues is one in some billions.
 	queues   = 64
 	handSize = 8
-	// queueLength bounds the requests that wait in one queue. One flow has
-	// handSize*queueLength of them.
+	// queueLength bounds the requests in one queue. So one flow may have handSize*queueLength waiting.
 	queueLength = 128
-	// firstGuess is how long a request is expected to take before any has come
-	// back.
+	// firstGuess is the expected duration of a request until one has finished.
 	firstGuess = time.Millisecond
 )
 
@@ -28,15 +26,14 @@ var dealer = func() *shufflesharding.Dealer {
 	return d
 }()
 
-// waiter is a request that stands in a queue.
+// waiter is a request in a queue.
 type waiter struct {
 	next, prev *waiter
-	queue      *queue // nil when it stands in none
+	queue      *queue // It is nil after the request has left its queue.
 	seats      int64
 	ticket     *Ticket
 	turn       turn
-	// arrived is its number, by which those are ordered who would have their turn
-	// at the same time.
+	// arrived numbers the requests in their order of arrival. It breaks ties between queues.
 	arrived uint64
 }
 
@@ -44,44 +41,41 @@ type waiter struct {
 type queue struct {
 	first, last *waiter
 	length      int
-	// number is which of all it is; start is the virtual time at which its first
-	// has its turn.
+	// number is the queue's index. start is the virtual time at which its first request has its turn.
 	number int
 	start  time.Duration
-	// executing and seats are of the requests that came from it.
+	// executing and seats count the running requests that came from this queue.
 	executing, seats int64
 }
 
-// fairQueues say whose turn it is. It is start-time fair queueing (P. Goyal,
-// H. Vin, H. Cheng: Start-Time Fair Queueing, SIGCOMM 1996, section 2) with seats
-// times time as what is shared, which is guessed when a request gets its turn and
-// set right when it leaves, as k8s.io/apiserver does it; and with its shuffle
-// sharding, which deals each flow a hand of queues, of which it takes the shortest.
+// fairQueues decide which request is next. They implement start-time fair queueing (P. Goyal, H. Vin, H.
+// Cheng: Start-Time Fair Queueing, SIGCOMM 1996, section 2), and share seats times time. As in
+// k8s.io/apiserver, a request is charged a guess when it starts, and the charge is corrected when it
+// leaves. Shuffle sharding deals each flow a hand of queues, and a request joins the shortest.
 //
-// k8s.io/apiserver's own queues cost 25 µs of CPU for each request that waits, half
-// of what a put costs altogether: hence these. They are guarded by their gate.
+// k8s.io/apiserver's own queues cost 25 µs of CPU for each waiting request, half as much as a whole put.
+// The lock of their gate guards the fairQueues.
 type fairQueues struct {
 	all [queues]queue
-	// busy has a bit for each queue in which somebody stands.
+	// busy has a bit for each queue that is not empty.
 	busy uint64
-	// now is the virtual time: that at which the last turn began.
+	// now is the virtual time at which the last turn began.
 	now time.Duration
 	// latest is no less than the start of any queue.
 	latest time.Duration
-	// guess is how long a request is expected to have its seats.
+	// guess is how long a request is expected to hold its seats.
 	guess    time.Duration
 	arrivals uint64
 }
 
-// turn is what a request that came from a queue was charged.
+// turn records what a queue was charged for a request.
 type turn struct {
-	queue   *queue // nil for a request that came in directly
+	queue   *queue // It is nil for a request that did not wait.
 	charged time.Duration
 	began   time.Time
 }
 
-// push puts w at the end of a queue of its flow's hand. It returns false if all are
-// full.
+// push appends w to the shortest queue of its flow's hand. It returns false if all are full.
 func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	var q *queue
 	dealer.Deal(flow, func(i int) {
@@ -110,7 +104,7 @@ func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	return true
 }
 
-// first is whose turn it is; nil if nobody waits.
+// first returns the next request, or nil if none waits.
 func (f *fairQueues) first() *waiter {
 	var first *waiter
 	for left := f.busy; left != 0; left &= left - 1 {
@@ -123,7 +117,7 @@ func (f *fairQueues) first() *waiter {
 	return first
 }
 
-// dispatch takes w, which is the first, out of its queue, and charges that for it.
+// dispatch removes w, the next request, from its queue, and charges the queue for it.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
 	f.now = max(f.now, q.start)
@@ -133,7 +127,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		f.now = f.latest // Nobody waits: what is owed is forgotten.
+		f.now = f.latest // No request waits, so all debts are forgiven.
 	}
 }
 
@@ -161,9 +155,9 @@ func (f *fairQueues) remove(w *waiter) {
 	}
 }
 
-// settle sets right what a request was charged that has its seats until now.
+// settle corrects the charge for a request that leaves now.
 func (f *fairQueues) settle(t turn, seats int64, now time.Time) {
-	const weight = 16 // of what was before, in the guess
+	const weight = 16 // The guess is a moving average.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

@@ -9,18 +9,17 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A flow is what is to get its fair part: the requests of one client about one
-// resource. So one client's storm of events stands neither in another client's
-// way nor in that of its own pods. A client is its certificate's common name, or
-// else the address that it calls from, without the port.
+// A flow is the requests of one client for one resource. Each flow gets a fair share. So a client's storm
+// of events delays neither other clients nor its own pods. A client is identified by its certificate's
+// common name, or else by its address without the port.
 
-// clientOf is the client of a call; nil if it is not known.
+// clientOf returns the client of a call, or nil if it is not known.
 func clientOf(ctx context.Context) *peer.Peer {
 	p, _ := peer.FromContext(ctx)
 	return p
 }
 
-// commonName of a client's certificate; "" if it has none.
+// commonName returns the common name of a client's certificate, or "".
 func commonName(p *peer.Peer) string {
 	if p == nil {
 		return ""
@@ -31,7 +30,7 @@ func commonName(p *peer.Peer) string {
 	return ""
 }
 
-// nameOf names a client to people.
+// nameOf returns a readable name for a client.
 func nameOf(p *peer.Peer) string {
 	if name := commonName(p); name != "" {
 		return name
@@ -46,16 +45,16 @@ func nameOf(p *peer.Peer) string {
 	return address
 }
 
-// flowOf is a number of a flow, which chooses its queues.
+// flowOf returns the hash of a flow, which selects its queues.
 func (l *Limiter) flowOf(resource string, client *peer.Peer) uint64 {
 	var h maphash.Hash
 	h.SetSeed(l.seed)
-	_, _ = h.WriteString(resource) // They never fail.
+	_, _ = h.WriteString(resource) // Writes to a hash never fail.
 	_ = h.WriteByte(0)
 	if name := commonName(client); name != "" {
 		_, _ = h.WriteString(name)
 	} else if client != nil {
-		// Most by far; its text would cost as much as all the rest.
+		// This is the usual case. Formatting the address would double the cost.
 		if tcp, ok := client.Addr.(*net.TCPAddr); ok {
 			_, _ = h.Write(tcp.IP)
 		} else {

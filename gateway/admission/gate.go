@@ -10,20 +10,19 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// maxWaitingBytes bounds what the requests that wait at one gate hold.
+// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 const maxWaitingBytes = 64 << 20
 
-// gate has a number of seats and fair queues for them.
+// A gate has a number of seats, and fair queues for them.
 //
-// As long as seats are free and nobody waits, requests come in by an atomic
-// operation on state, and the queues do not hear of them. Otherwise a request
-// stands in a queue, and those who leave give their seats to whose turn it is.
-// state alone decides how many seats there are:
+// While seats are free and no request waits, a request enters with one atomic operation on state, and
+// bypasses the queues. Otherwise it waits in a queue, and leaving requests pass their seats on. Only state
+// counts the seats:
 //
-//  1. Whoever counts as waiting in state closes the direct way for all.
-//  2. To take seats and to wait no more is one step.
-//  3. Who leaves after somebody counts as waiting looks into the queues; who has
-//     begun to wait looks, too. So no seat stays empty while its turn has come.
+//  1. While state counts a waiting request, no request bypasses the queues.
+//  2. A request takes its seats and stops counting as waiting in one step.
+//  3. A request that frees a seat while others wait checks the queues, and so does a request that begins
+//     to wait. So no seat stays empty while the next request fits.
 type gate struct {
 	name  string
 	limit int64
@@ -32,10 +31,10 @@ type gate struct {
 	// state is waiting<<32 | seats in use.
 	// Invariant: seats in use <= limit.
 	state atomic.Uint64
-	// waitingBytes are held by the requests that wait.
+	// waitingBytes is the total size of the waiting requests.
 	waitingBytes atomic.Int64
 
-	// mu guards fair; nothing is taken after it.
+	// mu guards fair. No other lock is taken while it is held.
 	mu   sync.Mutex
 	fair fairQueues
 
@@ -66,7 +65,7 @@ func (g *gate) tryEnter(seats int64) bool {
 	}
 }
 
-// leave gives seats back, which were taken by t.
+// leave frees the seats that were taken in turn t.
 func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {
@@ -81,7 +80,7 @@ func (g *gate) leave(seats int64, t turn, h *Handoff) {
 	g.seatLocked(now, h)
 }
 
-// take makes one that waits one that has seats, if they are free.
+// take gives seats to a waiting request, if they are free.
 func (g *gate) take(seats int64) bool {
 	for {
 		old := g.state.Load()
@@ -94,7 +93,7 @@ func (g *gate) take(seats int64) bool {
 	}
 }
 
-// seatLocked gives free seats to those whose turn it is.
+// seatLocked gives free seats to the next requests.
 func (g *gate) seatLocked(now time.Time, h *Handoff) {
 	for w := g.fair.first(); w != nil && g.take(w.seats); w = g.fair.first() {
 		g.fair.dispatch(w, now)
@@ -104,17 +103,16 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 
 // arrival is a request that has to wait.
 type arrival struct {
-	// bytes are what it holds while it waits.
+	// bytes is the size of the request.
 	bytes int64
-	// flow says which queues it may wait in; resource and client show it to
-	// people.
+	// flow selects its queues. resource and client are for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
 }
 
-// enqueue has a request wait; then it holds its bytes until it waits no more. It returns why not,
-// or admitted.
+// enqueue puts a request into a queue and adds its size to waitingBytes. It returns admitted if the
+// request is queued, and otherwise the reason for refusing it.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
 		g.waitingBytes.Add(-a.bytes)
@@ -134,7 +132,7 @@ func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	return admitted
 }
 
-// dequeue takes out one that waits, or returns false if it has got its seats.
+// dequeue removes a waiting request. It returns false if the request already has its seats.
 func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -151,8 +149,8 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	return true
 }
 
-// giveUpLocked makes one wait no more that has no seats. There may be enough for
-// those behind it.
+// giveUpLocked stops counting a request as waiting. The free seats may be enough for the requests behind
+// it.
 func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
 	g.seatLocked(g.clock.Now(), h)

@@ -25,41 +25,39 @@ const (
 	DefaultMaxMutatingInflight = 200
 )
 
-// maxLimit is the most seats that anything has.
+// maxLimit bounds the seats of any gate.
 const maxLimit = 1 << 20
 
-// passwordShare of the processors is for passwords at most, as a divisor.
+// Passwords may use at most 1/passwordShare of the processors.
 const passwordShare = 4
 
 // defaultMaxWait is how long kube-apiserver's own requests wait at most.
 const defaultMaxWait = 15 * time.Second
 
-// Config of a Limiter.
+// Config configures a Limiter.
 type Config struct {
-	// MaxInflight is the number of seats for requests that change nothing,
-	// MaxMutatingInflight for those that do; 0 is no limit.
+	// MaxInflight is the number of seats for reads, and MaxMutatingInflight for writes. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
-	// Resources have limits of their own, on top.
+	// Resources has additional limits for single resources.
 	Resources route.Numbers
-	// Prefix is where the resources' keys are; "" is kube-apiserver's default.
+	// Prefix is the prefix of the resources' keys. "" means kube-apiserver's default.
 	Prefix route.Prefix
 	// MaxWait bounds the time that a request waits; 0 is the default.
 	MaxWait time.Duration
-	// QuotaReached says that the store may not grow: what makes it smaller is
-	// exempt then. nil is never.
+	// QuotaReached reports whether the store may not grow. Requests that free space are exempt then. It
+	// may be nil.
 	QuotaReached func() bool
 
-	Registerer prometheus.Registerer // nil for none
-	Clock      clock.Clock           // nil for the real one
+	Registerer prometheus.Registerer // It may be nil.
+	Clock      clock.Clock           // Nil means the real clock.
 }
 
-// ParseResourceLimits reads what bounds single resources: resource#n,
-// group/resource#n.
+// ParseResourceLimits parses the limits of single resources: resource#n, group/resource#n.
 func ParseResourceLimits(text string) (route.Numbers, error) {
 	return route.ParseNumbers(text, 1, maxLimit)
 }
 
-// reason says what became of a request that had to wait.
+// reason is the outcome of a wait.
 type reason uint8
 
 const (
@@ -74,8 +72,7 @@ const (
 // reasonNames are kube-apiserver's.
 var reasonNames = [reasons]string{"queue-full", "bytes-full", "time-out", "cancelled"}
 
-// Limiter says who may come in, and when. All methods may be called
-// concurrently.
+// A Limiter decides when requests may run. All methods may be called concurrently.
 type Limiter struct {
 	maxWait    time.Duration
 	clock      clock.Clock
@@ -84,11 +81,11 @@ type Limiter struct {
 	prefix     route.Prefix
 	healthKey  string
 	leaseRoots []string
-	// gates are those of the classes; nil for one without a limit.
+	// gates has the gate of each class, or nil for a class without a limit.
 	gates    [classes]*gate
 	maxWidth int
 
-	// computing has room for the long lists that are being made.
+	// computing has a token for each long list that uses a processor.
 	computing chan struct{}
 
 	// tickets has unused tickets for Visit.Wait.
@@ -98,12 +95,12 @@ type Limiter struct {
 	other     *resource
 	waits     [classes]prometheus.Observer
 
-	// mu guards additions to resources; nothing is taken after it.
+	// mu serializes changes of resources. No other lock is taken while it is held.
 	mu sync.Mutex
 }
 
-// New returns a limiter, or an error if a limit is negative, or a resource has two or is
-// called "other".
+// New returns a limiter. It fails if a limit is negative, or if a resource has two limits or is called
+// "other".
 func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quota: cfg.QuotaReached, seed: maphash.MakeSeed(),
@@ -123,7 +120,7 @@ func New(cfg Config) (*Limiter, error) {
 	}
 	l.maxWidth = DefaultMaxInflight / 2 / listShare
 	if n := cfg.MaxInflight; n > 0 {
-		// Lists do not stand in the way of reads of one key.
+		// Lists have their own seats, so that they cannot delay reads of one key.
 		lists := max(1, n/2)
 		l.gates[Lists] = newGate(Lists.String(), lists, l.clock)
 		l.gates[ReadOnly] = newGate(ReadOnly.String(), max(1, n-lists), l.clock)
@@ -152,27 +149,25 @@ func New(cfg Config) (*Limiter, error) {
 
 func (l *Limiter) quotaReached() bool { return l.quota != nil && l.quota() }
 
-// Visit is a request's time inside. It is made by Arrive, by value, and belongs
-// to the one who serves the request.
+// A Visit holds the seats of one request. Arrive returns it by value, and the code that serves the request
+// owns it.
 type Visit struct {
 	limiter  *Limiter
 	resource *resource
 	list     *estimate
-	// gates are those that it has to pass, in this order; it has seats at the
-	// first entered of them.
+	// gates are the gates to pass, in order. The request has seats at gates[:entered].
 	gates   [2]*gate
 	seats   [2]int64
 	turns   [2]turn
 	count   uint8
 	entered uint8
 	class   Class
-	// inside says that it counts as executing.
+	// inside is set while the request counts as executing.
 	inside bool
 }
 
-// Arrive says what a request has to pass, and lets it in at once if nobody waits
-// and there are seats. Then Inside is true, and Leave must be called. Otherwise
-// Wait must be called.
+// Arrive classifies a request, and admits it at once if seats are free and no request waits. Then Inside
+// is true, and Leave must be called. Otherwise Wait or Ticket must be called.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}
@@ -198,13 +193,13 @@ func (v *Visit) pass(g *gate, width int) {
 	}
 }
 
-// Inside says whether the request may be served.
+// Inside reports whether the request is admitted.
 func (v *Visit) Inside() bool { return v.inside }
 
-// IsList says whether the request is a list, whose answer Learn wants to know of.
+// IsList reports whether the request is a list. The size of its answer should be passed to Learn.
 func (v *Visit) IsList() bool { return v.list != nil }
 
-// width is how many seats it takes.
+// width returns the number of seats that the request takes.
 func (v *Visit) width() int {
 	if v.count == 0 {
 		return 1
@@ -228,15 +223,14 @@ func (v *Visit) tryGates() bool {
 	return true
 }
 
-// Leave gives the seats back. It may be called more than once, but not
-// concurrently.
+// Leave frees the seats. It may be called more than once, but not concurrently.
 func (v *Visit) Leave() {
 	var h Handoff
 	v.LeaveTo(&h)
 	h.Notify()
 }
 
-// LeaveTo is Leave for who tells others later that they have got the seats.
+// LeaveTo is Leave, but collects the requests that get the seats in h. The caller must call h.Notify.
 func (v *Visit) LeaveTo(h *Handoff) {
 	if v.inside {
 		v.inside = false
@@ -250,12 +244,12 @@ func (v *Visit) LeaveTo(h *Handoff) {
 	}
 }
 
-// Long says whether it is a list that takes long enough to stand in others' way.
+// Long reports whether the request is a list that takes more than one seat.
 func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// Compute waits until a long list may use a processor: half of them are for lists,
-// so that there is always one for what must not wait. Rest ends it; a list rests
-// while it is sent. An error is ctx's, and leaves nothing to end.
+// Compute waits until a long list may use a processor. Lists get half of the processors, so that urgent
+// requests always find one. Rest gives the processor back, and a list calls it while it sends. If Compute
+// returns ctx's error, Rest must not be called.
 // REQUIRES: Long.
 func (v *Visit) Compute(ctx context.Context) error {
 	select {
@@ -266,18 +260,18 @@ func (v *Visit) Compute(ctx context.Context) error {
 	}
 }
 
-// Rest ends what Compute has begun.
+// Rest gives back the processor that Compute has taken.
 func (v *Visit) Rest() { <-v.limiter.computing }
 
-// Learn tells what a list has returned: keys in its range, and the bytes of the
-// answer's keys and values.
+// Learn records the size of a list: the keys in its range, and the number and bytes of the key-value pairs
+// that were sent.
 func (v *Visit) Learn(keys, sent, sentBytes int64) {
 	if v.list != nil {
 		v.list.learn(keys, sent, sentBytes)
 	}
 }
 
-// arrivalOf is a request that has to wait.
+// arrivalOf describes a request that has to wait.
 func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {
 	a := arrival{resource: r.name, client: clientOf(ctx)}
 	a.flow = l.flowOf(a.resource, a.client)
@@ -287,7 +281,7 @@ func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {
 	return a
 }
 
-// waited counts how a wait has ended.
+// waited records the outcome of a wait.
 func (v *Visit) waited(began time.Time, why reason) {
 	n := &v.resource.counts[v.class]
 	n.waiting.Add(-1)

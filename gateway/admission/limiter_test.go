@@ -30,7 +30,7 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	t.Helper()
 	l, err := New(cfg)
 	require.NoError(t, err)
-	// Whatever a test does, nobody is inside when it is over.
+	// After every test all seats and queues must be empty.
 	t.Cleanup(func() {
 		for _, g := range l.allGates() {
 			require.Zero(t, g.state.Load(), g.name)
@@ -52,10 +52,10 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	return l
 }
 
-// pass lets time pass; in a bubble it takes none.
+// pass waits for d. In a synctest bubble that takes no real time.
 func pass(d time.Duration) { <-clock.Real{}.After(d) }
 
-// serve is what the gateway does with a request.
+// serve admits and runs a request, as the gateway does.
 func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 	v := l.Arrive("", req)
 	if !v.Inside() {
@@ -224,7 +224,7 @@ func TestParseResourceLimits(t *testing.T) {
 	}
 }
 
-// However many come, no more are inside than there are seats.
+// No more requests run than there are seats.
 func TestLimitsHold(t *testing.T) {
 	limits, err := ParseResourceLimits("events#3,nodes#2")
 	require.NoError(t, err)
@@ -260,8 +260,7 @@ func TestLimitsHold(t *testing.T) {
 	})
 }
 
-// A client that sends one request at a time waits for a few of a flood's, not for
-// all.
+// A client that sends one request at a time waits only for a few requests of a flood.
 func TestFairness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 1, MaxMutatingInflight: 8, MaxWait: time.Hour})
@@ -289,7 +288,7 @@ func TestFairness(t *testing.T) {
 		}
 		stop.Store(true)
 		all.Wait()
-		// In one line the wait would be 600/6 times the time of a request.
+		// With a single queue the wait would be 600/6 times the duration of a request.
 		require.LessOrEqual(t, longest, 8*took)
 		require.Greater(t, flood.Load(), 4*polite.Load())
 	})
@@ -309,7 +308,7 @@ func apart(ctx context.Context, l *Limiter, resource string) [2]context.Context 
 	}
 }
 
-// Two clients that want all they can get share seats times time, not requests.
+// Two greedy clients get equal shares of seats times time, and not equal numbers of requests.
 func TestFairTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxMutatingInflight: 8, MaxWait: time.Hour})
@@ -323,7 +322,7 @@ func TestFairTime(t *testing.T) {
 					for time.Since(began) < 10*time.Second {
 						require.NoError(t, serve(clients[i], l, put("/registry/pods/a"), func() {
 							pass(took)
-							if time.Since(began) < 10*time.Second { // Those who still wait then are served, too.
+							if time.Since(began) < 10*time.Second { // Requests that still wait at the end are served, but not counted.
 								had[i].Add(int64(took))
 							}
 						}))
@@ -366,13 +365,13 @@ func TestRefused(t *testing.T) {
 		require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 		require.Equal(t, time.Second, time.Since(began))
 
-		// The client's own patience ends first.
+		// The client's deadline comes first.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		err = serve(ctx, l, put("/registry/pods/a"), func() { t.Error("it came in") })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 
-		// There is room for so many, and not for more.
+		// The queues of a flow hold exactly this many.
 		const many = handSize * queueLength
 		var refused atomic.Int64
 		var all sync.WaitGroup
@@ -388,7 +387,7 @@ func TestRefused(t *testing.T) {
 		all.Wait()
 		require.Equal(t, int64(100), refused.Load())
 
-		// Large ones do not wait by the thousand.
+		// Large requests reach the limit on bytes first.
 		big := put("/registry/pods/a")
 		big.Value = make([]byte, maxWaitingBytes/2)
 		for range 3 {
@@ -405,7 +404,7 @@ func TestRefused(t *testing.T) {
 	})
 }
 
-// What must always come in does, when everything is full and the queues, too.
+// Exempt requests are admitted even when all seats are taken.
 func TestExempt(t *testing.T) {
 	l := newLimiter(t, Config{MaxInflight: 4, MaxMutatingInflight: 4})
 	defer fill(t, l)()
@@ -440,12 +439,12 @@ func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 	}
 }
 
-// Once somebody waits, nobody comes in directly, though there are seats.
+// While a request waits, no other bypasses the queues, even if seats are free.
 func TestNoOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		require.Equal(t, 10, l.maxWidth)
-		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30) // as wide as can be
+		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30) // The greatest width.
 		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
 		wide, narrow := all("/registry/pods/"), all("/registry/nodes/")
 		var inside []Visit
@@ -458,7 +457,7 @@ func TestNoOvertaking(t *testing.T) {
 		for i := range inside {
 			require.True(t, inside[i].Inside())
 		}
-		var mu sync.Mutex // guards order
+		var mu sync.Mutex // It guards order.
 		var order []string
 		var waiting sync.WaitGroup
 		arrive := func(name string, req any) {
@@ -485,14 +484,14 @@ func TestNoOvertaking(t *testing.T) {
 	})
 }
 
-// One that gives up makes room for those behind it.
+// A request that gives up makes room for those behind it.
 func TestGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		l.resourceOf([]byte("/registry/pods/")).whole.learn(1000, 1000, 1<<30)
 		l.resourceOf([]byte("/registry/nodes/")).whole.learn(1, 1, 1)
 		var inside []Visit
-		for range 35 { // of forty
+		for range 35 { // There are forty seats.
 			inside = append(inside, l.Arrive("", all("/registry/nodes/")))
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -539,7 +538,7 @@ func TestSeatsComeBack(t *testing.T) {
 				})
 			})
 		}
-		all.Wait() // newLimiter looks.
+		all.Wait() // The cleanup of newLimiter checks the seats.
 	})
 }
 
@@ -590,16 +589,16 @@ func TestWidth(t *testing.T) {
 	v := l.Arrive("", pods)
 	v.Learn(10_000, 10_000, 10_000<<10)
 	v.Leave()
-	require.Equal(t, 1+10_000<<10/seatBytes, width(pods)) // ten megabytes
+	require.Equal(t, 1+10_000<<10/seatBytes, width(pods)) // Ten megabytes.
 	require.Equal(t, 2, width(page))
 	require.Equal(t, 2, width(count))
 	require.Equal(t, 5, width(keys))
-	require.Equal(t, unknownSeats, width(part)) // another matter
+	require.Equal(t, unknownSeats, width(part)) // A part has its own estimate.
 
 	v = l.Arrive("", pods)
 	v.Learn(1_000_000, 10_000, 10_000<<10)
 	v.Leave()
-	require.Equal(t, 50, width(pods)) // the most
+	require.Equal(t, 50, width(pods)) // The maximum.
 	for range 60 {
 		v = l.Arrive("", pods)
 		v.Learn(1, 1, 100)
@@ -615,7 +614,7 @@ func TestNameOf(t *testing.T) {
 	require.Empty(t, nameOf(&peer.Peer{}))
 	require.Equal(t, "@", nameOf(&peer.Peer{Addr: &net.UnixAddr{Name: "@"}}))
 
-	// Flows that people can tell apart are apart, whatever port they call from.
+	// Flows differ by address and resource, but not by port.
 	l := newLimiter(t, Config{})
 	seen := map[uint64]string{}
 	for _, address := range []net.Addr{
@@ -679,7 +678,7 @@ func BenchmarkUncontended(b *testing.B) {
 	}
 }
 
-// Twice as many as there are seats, all of one client.
+// More goroutines than seats, all of one client.
 func BenchmarkContended(b *testing.B) {
 	l, err := New(Config{MaxMutatingInflight: 4})
 	require.NoError(b, err)
@@ -694,7 +693,7 @@ func BenchmarkContended(b *testing.B) {
 	})
 }
 
-// TestResourceCalledOther: a resource can have the name of what is not told apart.
+// A resource may be called "other".
 func TestResourceCalledOther(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	l := newLimiter(t, Config{Registerer: reg, Prefix: "/registry"})
@@ -709,7 +708,7 @@ func TestResourceCalledOther(t *testing.T) {
 	require.ErrorContains(t, err, "\"other\" can have no limit of its own")
 }
 
-// TestAnyLimit: a list's limit can be any number, and takes no fewer seats for that.
+// A huge limit does not overflow the width of a list.
 func TestAnyLimit(t *testing.T) {
 	var e estimate
 	for _, limit := range []int64{math.MaxInt64, math.MaxInt64 / 2, 1 << 53} {

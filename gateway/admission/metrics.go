@@ -5,9 +5,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// The metrics are kube-apiserver's, with our prefix: its apiserver_x is our
-// pebbledash_x. What it calls a flow schema is a resource here. Numbers are read
-// where they are counted anyway, when somebody asks.
+// The metrics are kube-apiserver's, with our prefix: its apiserver_x is our pebbledash_x, and its flow
+// schema is our resource. A scrape reads the limiter's own counters.
 
 const flowcontrol = "pebbledash_flowcontrol_"
 

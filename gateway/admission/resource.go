@@ -7,21 +7,20 @@ import (
 	"sync/atomic"
 )
 
-// maxResources bounds the resources that are told apart; the rest is "other".
-// Kubernetes has some eighty, and every custom resource is one more.
+// maxResources bounds the resources that are tracked separately; the rest count as "other". Kubernetes has
+// about eighty, plus the custom resources.
 const maxResources = 1 << 9
 
-// other is the name of what is no resource's, or of one too many.
+// other is the name for keys outside any resource, and for resources beyond maxResources.
 const other = "other"
 
-// resource is what the limiter knows of the keys of one resource. A resource is
-// named by where kube-apiserver keeps it: pods, minions, services/specs,
-// example.com/widgets.
+// resource has the limiter's state for one resource. Its name is its path in kube-apiserver's keys: pods,
+// minions, services/specs, example.com/widgets.
 type resource struct {
 	name string
 	// gate is the resource's own limit; nil if it has none.
 	gate *gate
-	// whole is about lists of all its keys, part about others.
+	// whole is the estimate for lists of all its keys, and part for other lists.
 	whole, part estimate
 
 	counts [classes]counts
@@ -36,15 +35,14 @@ type counts struct {
 	rejected                  [reasons]atomic.Int64
 }
 
-// resourceOf returns the resource that a key is of. It allocates only where it
-// meets a resource for the first time.
+// resourceOf returns the resource of a key. It allocates only for a new resource.
 func (l *Limiter) resourceOf(key []byte) *resource {
 	name, _ := l.prefix.ResourceOf(key)
 	known := *l.resources.Load()
 	if r := known[string(name)]; r != nil {
 		return r
 	}
-	// What is called as the rest is would be told twice by that name.
+	// A resource named "other" would duplicate the labels of l.other.
 	if len(known) >= maxResources || !plain(name) || string(name) == other {
 		return l.other
 	}
@@ -89,12 +87,12 @@ func (l *Limiter) Sweep() {
 	l.resources.Store(&kept)
 }
 
-// isWhole says whether a list that begins at key is of all keys of its resource.
+// isWhole reports whether a list that begins at key covers its whole resource.
 func (l *Limiter) isWhole(key []byte, r *resource) bool {
 	return r != l.other && len(key) > 0 && len(l.prefix.ResourcePath(key)) == len(key)
 }
 
-// plain says whether a name may be shown as a label. Keys can be anything.
+// plain reports whether a name is safe as a label. Keys can contain any bytes.
 func plain(name []byte) bool {
 	const maxNameBytes = 128
 	return len(name) > 0 && len(name) <= maxNameBytes && bytes.IndexFunc(name, func(r rune) bool {

@@ -7,29 +7,28 @@ import (
 )
 
 const (
-	// seatBytes is how much of an answer one seat stands for: the seats of a class
-	// times seatBytes is about what the answers to its lists take in memory.
+	// seatBytes is the size of an answer that one seat stands for. So the lists of a class take about
+	// seats times seatBytes of memory.
 	seatBytes = 256 << 10
-	// seatKeys is how many keys one seat walks over and does not send.
+	// seatKeys is the number of keys that one seat counts without sending them.
 	seatKeys = 10_000
-	// keyBytes is what a key takes in an answer without values.
+	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128
-	// unknownSeats is what a list takes of which nothing is known yet.
+	// unknownSeats is the width of a list without an estimate.
 	unknownSeats = 8
-	// listShare of the class's seats is the most that one list takes, as a divisor.
+	// One list takes at most 1/listShare of its class's seats.
 	listShare = 4
 )
 
-// estimate is what lists have returned recently. It rises at once and falls
-// slowly: to be wrong upwards costs a wait, downwards memory.
+// estimate is the recent size of lists. It rises at once and falls slowly, because an estimate that is too
+// high costs only a wait, and one that is too low costs memory.
 type estimate struct {
-	// keys are those in the range, bytes the average size of one with its value.
-	// Both are zero as long as nothing is known.
+	// keys is the number of keys in the range, and bytes the average size of a key with its value. Both
+	// are zero until the first list.
 	keys, bytes atomic.Int64
 }
 
-// learn notes that a range has keys keys, and that some of them, sent, took
-// sentBytes.
+// learn records the number of keys in a range, and the number and bytes of those that were sent.
 func (e *estimate) learn(keys, sent, sentBytes int64) {
 	settle(&e.keys, max(keys, 1))
 	if sent > 0 {
@@ -37,7 +36,7 @@ func (e *estimate) learn(keys, sent, sentBytes int64) {
 	}
 }
 
-// settle moves an estimate. Two that do it at once may lose one of the two.
+// settle moves an estimate towards seen. One of two concurrent updates may be lost.
 func settle(to *atomic.Int64, seen int64) {
 	if old := to.Load(); seen < old {
 		seen = old - max((old-seen)/4, 1)
@@ -45,8 +44,8 @@ func settle(to *atomic.Int64, seen int64) {
 	to.Store(seen)
 }
 
-// Expected returns about how many bytes of keys and values the answer to a list has, by what such lists
-// have returned recently; 0 if nothing is known.
+// Expected estimates the bytes of keys and values in the answer to a list, from recent lists. It returns 0
+// if there is no estimate.
 func (v *Visit) Expected(r *pb.RangeRequest) int {
 	if v.list == nil || v.list.keys.Load() == 0 {
 		return 0
@@ -54,7 +53,7 @@ func (v *Visit) Expected(r *pb.RangeRequest) int {
 	return (v.list.width(r) - 1) * seatBytes
 }
 
-// width is how many seats a list takes, before the bounds of the gates.
+// width returns the seats that a list needs, before the limits of the gates apply.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
 	// Clients may send any number.
@@ -80,7 +79,7 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 	return int(1 + keys*size/seatBytes)
 }
 
-// estimateOf is what is known about a list's range.
+// estimateOf returns the estimate for a list's range.
 func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	if l.isWhole(key, r) {
 		return &r.whole
@@ -88,7 +87,7 @@ func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	return &r.part
 }
 
-// widthOf is how many seats a call takes: one, but for lists.
+// widthOf returns the seats that a call takes. Only lists take more than one.
 func (l *Limiter) widthOf(c *call, r *resource) int {
 	width := 1
 	switch {

@@ -11,26 +11,24 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
-// conn is a connection on its way through the door and, if it is gRPC's,
-// from then on.
+// conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	net.Conn // What is read and written: raw, or the TLS inside it.
+	net.Conn // It is raw, or the TLS connection over raw.
 	raw      net.Conn
 	guest    *entrance.Guest
 	// tls and tlsOptional are the listener's.
 	tls         *tls.Config
 	tlsOptional bool
-	// peeked was read before its time.
+	// peeked has bytes that were read ahead. Read returns them first.
 	peeked []byte
-	// passedToHTTP says that the HTTP server has the connection. It is set by the
-	// goroutine that accepted the connection, and read by it.
+	// passedToHTTP is set once the HTTP server has the connection. Only the goroutine of the handshake
+	// uses it.
 	passedToHTTP bool
-	// offersBoth says that the client has offered HTTP/2 and HTTP/1.1.
+	// offersBoth is set if the client has offered HTTP/2 and HTTP/1.1.
 	offersBoth bool
 }
 
-// sniff says whether the client begins as HTTP/2 does. It reads no more than
-// tells.
+// sniff reports whether the client sends the preface of HTTP/2. It stops reading at the first difference.
 func (c *conn) sniff() (bool, error) {
 	buf := make([]byte, len(http2Preface))
 	for n := 0; n < len(buf); {
@@ -57,8 +55,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// SetDeadline is called by gRPC on what it has accepted: first with the time
-// that the connection has to be set up, then, when that is over, with none.
+// SetDeadline is called by gRPC twice: with the deadline of the handshake, and with zero after the
+// handshake.
 func (c *conn) SetDeadline(t time.Time) error {
 	if c.passedToHTTP {
 		return nil // The deadlines are the HTTP server's now.
@@ -69,8 +67,8 @@ func (c *conn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// SyscallConn is for gateway/transport, which reads and writes the socket itself once the
-// preface has been read: but not where TLS lies between. It implements syscall.Conn.
+// SyscallConn implements syscall.Conn, unless the connection has TLS. gateway/transport uses it to read
+// and write the socket directly, after the preface.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {
@@ -79,11 +77,11 @@ func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	return sc.SyscallConn()
 }
 
-// NetConn returns what lies below, as that of a tls.Conn does: gateway/transport asks the socket
-// how much of what was sent has reached the client.
+// NetConn returns the underlying connection, like that of tls.Conn. gateway/transport asks its socket how
+// many bytes have reached the client.
 func (c *conn) NetConn() net.Conn { return c.raw }
 
-// CloseWrite ends what is sent, and lets the client go on.
+// CloseWrite closes the sending side.
 func (c *conn) CloseWrite() error {
 	half, ok := c.Conn.(interface{ CloseWrite() error })
 	if !ok {
@@ -97,7 +95,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// peekedConn is a connection of which the first bytes have been read.
+// peekedConn is a connection whose first bytes were read ahead.
 type peekedConn struct {
 	net.Conn
 	peeked []byte
@@ -112,7 +110,7 @@ func (u *peekedConn) Read(b []byte) (int, error) {
 	return u.Conn.Read(b)
 }
 
-// httpConn is a connection that the HTTP server has.
+// httpConn is a connection of the HTTP server.
 type httpConn struct {
 	peekedConn
 	accepted *conn
@@ -120,11 +118,11 @@ type httpConn struct {
 
 func (c *httpConn) Close() error { return c.accepted.Close() }
 
-// secureHTTPConn is one inside TLS, which the HTTP server shows in its requests.
+// secureHTTPConn is an httpConn with TLS.
 type secureHTTPConn struct {
 	net.Conn
 	tls *tls.Conn
 }
 
-// ConnectionState is what net/http asks for.
+// ConnectionState lets net/http fill in Request.TLS.
 func (c *secureHTTPConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }

@@ -40,7 +40,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// httpListener is where the HTTP server gets its connections.
+// httpListener passes connections to the HTTP server.
 type httpListener struct{ mux *Mux }
 
 func (l httpListener) Accept() (net.Conn, error) {

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// http2Preface is what an HTTP/2 client says first.
+// http2Preface is the first bytes of an HTTP/2 client.
 const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 // tlsHandshake is the first byte of a TLS client's first record.
@@ -92,8 +92,8 @@ func (m *Mux) Close() {
 // Connections returns the counts of connections.
 func (m *Mux) Connections() *entrance.Entrance { return m.entrance }
 
-// ServerHandshake makes a connection ready for gRPC, or hands it to the HTTP
-// server. The deadline that gRPC has set bounds it.
+// ServerHandshake prepares a connection for gRPC, or passes it to the HTTP server. gRPC has set a deadline
+// for it.
 func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	c, ok := accepted.(*conn)
 	if !ok {
@@ -156,7 +156,7 @@ func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
 	}
 }
 
-// ConnState frees the place of a mixed connection that the HTTP server has closed.
+// ConnState must be the HTTP server's hook of that name. It releases closed connections of mixed.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return
@@ -166,11 +166,10 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	}
 }
 
-// handshakeFailed says who could not come in, and why: the client itself is told
-// little more than that.
+// handshakeFailed logs the cause of a failed TLS handshake, because the client learns little about it.
 func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
-		return // It went away, as probes of the port do.
+		return // The client has left, as port probes do.
 	}
 	if skipped, ok := m.failed.Allow(m.clock.Now()); ok {
 		m.log.Warn("a client's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
@@ -178,12 +177,12 @@ func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	}
 }
 
-// ClientHandshake is not for a door.
+// ClientHandshake always fails.
 func (m *Mux) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return nil, nil, errNoClient
 }
 
-// Info names the protocol.
+// Info names the security protocol.
 func (m *Mux) Info() credentials.ProtocolInfo {
 	if m.tls == nil {
 		return credentials.ProtocolInfo{SecurityProtocol: "insecure"}
@@ -191,8 +190,8 @@ func (m *Mux) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
 }
 
-// Clone returns the door itself: there is one.
+// Clone returns the Mux itself.
 func (m *Mux) Clone() credentials.TransportCredentials { return m }
 
-// OverrideServerName does nothing, as for any server.
+// OverrideServerName does nothing.
 func (m *Mux) OverrideServerName(string) error { return nil }

@@ -32,7 +32,7 @@ func serve(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// TestSniff has clients that speak one byte at a time.
+// TestSniff has clients that send one byte at a time.
 func TestSniff(t *testing.T) {
 	addr := serve(t)
 	speak := func(text string) *bufio.Reader {

@@ -5,12 +5,11 @@ import (
 	"slices"
 )
 
-// connKey has the conn in the context of a handshake at the door.
+// connKey is the key of the conn in the context of a TLS handshake.
 type connKey struct{}
 
-// ServerTLS returns a configuration that is base and agrees with each client on
-// the protocol that it will be served. TLS listeners that are handed to Serve
-// need it; Config.TLS gets it by itself. Other listeners prefer HTTP/1.1 with it.
+// ServerTLS returns base with the negotiation of HTTP/2 and HTTP/1.1 (ALPN). A TLS listener that is passed
+// to Mux.Listener needs it; a Mux applies it to its own configurations. Without a Mux it prefers HTTP/1.1.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()

@@ -25,8 +25,8 @@ const (
 	alias = "/v3beta/"
 )
 
-// jsonGrowth is how many bytes of JSON may stand for one of the message: twice the
-// base64 of a value is more than enough.
+// jsonGrowth bounds the size of a message in JSON, as a multiple of its size in protobuf. base64 needs
+// only 4/3.
 const jsonGrowth = 2
 
 // errTooLargeJSON ends the reading of a message that the server would refuse.
@@ -113,8 +113,8 @@ func (h *Handler) init() {
 	}))
 }
 
-// boundedMarshaler bounds each message of a request's body by itself: a stream of
-// requests may go on for ever.
+// boundedMarshaler bounds each message of a request's body separately, because a stream of requests may be
+// endless.
 type boundedMarshaler struct{ *runtime.HTTPBodyMarshaler }
 
 // NewDecoder implements runtime.Marshaler.
@@ -130,7 +130,7 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 	})
 }
 
-// boundedBody ends when more is read of it than may be. It is read by one goroutine.
+// boundedBody fails when more than left bytes are read. It belongs to one goroutine.
 type boundedBody struct {
 	io.ReadCloser
 	max, left int64

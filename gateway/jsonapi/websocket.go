@@ -14,13 +14,12 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A browser can't send a request while it reads the answer; over a WebSocket it can.
-// As in etcd, what comes in messages is the body of one request, always a POST, and
-// each line of the answer is a message.
+// A browser needs a WebSocket to keep sending while it reads the response. As in etcd, the client's
+// messages form the body of one POST request, and each line of the response becomes a message.
 
 const (
-	// webSocketCookie has a token, for who can't set headers; so has what a client
-	// asks for as a protocol, "Bearer, token".
+	// A browser cannot set headers on a WebSocket. It sends its token in this cookie, or as the protocol
+	// "Bearer, token".
 	webSocketCookie   = "token"
 	webSocketProtocol = "Sec-WebSocket-Protocol"
 	webSocketBearer   = "Bearer"
@@ -29,14 +28,13 @@ const (
 	webSocketGrace = time.Second
 )
 
-// webSockets serves next over WebSockets to who asks for one. No message may be
-// longer than limit.
+// webSockets wraps next so that it also serves WebSockets. No message may be longer than limit.
 func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{
 		ReadBufferSize:  webSocketBuffer,
 		WriteBufferSize: webSocketBuffer,
-		// A browser asks nobody before it opens one, and --cors has to hold there
-		// too. etcd lets all in.
+		// A browser sends no preflight for a WebSocket, so --cors is checked here. etcd allows all
+		// origins.
 		CheckOrigin: func(r *http.Request) bool {
 			origin := r.Header.Get("Origin")
 			return origin == "" || h.cfg.AllowsOrigin(origin)
@@ -63,7 +61,7 @@ func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 }
 
 func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Request, next http.Handler) {
-	// Nobody else ends a connection that HTTP's server has given away.
+	// The HTTP server does not close a hijacked connection.
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	stop := context.AfterFunc(lifetime, func() {
@@ -110,11 +108,11 @@ func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Requ
 	}
 }
 
-// webSocketWriter makes a message of each line that is written.
+// webSocketWriter sends each written line as a message.
 type webSocketWriter struct {
 	conn   *websocket.Conn
 	header http.Header
-	// line is what has been written of a line that has not ended.
+	// line buffers an incomplete line.
 	line []byte
 }
 
@@ -139,7 +137,7 @@ func (w *webSocketWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// end sends what stands on a line that has not ended.
+// end sends an incomplete last line.
 func (w *webSocketWriter) end() error { return w.send() }
 
 func (w *webSocketWriter) send() error {

@@ -44,7 +44,7 @@ func TestWebSocketMessagesAreBounded(t *testing.T) {
 	require.Empty(t, <-got)
 }
 
-// A token is where browsers can put it.
+// Browsers send their token in a cookie or in the protocol.
 func TestWebSocketTokens(t *testing.T) {
 	for _, header := range []http.Header{
 		{"Sec-Websocket-Protocol": {"Bearer, secret"}},
