@@ -57,14 +57,14 @@ func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
 	} else if ctx.Err() == nil {
-		s.logRefusal("too many wait for their turn", slog.String("request", fmt.Sprintf("%T", req)))
+		s.logRefusal("too many requests wait for a seat", slog.String("request", fmt.Sprintf("%T", req)))
 	}
 }
 
 // logRefusal logs that a request was refused because of a limit.
-func (s *Server) logRefusal(why string, what slog.Attr) {
+func (s *Server) logRefusal(reason string, what slog.Attr) {
 	if skipped, ok := s.refusals.Allow(s.clock.Now()); ok {
-		s.log.Warn("a request was refused", slog.String("why", why), what, slog.Int("suppressed", skipped))
+		s.log.Warn("a request was refused", slog.String("reason", reason), what, slog.Int("suppressed", skipped))
 	}
 }
 

@@ -53,7 +53,7 @@ func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *promet
 func (a *alarms) load() {
 	_, rows, err := a.store.Records(alarm.Table)
 	if err != nil {
-		a.log.Error("cannot read the alarms", slog.Any("err", err))
+		a.log.Error("cannot read the alarms", slog.Any("error", err))
 		return
 	}
 	next := new(alarmSet)
@@ -150,7 +150,7 @@ func (a *alarms) raise(ctx context.Context, al alarm.Alarm) {
 		return
 	}
 	if _, err := a.change(ctx, true, al); err != nil {
-		a.log.Warn("cannot raise an alarm", slog.String("alarm", al.Row()), slog.Any("err", err))
+		a.log.Warn("cannot raise an alarm", slog.String("alarm", al.Row()), slog.Any("error", err))
 	}
 }
 

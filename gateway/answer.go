@@ -116,7 +116,7 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 		to.Response = &a.op
 	default:
 		// toTxn makes no other operations.
-		panic("gateway: an answer to an operation that was not asked for")
+		panic("gateway: unknown operation in a transaction")
 	}
 }
 

@@ -41,7 +41,7 @@ func (s *backupServer) Create(stream backupStream) error {
 	b := &backupSender{stream: stream, buf: make([]byte, backupChunk)}
 	err := s.backup(b)
 	if err != nil {
-		s.log.Warn("could not send a backup to a client", slog.Int64("bytes_sent", b.sent), slog.Any("err", err))
+		s.log.Warn("cannot send a backup to a client", slog.Int64("bytes_sent", b.sent), slog.Any("error", err))
 		return toGRPC(err)
 	}
 	s.log.Info("sent a backup to a client", slog.Int64("revision", b.Revision), slog.Int("files", len(b.Files)),
@@ -102,7 +102,7 @@ func (b *backupSender) sendAll() error {
 		last := -1
 		for _, w := range wanted.Wanted {
 			if uint64(w) >= uint64(announced) || int(w) <= last {
-				return status.Errorf(codes.InvalidArgument, "pebbledash: file %d of %d is wanted after file %d", w, announced, last)
+				return status.Errorf(codes.InvalidArgument, "pebbledash: the client requests file %d of %d after file %d", w, announced, last)
 			}
 			last = int(w)
 			if err := b.send(files[w]); err != nil {

@@ -48,7 +48,7 @@ func (s *Server) compareMembers(ctx context.Context) {
 	c, err := s.store.Compare(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			s.log.Warn("could not compare the members", slog.Any("err", err))
+			s.log.Warn("cannot compare the members", slog.Any("error", err))
 		}
 		return
 	}

@@ -153,7 +153,7 @@ func (w *worker) value(at spot) []byte {
 // wrote records an acknowledged change.
 func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) error {
 	if rev <= before {
-		return w.wrong("%s of %v has revision %d, after %d was told to somebody", call, at, rev, before)
+		return w.wrong("%s of %v has revision %d, after a client has seen %d", call, at, rev, before)
 	}
 	c := claim{call: call, at: at, rev: rev, want: standing{changed: rev}}
 	if w.mods[at] = 0; value != nil {
@@ -248,7 +248,7 @@ func (w *worker) get(ctx context.Context) error {
 		return err
 	}
 	if resp.Header.Revision < before {
-		return w.wrong("a get has revision %d, after %d was told to somebody", resp.Header.Revision, before)
+		return w.wrong("a get has revision %d, after a client has seen %d", resp.Header.Revision, before)
 	}
 	return w.read("get", at, resp.Header.Revision, resp.Kvs)
 }
@@ -341,7 +341,7 @@ func (w *worker) list(ctx context.Context) error {
 		}
 	}
 	if rev < before {
-		return w.wrong("a %s of %v has revision %d, after %d was told to somebody", call, at, rev, before)
+		return w.wrong("a %s of %v has revision %d, after a client has seen %d", call, at, rev, before)
 	}
 	w.judge.claim(claim{call, at, rev, is})
 	return nil

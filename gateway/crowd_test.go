@@ -440,7 +440,7 @@ func (c *crowd) rest() {
 	all := slices.Concat(serverAtZero, storeAtZero)
 	var left []string
 	if !assertEventually(func() bool { left = c.busy(all...); return len(left) == 0 }) {
-		c.complain("nobody asks for anything, but:\n%s", strings.Join(left, "\n"))
+		c.complain("the server has no clients, but is busy with:\n%s", strings.Join(left, "\n"))
 	}
 }
 
@@ -503,6 +503,6 @@ func TestCrowd(t *testing.T) {
 	}
 	c.stop(all)
 	waited, givenUp := c.waited()
-	t.Logf("%d calls have waited for a seat, %d were given up meanwhile", waited, givenUp)
+	t.Logf("%d calls have waited for a seat, %d of them were cancelled", waited, givenUp)
 	require.Positive(t, givenUp)
 }

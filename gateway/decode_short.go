@@ -13,7 +13,7 @@ import (
 // message. It leaves any other message to protobuf.
 
 // errLong means that protobuf would have to copy a large request.
-var errLong = errors.New("gateway: the request is for another goroutine to decode")
+var errLong = errors.New("gateway: the request is too large to decode on the connection's reader")
 
 // The decoders return requests that point into b. They fail where protobuf does, and with errLong for a
 // large request that they cannot decode themselves.

@@ -22,10 +22,10 @@ var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see 
 
 // errAnswerTooLong refuses a request whose answer exceeds a limit.
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answer is too long for this member, and nothing was changed: "+
-	"keys and values of 64 MiB fit; ask the leader, or for less")
+	"the limit is 64 MiB of keys and values; ask the leader, or request less")
 
 // errMirroring refuses a write during a migration whose source is not known.
-var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is on, and no other changes are taken until it is ended")
+var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; other writes are refused until it ends")
 
 // A translation maps one sentinel of the storage to etcd's error.
 type translation struct{ storage, grpc error }
@@ -43,7 +43,7 @@ var translations = [...]translation{
 	{evaluate.ErrInternal, errInternal},
 	{evaluate.ErrMirroring, errMirroring},
 	{evaluate.ErrNotMirroring, status.Error(codes.FailedPrecondition, "pebbledash: no migration is on")},
-	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: changes of the migration's source are missing before these")},
+	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: earlier changes of the migration's source are missing")},
 	{group.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
 	{group.ErrLeaderChanged, rpctypes.ErrGRPCLeaderChanged},
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},

@@ -26,7 +26,7 @@ var notShown = map[string]string{
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",
 	"evaluate.ErrMultiGroup":     "asks the member to run the request over several groups; it does",
 	"evaluate.ErrDrain":          "asks the group to wait; it does",
-	"evaluate.ErrRecordsChanged": "who has checked or written by them does it again",
+	"evaluate.ErrRecordsChanged": "the caller checks or writes again",
 	"group.ErrNoReplica":         "--force-new-cluster fails with it",
 	"member.ErrNoReports":        "only the console asks for reports",
 	"member.ErrLocked":           "opening fails with it",
@@ -42,7 +42,7 @@ var notShown = map[string]string{
 	"peer.ErrProtocol":           "another member's fault, for which there is only its text",
 	"backup.ErrInUse":            "only commands use repositories, without a server",
 	"codec.ErrMalformed":         "another member's fault, for which there is only its text",
-	"history.ErrFailed":          "its text says it all",
+	"history.ErrFailed":          "its text needs no code",
 	"history.ErrNextSlot":        "only readers of the history see it",
 }
 
@@ -124,7 +124,7 @@ func TestToGRPC(t *testing.T) {
 	}
 	require.Equal(t, rpctypes.ErrGRPCCompacted, toGRPC(fmt.Errorf("at 5: %w", mvcc.ErrCompacted)))
 	require.Equal(t, codes.Unknown, status.Code(toGRPC(errors.New("what?"))))
-	require.Equal(t, rpctypes.ErrGRPCNoSpace, toGRPC(rpctypes.ErrGRPCNoSpace), "what is gRPC's already passes")
+	require.Equal(t, rpctypes.ErrGRPCNoSpace, toGRPC(rpctypes.ErrGRPCNoSpace), "a gRPC status must pass unchanged")
 
 	require.Equal(t, codes.OK, codeOf(nil))
 	require.Equal(t, codes.Canceled, codeOf(context.Canceled))

@@ -160,7 +160,7 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: for a namespace the key is kube-apiserver's --etcd-prefix with a slash behind it")
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: with a namespace, the key must be kube-apiserver's --etcd-prefix followed by a slash")
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}
@@ -175,7 +175,7 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 		return member.Moment{}, nil
 	}
 	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
-		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: a moment is a revision, or a time since 1970")
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: a moment must be a revision, or a time since 1970")
 	}
 	at := member.Moment{Revision: m.GetRevision()}
 	if _, ok := m.At.(*historypb.Moment_Time); ok {

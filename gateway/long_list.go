@@ -140,7 +140,7 @@ func (l *longList) send() error {
 }
 
 // errMeasured means that the keys of a list do not match the store's measurement.
-var errMeasured = status.Error(codes.Internal, "pebbledash: a list is not as long as it was measured")
+var errMeasured = status.Error(codes.Internal, "pebbledash: the size of a list has changed while it was sent")
 
 // finish sends the rest. It fails if keys are missing, so that no client mistakes a part for the whole
 // list.

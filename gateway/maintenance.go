@@ -126,7 +126,7 @@ func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeReques
 		if !clusterVersion(r.Version) {
 			return nil, rpctypes.ErrGRPCWrongDowngradeVersionFormat
 		}
-		return nil, unimplemented("the store can not be downgraded in place")
+		return nil, unimplemented("the store cannot be downgraded in place")
 	case pb.DowngradeRequest_CANCEL:
 		major, rest, _ := strings.Cut(s.cfg.ClusterVersion, ".")
 		minor, _, _ := strings.Cut(rest, ".")

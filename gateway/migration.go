@@ -97,7 +97,7 @@ func (s *Server) errMigrating() error {
 		return toGRPC(evaluate.ErrMirroring)
 	}
 	return status.Errorf(codes.FailedPrecondition,
-		"pebbledash: a migration from %s (cluster %s) is on, and no other changes are taken: end it with pebbledash migrate finish, or give it up with pebbledash migrate abort",
+		"pebbledash: a migration from %s (cluster %s) is running, and other writes are refused: end it with pebbledash migrate finish, or cancel it with pebbledash migrate abort",
 		m.on.Name, member.FormatID(m.on.ClusterID))
 }
 
@@ -150,7 +150,7 @@ func (s *migrationServer) retry(ctx context.Context, do func(context.Context, mi
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: a migration needs the id of the source's cluster, and its name")
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: a migration needs the source's cluster ID and name")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
@@ -179,13 +179,13 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 				return err
 			}
-			return status.Errorf(codes.FailedPrecondition, "pebbledash: a migration needs a cluster that never had anything, and this one has %s", what)
+			return status.Errorf(codes.FailedPrecondition, "pebbledash: a migration needs a cluster that was never written to, and this one has %s", what)
 		}
 		m.on.Empty = true
 		if err := s.writeRow(ctx, m, member.MirrorOn, m.on); err != nil {
 			return err
 		}
-		s.log.Info("a migration begins", slog.String("source", m.on.Name), slog.String("cluster", member.FormatID(m.on.ClusterID)))
+		s.log.Info("started a migration", slog.String("source", m.on.Name), slog.String("cluster", member.FormatID(m.on.ClusterID)))
 		return nil
 	})
 	if err != nil {
@@ -209,7 +209,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	case err != nil:
 		return "", err
 	case revision > mvcc.FirstRevision || s.store.Compacted() > 0:
-		return fmt.Sprintf("come to revision %d", revision), nil
+		return fmt.Sprintf("reached revision %d", revision), nil
 	case len(leases) > 0:
 		return fmt.Sprintf("%d leases", len(leases)), nil
 	case len(accounts) > 0:
@@ -250,7 +250,7 @@ func (m *migrations) mustBeFrom(clusterID uint64) error {
 	case m.on == nil || !m.on.Empty:
 		return evaluate.ErrNotMirroring
 	case m.on.ClusterID != clusterID:
-		return status.Errorf(codes.FailedPrecondition, "pebbledash: the migration that is on is from cluster %s, not from %s",
+		return status.Errorf(codes.FailedPrecondition, "pebbledash: the running migration is from cluster %s, not from %s",
 			member.FormatID(m.on.ClusterID), member.FormatID(clusterID))
 	}
 	return nil
@@ -266,7 +266,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 	case token := <-s.mirrors:
 		defer func() { s.mirrors <- token }()
 	default:
-		return status.Errorf(codes.ResourceExhausted, "pebbledash: %d mirrors are under way already", maxMirrors)
+		return status.Errorf(codes.ResourceExhausted, "pebbledash: %d mirrors are already running", maxMirrors)
 	}
 	ctx := stream.Context()
 	for {
@@ -316,7 +316,7 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	for {
 		appendMirrored(op, r.Revisions)
 		if evaluate.Size(op) > maxMirrorBytes {
-			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: a batch, or one revision, of more than %d bytes can not be mirrored", maxMirrorBytes)
+			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: cannot mirror a batch or a revision of more than %d bytes", maxMirrorBytes)
 		}
 		if !r.More {
 			return op, clusterID, nil
@@ -401,10 +401,10 @@ func (s *migrationServer) takeUsers(ctx context.Context, rows []*migrationpb.Row
 		return nil
 	}
 	if _, err := auth.Load(version+1, next); err != nil {
-		return status.Errorf(codes.InvalidArgument, "pebbledash: these are no users and roles: %v", err)
+		return status.Errorf(codes.InvalidArgument, "pebbledash: invalid users and roles: %v", err)
 	}
 	if len(there) > 0 {
-		return status.Error(codes.FailedPrecondition, "pebbledash: the cluster has other users than the source")
+		return status.Error(codes.FailedPrecondition, "pebbledash: the cluster has users that differ from the source's")
 	}
 	_, err = s.store.WriteRecords(ctx, auth.Table, version, writes)
 	return err
@@ -419,7 +419,7 @@ func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest
 		if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 			return err
 		}
-		s.log.Warn("a migration was given up", slog.String("source", m.on.Name), slog.Int64("revision", s.store.Revision()))
+		s.log.Warn("a migration was aborted", slog.String("source", m.on.Name), slog.Int64("revision", s.store.Revision()))
 		return nil
 	})
 	if err != nil {

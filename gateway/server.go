@@ -287,9 +287,9 @@ func (s *Server) beginStop() {
 // streamFailed logs and counts the failure of a stream, unless its client has just left.
 func (s *Server) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
 	if ctx.Err() != nil {
-		s.log.Debug("a client left its stream", slog.Any("err", err))
+		s.log.Debug("a client left its stream", slog.Any("error", err))
 		return
 	}
-	s.log.Warn("a stream failed", slog.Any("err", err))
+	s.log.Warn("a stream failed", slog.Any("error", err))
 	failures.Inc()
 }

@@ -302,7 +302,7 @@ func TestRequireLeader(t *testing.T) {
 	}
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, err)
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
-	require.NoError(t, err, "who does not ask for a leader is not refused for want of one")
+	require.NoError(t, err, "a call that requires no leader must pass")
 
 	// An existing stream survives for a while.
 	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}))

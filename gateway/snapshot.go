@@ -31,10 +31,10 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 		err = out.flush()
 	}
 	if err == nil && out.left != 0 {
-		err = errors.New("the snapshot has not the length that was told")
+		err = errors.New("the snapshot does not have the announced size")
 	}
 	if err != nil {
-		s.log.Warn("could not send a snapshot to a client", slog.Int64("bytes_left", out.left), slog.Any("err", err))
+		s.log.Warn("cannot send a snapshot to a client", slog.Int64("bytes_left", out.left), slog.Any("error", err))
 		return toGRPC(err)
 	}
 	s.log.Info("sent a snapshot to a client", "took", s.clock.Since(start))

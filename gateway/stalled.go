@@ -34,7 +34,7 @@ var holdsStore = map[string]bool{
 	historypb.History_Versions_FullMethodName: true,
 }
 
-var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has not read, or answered, for too long")
+var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
 // stallGuard ends a call whose client keeps it waiting. It belongs to the handler's goroutine.
 type stallGuard struct {

@@ -247,7 +247,7 @@ func TestWhoIsTraced(t *testing.T) {
 	call, _ = begin(0, "nonsense")
 	require.Nil(t, call)
 	call, _ = begin(million, "nonsense")
-	require.NotNil(t, call, "what is no trace says nothing")
+	require.NotNil(t, call, "an invalid traceparent must be ignored")
 
 	n := 0
 	for range 10_000 {

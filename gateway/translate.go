@@ -125,7 +125,7 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 		}
 	default:
 		// validate.go refuses a request without an operation.
-		panic("gateway: an operation that was not checked")
+		panic("gateway: an unchecked operation")
 	}
 }
 

@@ -71,7 +71,7 @@ func newWatchServer(s *Server) pb.WatchServer {
 	}
 	if ws.interval < minProgressInterval {
 		s.log.Warn("the interval of progress notifications is too short, using the minimum",
-			slog.Duration("interval", ws.interval), slog.Duration("least", minProgressInterval))
+			slog.Duration("interval", ws.interval), slog.Duration("minimum", minProgressInterval))
 		ws.interval = minProgressInterval
 	}
 	// The keep-alives of leases have the same counter.
@@ -294,7 +294,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 		case err != nil && ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil:
-			ws.server.log.Warn("ended a watch stream: cannot read its events", slog.Any("err", err))
+			ws.server.log.Warn("ended a watch stream: cannot read its events", slog.Any("error", err))
 			return toGRPC(err)
 		case status == watchcache.Ready:
 			if ws.corker != nil && ws.events.InCycle() {
@@ -430,7 +430,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	watcher, revision, err := ws.events.Add(options)
 	if err != nil {
-		ws.server.logRefusal("a watch finds no room", slog.Any("err", err))
+		ws.server.logRefusal("too many watches", slog.Any("error", err))
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	w.watcher = watcher
@@ -550,7 +550,7 @@ func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
 	}
 	ev, err := ws.server.cfg.Hub.WithPrevious(e)
 	if err != nil {
-		ws.server.log.Warn("ended a watch stream: cannot read a previous value", slog.Any("err", err))
+		ws.server.log.Warn("ended a watch stream: cannot read a previous value", slog.Any("error", err))
 		return nil, toGRPC(err)
 	}
 	return ev, nil

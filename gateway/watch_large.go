@@ -33,14 +33,14 @@ const (
 	// responseBufferBytes is the size of the parts of an assembled response.
 	responseBufferBytes = 1 << 20
 
-	reasonLargeRevision = "pebbledash: a revision has more events than fit in a response: read the keys anew, or watch with fragments"
+	reasonLargeRevision = "pebbledash: a revision has more events than fit in a response: list the keys again, or watch with fragments"
 )
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
 	// errResponseChanged means that a compaction has removed previous values since the response was
 	// measured. The client resumes its watches.
-	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: a watch response is not as long as it was measured")
+	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response has changed while it was sent")
 )
 
 // deliverLarge sends the events of a revision that has very many.
@@ -65,7 +65,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 		return err
 	}
 	if _, ok := status.FromError(err); !ok {
-		ws.server.log.Warn("ended a watch stream: cannot read the events of a large revision", slog.Any("err", err))
+		ws.server.log.Warn("ended a watch stream: cannot read the events of a large revision", slog.Any("error", err))
 	}
 	return toGRPC(err)
 }

@@ -347,7 +347,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	require.NoError(t, err, out)
 	_, err = dst.Put(t.Context(), "b", "1")
 	require.NoError(t, err)
-	refused("this one has come to revision 3", m.flags...)
+	refused("this one has reached revision 3", m.flags...)
 }
 
 // TestMigrationKeepsLeases: no lease expires at the destination during a migration, and each has its full
