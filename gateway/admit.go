@@ -4,26 +4,19 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
-	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // Calls with a goroutine pass admission (see [2]) here. Unary calls do so in admit. RangeStream does so in
 // admittedKV, because only its handler sees the request.
-
-// maxHold bounds how long a list keeps its seats while its answer is sent, so that a client that does not
-// read cannot keep others out.
-const maxHold = 10 * time.Second
 
 // admit runs a call once it is admitted. The call holds its seats until its handler returns, and a list
 // holds them until its answer is sent.
@@ -180,59 +173,6 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// heldVisit is a visit that several goroutines may end. leave takes no lock, because freeing seats can
-// start other calls, and those can free this answer and call leave again.
-type heldVisit struct {
-	visit admission.Visit
-	left  atomic.Bool
-	timer *time.Timer
-}
-
-func (h *heldVisit) leave() {
-	if !h.left.Swap(true) {
-		h.visit.Leave()
-	}
-}
-
-// heldAnswer is the encoded answer to a list. It holds the list's seats until it is sent.
-type heldAnswer struct {
-	heldVisit
-	buffers mem.BufferSlice
-}
-
-var _ wireMessage = (*heldAnswer)(nil)
-
-// holdUntilSent encodes r and appends an empty buffer as a mark. gRPC frees the mark when it has sent the
-// answer.
-func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
-	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
-	h.buffers, _ = encodeRange(r, false, pool)
-	mark := pool.Get(bufferpool.MinBytes) // gRPC does not return smaller ones.
-	*mark = (*mark)[:0]
-	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// NB: when a connection breaks, gRPC does not free a message that it has begun to send. Only the timer
-	// frees the seats then.
-	h.timer = time.AfterFunc(maxHold, h.leave)
-	return h
-}
-
-// WireBuffers implements wireMessage. gRPC calls it once.
-func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
-
-// markPool frees the seats of an answer when gRPC returns its mark.
-type markPool struct {
-	answer *heldAnswer
-	pool   *bufferpool.Pool
-}
-
-func (p *markPool) Get(length int) *[]byte { return p.pool.Get(length) }
-
-func (p *markPool) Put(b *[]byte) {
-	p.pool.Put(b)
-	p.answer.timer.Stop()
-	p.answer.leave()
-}
-
 // admittedKV is the KV service with admission for RangeStream.
 type admittedKV struct{ *kvServer }
 
@@ -262,29 +202,6 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 	err := s.kvServer.RangeStream(r, held)
 	if err == nil {
 		held.visit.Learn(held.count, held.keys, held.bytes)
-	}
-	return err
-}
-
-// heldStream counts the keys and bytes that are sent, and gives up its processor while it sends.
-type heldStream struct {
-	grpc.ServerStreamingServer[pb.RangeStreamResponse]
-	heldVisit
-	share              cpuShare
-	count, keys, bytes int64
-}
-
-// SendMsg implements grpc.ServerStream.
-func (s *heldStream) SendMsg(m any) error {
-	if c, ok := m.(*rangeChunk); ok {
-		s.keys += c.keys
-		s.bytes += c.bytes
-		s.count = max(s.count, c.count) // Only the last chunk has the count.
-	}
-	s.share.rest()
-	err := s.ServerStreamingServer.SendMsg(m)
-	if err == nil {
-		err = s.share.compute(s.Context())
 	}
 	return err
 }

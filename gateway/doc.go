@@ -1,17 +1,17 @@
-// Package gateway speaks the etcd v3 protocol to clients, and asks the storage for the rest.
+// Package gateway serves the etcd v3 API to clients, from a [Store].
 //
 // A write passes through these packages:
 //
 //	client
 //	 [1] gateway             receives a gRPC call: decode, check, translate
-//	 [2] gateway/admission   lets it in now, later or not at all: seats and fair queues
+//	 [2] gateway/admission   admits, queues or refuses it: seats and fair queues
 //	 [3] storage/member      finds the groups that own the keys (storage/route), and the sequencer
 //	 [4] storage/group       the group's loop: evaluates, proposes, logs and commits (raft). It calls
 //	 [5] storage/evaluate      request + state + what is in flight -> effects, and
 //	 [6] storage/revline       the next revision
 //	 [7] storage/mvcc        applies the effects to the state in Pebble (storage/engine)
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
-//	 [9] gateway/watch.go    sends events to clients
+//	 [9] gateway             sends events to clients (watch_stream.go)
 //
 // A read passes 1 to 3, gets its revision from the sequencer [6] and a confirmation from raft [4],
 // and reads from 8 if its objects are in memory, else from 7. One *member.Member (storage/member)
@@ -25,7 +25,7 @@
 // etcd's. Three requests show how the parts are joined:
 //
 //	a put    gateway/connmux -> gateway/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
-//	a watch  gateway/connmux -> gateway/transport -> interceptor.go -> watch.go -> gateway/users -> [8]
+//	a watch  gateway/connmux -> gateway/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
 //	a login  gateway/connmux -> gateway/transport -> unary_call.go -> admit.go -> auth.go -> gateway/users
 //
 // docs/architecture.md lists the functions of a put. HTTP requests pass http.go and gateway/httpaccess,

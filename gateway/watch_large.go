@@ -27,7 +27,7 @@ import (
 //  4. A response that exceeds the limit of gRPC clients ends the watch, with a reason. The client then
 //     lists the keys again. With etcd it would ask for the same events forever.
 //
-// In all cases the call ends if the client does not read, as with a list (stalled.go).
+// In all cases the call ends if the client does not read, as with a list (stall_guard.go).
 
 const (
 	// responseBufferBytes is the size of the parts of an assembled response.

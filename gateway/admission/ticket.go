@@ -161,32 +161,3 @@ func (t *Ticket) seated(h *Handoff) {
 	}
 	t.advanceLocked(h)
 }
-
-// A Handoff collects waiting requests that were given seats. It belongs to one goroutine, which
-// calls Notify when it holds no locks.
-type Handoff struct {
-	first, last *waiter
-	finished    []*Ticket
-}
-
-func (h *Handoff) add(w *waiter) {
-	if h.first == nil {
-		h.first = w
-	} else {
-		h.last.next = w
-	}
-	h.last = w
-}
-
-// Notify moves the collected requests on, and reports those that are admitted or refused.
-func (h *Handoff) Notify() {
-	for h.first != nil {
-		w := h.first
-		h.first, w.next = w.next, nil
-		w.ticket.seated(h) // This may add other requests.
-	}
-	if finished := h.finished; len(finished) > 0 {
-		h.finished = nil
-		finished[0].notify(finished)
-	}
-}

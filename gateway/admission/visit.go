@@ -1,0 +1,140 @@
+package admission
+
+import (
+	"context"
+	"time"
+)
+
+// A Visit holds the seats of one request. Arrive returns it by value, and the code that serves the request
+// owns it.
+type Visit struct {
+	limiter  *Limiter
+	resource *resource
+	list     *estimate
+	// gates are the gates to pass, in order. The request has seats at gates[:entered].
+	gates   [2]*gate
+	seats   [2]int64
+	turns   [2]turn
+	count   uint8
+	entered uint8
+	class   Class
+	// inside is set while the request counts as executing.
+	inside bool
+}
+
+// Arrive classifies a request, and admits it at once if seats are free and no request waits. Then Inside
+// is true, and Leave must be called. Otherwise Wait or Ticket must be called.
+func (l *Limiter) Arrive(method string, req any) Visit {
+	c := l.classify(method, req)
+	v := Visit{limiter: l, class: c.class, resource: l.other}
+	if c.key != nil {
+		v.resource = l.resourceOf(c.key)
+	}
+	if c.list != nil {
+		v.list = l.estimateOf(c.key, v.resource)
+	}
+	if c.class != Exempt {
+		width := l.widthOf(&c, v.resource)
+		v.pass(v.resource.gate, width)
+		v.pass(l.gates[c.class], width)
+	}
+	v.tryGates()
+	return v
+}
+
+func (v *Visit) pass(g *gate, width int) {
+	if g != nil {
+		v.gates[v.count], v.seats[v.count] = g, min(int64(width), g.limit)
+		v.count++
+	}
+}
+
+// Inside reports whether the request is admitted.
+func (v *Visit) Inside() bool { return v.inside }
+
+// IsList reports whether the request is a list. The size of its answer should be passed to Learn.
+func (v *Visit) IsList() bool { return v.list != nil }
+
+// width returns the number of seats that the request takes.
+func (v *Visit) width() int {
+	if v.count == 0 {
+		return 1
+	}
+	return int(v.seats[v.count-1])
+}
+
+// tryGates passes the remaining gates until one has no free seats. It reports whether the request
+// has passed them all; then it counts as executing.
+func (v *Visit) tryGates() bool {
+	for ; v.entered < v.count; v.entered++ {
+		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
+			return false
+		}
+	}
+	v.inside = true
+	n := &v.resource.counts[v.class]
+	n.executing.Add(1)
+	n.seats.Add(int64(v.width()))
+	n.dispatched.Add(1)
+	return true
+}
+
+// Leave frees the seats. It may be called more than once, but not concurrently.
+func (v *Visit) Leave() {
+	var h Handoff
+	v.LeaveTo(&h)
+	h.Notify()
+}
+
+// LeaveTo is Leave, but collects the requests that get the seats in h. The caller must call h.Notify.
+func (v *Visit) LeaveTo(h *Handoff) {
+	if v.inside {
+		v.inside = false
+		n := &v.resource.counts[v.class]
+		n.executing.Add(-1)
+		n.seats.Add(-int64(v.width()))
+	}
+	for v.entered > 0 {
+		v.entered--
+		v.gates[v.entered].leave(v.seats[v.entered], v.turns[v.entered], h)
+	}
+}
+
+// Long reports whether the request is a list that takes more than one seat.
+func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
+
+// Compute waits until a long list may use a processor. Lists get half of the processors, so that urgent
+// requests always find one. Rest gives the processor back, and a list calls it while it sends. If Compute
+// returns ctx's error, Rest must not be called.
+// REQUIRES: Long.
+func (v *Visit) Compute(ctx context.Context) error {
+	select {
+	case v.limiter.computing <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Rest gives back the processor that Compute has taken.
+func (v *Visit) Rest() { <-v.limiter.computing }
+
+// Learn records the size of a list: the keys in its range, and the number and bytes of the key-value pairs
+// that were sent.
+func (v *Visit) Learn(keys, sent, sentBytes int64) {
+	if v.list != nil {
+		v.list.learn(keys, sent, sentBytes)
+	}
+}
+
+// waited records the outcome of a wait.
+func (v *Visit) waited(began time.Time, why reason) {
+	n := &v.resource.counts[v.class]
+	n.waiting.Add(-1)
+	if waits := v.limiter.waits[v.class]; waits != nil {
+		waits.Observe(v.limiter.clock.Since(began).Seconds())
+	}
+	if why != admitted {
+		n.rejected[why].Add(1)
+	}
+}

@@ -1,0 +1,154 @@
+package gateway
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+)
+
+// leaderlessTimeouts is the number of election timeouts that a stream which requires a leader survives
+// without one. New calls are refused at once, but ending a stream costs its client more.
+const leaderlessTimeouts = 3
+
+// stream is the interceptor of streaming calls. It keeps its state in the serverStream and not on the
+// stack, so that the stack of an idle watch can shrink.
+func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
+	wrapped := s.beginStream(ss, info.FullMethod)
+	defer wrapped.end(&err)
+	if s.headers.raft.IsLearner() && info.FullMethod != pb.Maintenance_Snapshot_FullMethodName && info.FullMethod != backuppb.Backup_Create_FullMethodName {
+		return rpctypes.ErrGRPCNotSupportedForLearner // As in etcd.
+	}
+	return handler(srv, wrapped)
+}
+
+// serverStream counts the messages of a stream. Its context may end before that of the underlying stream.
+type serverStream struct {
+	grpc.ServerStream
+	server  *Server
+	method  string
+	metrics *methodMetrics
+	ctx     context.Context
+	began   time.Time
+	traced  *tracedCall
+	// cancel ends ctx when there is no leader. It is nil if the client requires none.
+	cancel context.CancelCauseFunc
+}
+
+func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
+	wrapped := &serverStream{
+		ServerStream: s.guardStream(method, ss), server: s, method: method, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
+	}
+	wrapped.metrics.started.Inc()
+	if s.tracer != nil && traced(method) {
+		wrapped.ctx, wrapped.traced = s.tracer.begin(wrapped.ctx, method)
+	}
+	if md, ok := metadata.FromIncomingContext(wrapped.ctx); ok && requiresLeader(md) {
+		wrapped.ctx, wrapped.cancel = context.WithCancelCause(wrapped.ctx)
+		s.leaderStreams.add(wrapped, wrapped.cancel)
+	}
+	return wrapped
+}
+
+// end must be deferred. It recovers from a panic, and records the outcome of the stream.
+func (ss *serverStream) end(err *error) {
+	s := ss.server
+	if p := recover(); p != nil {
+		*err = s.panicError(ss.method, p)
+	}
+	// The handler saw only that its context had ended.
+	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is our own.
+		*err = rpctypes.ErrGRPCNoLeader
+	}
+	ss.metrics.finish(codeOf(*err))
+	if ss.metrics.handling != nil {
+		ss.metrics.handling.Observe(s.clock.Since(ss.began).Seconds())
+	}
+	if ss.cancel != nil {
+		s.leaderStreams.remove(ss)
+		ss.cancel(nil)
+	}
+	ss.traced.end(*err)
+}
+
+func (ss *serverStream) Context() context.Context { return ss.ctx }
+
+func (ss *serverStream) SendMsg(m any) error {
+	err := ss.ServerStream.SendMsg(m)
+	if err == nil {
+		ss.metrics.sent.Inc()
+	}
+	return err
+}
+
+func (ss *serverStream) RecvMsg(m any) error {
+	err := ss.ServerStream.RecvMsg(m)
+	if err == nil {
+		ss.received(m)
+	}
+	return err
+}
+
+func (ss *serverStream) received(m any) {
+	ss.metrics.received.Inc()
+	ss.metrics.countResource(m)
+}
+
+// leaderStreams are the streams that end when there is no leader.
+type leaderStreams struct {
+	// mu guards streams. No other lock is taken while it is held.
+	mu      sync.Mutex
+	streams map[*serverStream]context.CancelCauseFunc
+}
+
+func (l *leaderStreams) add(ss *serverStream, cancel context.CancelCauseFunc) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.streams == nil {
+		l.streams = map[*serverStream]context.CancelCauseFunc{}
+	}
+	l.streams[ss] = cancel
+}
+
+func (l *leaderStreams) remove(ss *serverStream) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.streams, ss)
+}
+
+func (l *leaderStreams) end() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, cancel := range l.streams {
+		cancel(rpctypes.ErrGRPCNoLeader)
+	}
+	clear(l.streams)
+}
+
+// watchLeader ends the streams that require a leader when there has been none
+// for too long. It returns when the server stops.
+func (s *Server) watchLeader() {
+	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
+	defer ticker.Stop()
+	missed := 0
+	for {
+		select {
+		case <-s.stopping:
+			return
+		case <-ticker.C():
+		}
+		if s.headers.raft.Leader() != 0 {
+			missed = 0
+			continue
+		}
+		if missed++; missed >= leaderlessTimeouts {
+			s.leaderStreams.end()
+		}
+	}
+}

@@ -1,0 +1,472 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// watch is one watch of a stream.
+type watch struct {
+	id       int64
+	watcher  *watchcache.Watcher
+	prevKV   bool
+	fragment bool
+	notify   bool
+	// quiet is set if no events were sent since the last tick.
+	quiet    bool
+	progress watchProgress
+}
+
+// watchStream is one Watch call. Except for channels and atomics, its fields belong to the goroutine of
+// serve.
+type watchStream struct {
+	server *watchServer
+	rpc    watchRPC
+	// below is the stream whose requests arrivals reports. It becomes nil when the client closes its side.
+	// If the transport reports no arrivals, receive puts the requests into requests, and its final error
+	// into received.
+	below    *serverStream
+	arrivals transport.Arrivals
+	requests chan *pb.WatchRequest
+	received chan error
+	// corker gathers the responses to one publication into one write; nil with grpc-go.
+	corker transport.Corker
+
+	// woken is set if handlePending may have work; see wake.
+	woken atomic.Bool
+	// progressWanted is set while a watch may be due a notification; see pushProgress.
+	progressWanted atomic.Bool
+	// turn counts the calls of handlePending.
+	turn    uint
+	events  *watchcache.Stream
+	watches map[int64]*watch
+	nextID  int64
+	// ended has the IDs of the watches that the server has ended. As in etcd, such an ID stays in use
+	// until the client cancels it.
+	ended map[int64]struct{}
+	// notified has the watches with progress notifications. The first of them starts ticker, whose channel
+	// is ticks.
+	notified map[*watch]struct{}
+	ticker   clock.Ticker
+	ticks    <-chan time.Time
+
+	// delivery and message are reused for every response with events.
+	delivery watchcache.Delivery
+	message  eventsMessage
+}
+
+// wake makes serve call handlePending. Any goroutine may call it.
+func (ws *watchStream) wake() {
+	ws.woken.Store(true)
+	ws.events.Poke()
+}
+
+// connect arranges for wake to be called when a request arrives. It also uses the transport's corks, if it
+// has them.
+func (ws *watchStream) connect() {
+	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
+		if below, ok := rpc.ServerStream.(*serverStream); ok {
+			if ws.corker, _ = below.ServerStream.(transport.Corker); ws.corker != nil {
+				ws.corker.UseCorks()
+				ws.events.OnFanOut(ws.corker.Cork)
+			}
+			if arrivals, ok := below.ServerStream.(transport.Arrivals); ok {
+				ws.below, ws.arrivals = below, arrivals
+				arrivals.OnArrival(ws.wake)
+				return
+			}
+		}
+	}
+	ws.requests, ws.received = make(chan *pb.WatchRequest, maxWatchRequests), make(chan error, 1)
+	go ws.receive()
+}
+
+// next returns the next received request, or nil if there is none.
+func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
+	if ws.below == nil {
+		select {
+		case r := <-ws.requests:
+			return r, nil
+		default:
+			return nil, nil
+		}
+	}
+	r := new(pb.WatchRequest)
+	ok, err := ws.arrivals.TryRecvMsg(r)
+	switch {
+	case ok:
+		ws.below.received(r)
+		return r, nil
+	case errors.Is(err, io.EOF):
+		ws.below = nil // The client goes on listening.
+		return nil, nil
+	case err != nil:
+		ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
+	}
+	return nil, err
+}
+
+// receive hands requests to serve. It ends with the call.
+func (ws *watchStream) receive() {
+	defer ws.wake()
+	defer func() {
+		if p := recover(); p != nil {
+			ws.received <- ws.server.panicError(pb.Watch_Watch_FullMethodName, p)
+		}
+	}()
+	ctx := ws.rpc.Context()
+	for {
+		r, err := ws.rpc.Recv()
+		if errors.Is(err, io.EOF) {
+			return // The client has no more requests, and goes on listening.
+		}
+		if err != nil {
+			ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
+			ws.received <- err
+			return
+		}
+		select {
+		case ws.requests <- r:
+			ws.wake()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// serve answers requests and sends events until the call ends.
+func (ws *watchStream) serve(ctx context.Context) error {
+	d := &ws.delivery
+	for {
+		// Handle requests and ticks between two deliveries.
+		if err := ws.handlePending(ctx); err != nil {
+			return err
+		}
+		status, err := ws.events.Next(ctx, d)
+		switch {
+		case errors.Is(err, watchcache.ErrClosed):
+			return rpctypes.ErrGRPCStopped
+		case err != nil && ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil:
+			ws.server.log.Warn("ended a watch stream: cannot read its events", slog.Any("error", err))
+			return toGRPC(err)
+		case status == watchcache.Ready:
+			if ws.corker != nil && ws.events.InCycle() {
+				ws.corker.Cork()
+			}
+			err = ws.deliver(ctx, d)
+		}
+		if ws.corker != nil && !ws.events.InCycle() {
+			ws.corker.Uncork()
+		}
+		if err == nil {
+			err = ws.pushProgress(status == watchcache.Idle)
+		}
+		if err == nil && status == watchcache.Idle {
+			err = ws.wait()
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// wait returns when handlePending or Next may have work. It selects on as few channels as possible,
+// because each one adds to the cost of every event.
+func (ws *watchStream) wait() error {
+	if ws.ticks == nil {
+		<-ws.events.Wake()
+		return nil
+	}
+	select {
+	case <-ws.events.Wake():
+		return nil
+	case <-ws.ticks:
+		return ws.tick()
+	}
+}
+
+// deliveriesPerTick is the number of deliveries between two checks of the ticker.
+const deliveriesPerTick = 16
+
+// handlePending handles ticks. After wake it also handles requests and the end of the call.
+func (ws *watchStream) handlePending(ctx context.Context) error {
+	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
+		select {
+		case <-ws.ticks:
+			if err := ws.tick(); err != nil {
+				return err
+			}
+		default:
+		}
+	}
+	if !ws.woken.Load() {
+		return nil
+	}
+	ws.woken.Store(false) // NB: reset it first. A request that arrives later sets it again.
+	for handled := 0; ; handled++ {
+		if handled == maxWatchRequests {
+			ws.wake() // Handle the remaining requests after the next delivery.
+			break
+		}
+		r, err := ws.next(ctx)
+		if err != nil {
+			return err
+		}
+		if r == nil {
+			break
+		}
+		if err := ws.handle(r); err != nil {
+			return err
+		}
+	}
+	select {
+	case err := <-ws.received:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-ws.server.stopping:
+		return rpctypes.ErrGRPCStopped
+	default:
+		return nil
+	}
+}
+
+func (ws *watchStream) handle(r *pb.WatchRequest) error {
+	switch u := r.RequestUnion.(type) {
+	case *pb.WatchRequest_CreateRequest:
+		if u.CreateRequest != nil {
+			return ws.create(u.CreateRequest)
+		}
+	case *pb.WatchRequest_CancelRequest:
+		if u.CancelRequest != nil {
+			return ws.cancel(u.CancelRequest.WatchId)
+		}
+	case *pb.WatchRequest_ProgressRequest:
+		ws.events.RequestProgress()
+	default:
+		// As in etcd, an unknown request does not end the stream.
+		ws.server.log.Info("ignored a watch request of an unknown kind")
+	}
+	return nil
+}
+
+// create starts a watch. One without a start revision gets every event in its range after the revision in
+// the response's header.
+func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
+	key, end := r.Key, r.RangeEnd
+	if len(key) == 0 {
+		key = []byte{0} // The smallest key.
+	}
+	fromKey := len(end) == 1 && end[0] == 0
+	if r.StartRevision < 0 {
+		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted))
+	}
+	// The stream's credentials are checked for each new watch. As in etcd, a running watch is not checked again.
+	if err := ws.server.permitted(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
+		return ws.refuse(err.Error())
+	}
+	switch {
+	case len(end) > 0 && !fromKey && string(key) >= string(end):
+		return ws.refuse(reasonEmptyRange)
+	case r.WatchId != autoWatchID && ws.inUse(r.WatchId):
+		return ws.refuse(reasonDuplicateID)
+	}
+	w := &watch{id: r.WatchId, prevKV: r.PrevKv, fragment: r.Fragment, notify: r.ProgressNotify, quiet: true}
+	options := watchcache.Watch{Key: key, End: end, Start: r.StartRevision, Previous: r.PrevKv, Owner: w}
+	for _, f := range r.Filters {
+		switch f {
+		case pb.WatchCreateRequest_NOPUT:
+			options.NoPut = true
+		case pb.WatchCreateRequest_NODELETE:
+			options.NoDelete = true
+		}
+	}
+	watcher, revision, err := ws.events.Add(options)
+	if err != nil {
+		ws.server.logRefusal("too many watches", slog.Any("error", err))
+		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
+	}
+	w.watcher = watcher
+	if r.WatchId == autoWatchID {
+		for ws.inUse(ws.nextID) {
+			ws.nextID++
+		}
+		w.id = ws.nextID
+		ws.nextID++
+	}
+	ws.watches[w.id] = w
+	if w.notify {
+		ws.notified[w] = struct{}{}
+		ws.startTicker()
+		ws.maybeEnlist(w, r)
+	}
+	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id, Created: true})
+}
+
+func (ws *watchStream) inUse(id int64) bool {
+	_, ended := ws.ended[id]
+	return ended || ws.watches[id] != nil
+}
+
+// refuse answers a create request that cannot be granted.
+func (ws *watchStream) refuse(reason string) error {
+	return ws.send(&pb.WatchResponse{
+		Header: ws.server.header(0), WatchId: noWatchID, Created: true, Canceled: true, CancelReason: reason,
+	})
+}
+
+// cancel ends a watch. As in etcd, an unknown ID gets no response.
+func (ws *watchStream) cancel(id int64) error {
+	if !ws.inUse(id) {
+		return nil
+	}
+	delete(ws.ended, id)
+	if w := ws.watches[id]; w != nil {
+		ws.events.Remove(w.watcher)
+		ws.forget(w)
+	}
+	return ws.send(&pb.WatchResponse{Header: ws.server.header(0), WatchId: id, Canceled: true})
+}
+
+func (ws *watchStream) forget(w *watch) {
+	delete(ws.watches, w.id)
+	delete(ws.notified, w)
+	ws.server.resourceWatches.remove(w)
+}
+
+// deliver sends a delivery of the hub.
+func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
+	if d.Watcher == nil {
+		for w := range ws.notified {
+			w.progress.reported.Store(d.Revision)
+		}
+		return ws.send(&pb.WatchResponse{Header: ws.server.header(d.Revision), WatchId: noWatchID})
+	}
+	w := d.Watcher.Owner().(*watch)
+	if d.Compacted != 0 {
+		return ws.compacted(w, d.Compacted)
+	}
+	if d.Large {
+		if ws.corker != nil {
+			ws.corker.Uncork() // This takes long.
+		}
+		return ws.deliverLarge(ctx, w, d)
+	}
+	w.quiet = false
+	w.progress.reported.Store(d.Events[len(d.Events)-1].Revision())
+	return ws.sendEvents(w, d)
+}
+
+// compacted tells the client that a compaction has ended a watch.
+func (ws *watchStream) compacted(w *watch, revision int64) error {
+	ws.end(w)
+	// As in etcd, it gives no reason. Unlike in etcd, the header has a revision.
+	return ws.send(&pb.WatchResponse{
+		Header: ws.server.header(0), WatchId: w.id, Canceled: true, CompactRevision: revision,
+	})
+}
+
+// end ends a watch, and reserves its ID until the client cancels it.
+func (ws *watchStream) end(w *watch) {
+	ws.forget(w)
+	if len(ws.ended) >= maxEndedIDs {
+		clear(ws.ended)
+	}
+	ws.ended[w.id] = struct{}{}
+}
+
+func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
+	m := &ws.message
+	m.id, m.fragment = w.id, false
+	ws.server.headers.fill(&m.header, d.Revision)
+	for _, e := range d.Events {
+		ev, err := ws.encoded(w, e)
+		if err != nil {
+			return err
+		}
+		m.events = append(m.events, ev)
+	}
+	var err error
+	if w.fragment {
+		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.sendMsg)
+	} else {
+		err = ws.sendMsg(m)
+	}
+	ws.trim(m)
+	return err
+}
+
+// encoded returns the encoding of an event, with the previous value if w asks for it.
+func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
+	if !w.prevKV {
+		return e.Wire(), nil
+	}
+	ev, err := ws.server.cfg.Hub.WithPrevious(e)
+	if err != nil {
+		ws.server.log.Warn("ended a watch stream: cannot read a previous value", slog.Any("error", err))
+		return nil, toGRPC(err)
+	}
+	return ev, nil
+}
+
+// trim drops the events of m, and also the slice if it has grown very large.
+func (ws *watchStream) trim(m *eventsMessage) {
+	const keep = 1024
+	clear(m.events)
+	m.events = m.events[:0]
+	if cap(m.events) > 2*keep {
+		m.events = nil
+	}
+}
+
+func (ws *watchStream) send(r *pb.WatchResponse) error { return ws.sendMsg(r) }
+
+func (ws *watchStream) sendMsg(m any) error {
+	err := ws.rpc.SendMsg(m)
+	if err != nil {
+		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.sendFailed)
+	}
+	return err
+}
+
+// startTicker starts the periodic progress notifications. As in etcd, each stream has a slightly different
+// interval, so that streams that start together drift apart.
+func (ws *watchStream) startTicker() {
+	if ws.ticker != nil {
+		return
+	}
+	interval := ws.server.interval
+	interval += time.Duration(rand.Int64N(int64(interval) / 10)) //nolint:gosec // Jitter.
+	ws.ticker = ws.server.clock.NewTicker(interval)
+	ws.ticks = ws.ticker.C()
+}
+
+// tick notifies the watches that have been quiet for an interval and have received all their events.
+func (ws *watchStream) tick() error {
+	for w := range ws.notified {
+		if w.quiet {
+			if revision, ok := ws.events.Synced(w.watcher); ok {
+				if err := ws.notify(w, revision); err != nil {
+					return err
+				}
+			}
+		}
+		w.quiet = true
+	}
+	return nil
+}
