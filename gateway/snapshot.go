@@ -31,7 +31,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 		err = out.flush()
 	}
 	if err == nil && out.left != 0 {
-		err = errors.New("the snapshot does not have the announced size")
+		err = errors.New("the snapshot does not have the announced length")
 	}
 	if err != nil {
 		s.log.Warn("cannot send a snapshot to a client", slog.Int64("bytes_left", out.left), slog.Any("error", err))
