@@ -21,13 +21,18 @@ func ExampleRun() {
 	}
 	defer os.RemoveAll(dir)
 
-	creation, err := backup.Create(backup.Config{Dir: dir})
+	ctx := context.Background()
+	repository, err := backup.OpenOrMake(ctx, backup.Config{Dir: dir})
+	if err != nil {
+		panic(err)
+	}
+	creation, err := repository.Create(ctx)
 	if err != nil {
 		panic(err)
 	}
 	defer creation.Close()
 	from := dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}
-	manifest, _, err := backupclient.Run(context.Background(), from, creation, func(backupclient.Progress) {}, time.Now)
+	manifest, err := backupclient.Run(ctx, from, creation, backupclient.Options{})
 	if err != nil {
 		panic(err)
 	}

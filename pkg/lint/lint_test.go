@@ -21,6 +21,8 @@ var onlyIn = map[string][]string{
 	"go.etcd.io/raft/v3":                  {"storage/group"},
 	"go.etcd.io/raft/v3/raftpb":           {"storage/group", "storage/member", "storage/raftlog"},
 	"github.com/cockroachdb/pebble":       {"storage/engine"},
+	"github.com/minio/minio-go":           {"storage/backup/s3"},
+	"filippo.io/age":                      {"storage/backup"},
 	"go.etcd.io/bbolt":                    {"storage/snapshot"},
 	"go.etcd.io/etcd/api/v3/etcdserverpb": {"gateway", "benchmarks"},
 	"github.com/grpc-ecosystem":           {"gateway"},

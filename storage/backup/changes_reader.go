@@ -35,17 +35,25 @@ type ChangesReader struct {
 
 var errMalformed = errors.New("the changes are malformed")
 
+// ReadChangesHead reads the head of a change set.
+func ReadChangesHead(in io.Reader) (ChangesHead, error) {
+	r := readHead(in)
+	return r.Head, r.err
+}
+
+func readHead(in io.Reader) *ChangesReader {
+	r := &ChangesReader{in: bufio.NewReader(in)}
+	h := &r.Head
+	if r.advance(); r.err == nil && (r.kind != kindHead || json.Unmarshal(r.rest, h) != nil ||
+		h.After.Revision < mvcc.FirstRevision || h.To.Revision < h.After.Revision || h.Compacted > h.To.Revision) {
+		r.err = errMalformed
+	}
+	return r
+}
+
 // NewChangesReader reads the head, the state and the moments of a change set.
 func NewChangesReader(in io.Reader) (*ChangesReader, error) {
-	r := &ChangesReader{in: bufio.NewReader(in)}
-	if r.advance(); r.err != nil {
-		return nil, r.err
-	}
-	h := &r.Head
-	if r.kind != kindHead || json.Unmarshal(r.rest, h) != nil ||
-		h.After.Revision < mvcc.FirstRevision || h.To.Revision < h.After.Revision || h.Compacted > h.To.Revision {
-		return nil, errMalformed
-	}
+	r := readHead(in)
 	for r.advance(); r.err == nil; r.advance() {
 		switch tables := r.State.Tables; {
 		case r.kind == kindLease:

@@ -1,206 +1,221 @@
 package backup
 
 import (
+	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"hash"
-	"io/fs"
+	"io"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Creation adds a backup to a repository. It is for one goroutine.
+// Creation adds one backup to a repository. It must be closed, and is for one goroutine.
 //
-// The steps are, for each of the backup's files, Has and, if it has not, Write; then Finish.
-// It must be closed.
+// For a full backup call Has for each file, and Write if the repository lacks it. For an incremental
+// one call WriteIncrement. Then call Finish.
 type Creation struct {
 	*Repository
-	// dirs are those in which there are new names that are not synced yet.
-	dirs     map[string]bool
-	newBytes int64
-	files    []File
-	written  int
+	// Previous is the newest backup whose manifest is intact, or nil.
+	Previous *Manifest
+	// Interval is the time between backups, if they follow a schedule. See steady in retention.go.
+	Interval time.Duration
+
+	lock Lock
+	// stored has the sizes of the objects in files/.
+	stored map[string]int64
+	// next holds the files, the increments and the new bytes so far.
+	next Manifest
 }
 
-// Create opens a repository, or makes one, to add a backup.
-func Create(cfg Config) (*Creation, error) {
-	r, err := open(cfg, toCreate)
+// Create begins a backup.
+func (r *Repository) Create(ctx context.Context) (*Creation, error) {
+	lock, err := r.Lock(ctx, ToCreate)
 	if err != nil {
 		return nil, err
 	}
-	c := &Creation{Repository: r, dirs: map[string]bool{}}
-	if err := r.clean(); err != nil {
-		return nil, errors.Join(err, r.Close())
+	c := &Creation{Repository: r, lock: lock}
+	err = r.writeError(r.store.Clean(ctx))
+	if err == nil {
+		c.stored, err = r.storedFiles(ctx)
+	}
+	if err == nil {
+		c.Previous, err = r.Newest(ctx)
+	}
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
 	}
 	return c, nil
 }
 
-// clean removes what was being written when a process ended.
-// REQUIRES: the lock of creates is held, or the whole one.
-func (r *Repository) clean() error {
-	names, err := r.fs.List(r.path(tempName))
-	if errors.Is(err, fs.ErrNotExist) {
-		return r.fs.MkdirAll(r.path(tempName), dirMode) // not every copy of a directory has its empty ones
+// Close releases the lock.
+func (c *Creation) Close() error { return c.lock.Close() }
+
+// Newest returns the newest backup whose manifest is intact, or nil.
+func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
+	ids, err := r.IDs(ctx)
+	for _, id := range slices.Backward(ids) {
+		if m, err := r.Manifest(ctx, id); !isDamage(err) {
+			return m, err
+		}
 	}
-	for _, name := range names {
-		err = errors.Join(err, r.fs.Remove(r.path(tempName, name)))
-	}
-	if err != nil {
-		return fmt.Errorf("can't write to repository %s: %w", r.dir, err)
-	}
-	return nil
+	return nil, err
 }
 
-// Has says whether the repository has a file of the backup; then it is part of it.
+func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	err := r.store.List(ctx, filesName, func(name string, size int64) error {
+		sizes[name] = size
+		return nil
+	})
+	if err != nil {
+		return nil, r.readError(err)
+	}
+	return sizes, nil
+}
+
+// has reports whether a file is stored with its size. A file of another size is written again, which
+// also repairs older backups.
+func (c *Creation) has(f File) bool {
+	size, ok := c.stored[f.object()]
+	if c.key != nil {
+		return size > f.Size
+	}
+	return ok && size == f.Size
+}
+
+// Has reports whether the repository has a file. If so, the file becomes part of the backup.
 func (c *Creation) Has(f File) (bool, error) {
-	if err := f.check(); err != nil {
+	if err := f.check(); err != nil || !c.has(f) {
 		return false, err
 	}
-	info, err := c.fs.Stat(c.file(f.SHA))
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return false, nil
-	case err != nil:
-		return false, fmt.Errorf("can't read repository %s: %w", c.dir, err)
-	case info.Size() != f.Size:
-		return false, nil // damaged: it comes anew, and so mends older backups
-	}
-	// Who wrote it may have been interrupted before its name was durable.
-	c.dirs[c.fs.PathDir(c.file(f.SHA))] = true
-	c.files = append(c.files, f)
+	c.next.Files = append(c.next.Files, f)
 	return true, nil
 }
 
-// FileWriter takes the content of one file.
-type FileWriter struct {
-	c    *Creation
-	want File
-	temp string
-	out  engine.File
-	sum  hash.Hash
+// Write adds a file to the backup, and checks it against f.
+func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
+	if err := f.check(); err != nil {
+		return err
+	}
+	u, err := c.put(ctx, f.object())
+	if err != nil {
+		return c.writeError(err)
+	}
+	defer u.Abort()
+	w := c.summed(u)
+	if _, err := io.Copy(w, content); err != nil {
+		return err
+	}
+	if got := w.sum(); w.size != f.Size || got != f.SHA {
+		return fmt.Errorf("file %s has come damaged: %d bytes with checksum %s, and not %d with %s", f.Name, w.size, got, f.Size, f.SHA)
+	}
+	if err := u.Commit(); err != nil {
+		return c.writeError(err)
+	}
+	c.next.NewBytes += f.Size
+	c.next.Files = append(c.next.Files, f)
+	return nil
+}
+
+// summedWriter counts and hashes the content of an upload.
+type summedWriter struct {
+	r    *Repository
+	to   Upload
+	hash hash.Hash
 	size int64
 }
 
-// Write begins to take a file, which is part of the backup when the FileWriter is done.
-func (c *Creation) Write(f File) (*FileWriter, error) {
-	if err := f.check(); err != nil {
-		return nil, err
-	}
-	c.written++
-	w := &FileWriter{c: c, want: f, sum: sha256.New(), temp: c.path(tempName, fmt.Sprintf("%d-%s", c.written, f.SHA))}
-	var err error
-	if w.out, err = c.fs.Create(w.temp, writeCategory); err != nil {
-		return nil, fmt.Errorf("can't write to repository %s: %w", c.dir, err)
-	}
-	return w, nil
+func (r *Repository) summed(to Upload) *summedWriter {
+	return &summedWriter{r: r, to: to, hash: sha256.New()}
 }
 
-// Write implements io.Writer. The file system may change p.
-func (w *FileWriter) Write(p []byte) (int, error) {
-	if w.size += int64(len(p)); w.size > w.want.Size {
-		return 0, fmt.Errorf("file %s is longer than the %d bytes that were told", w.want.Name, w.want.Size)
-	}
-	w.sum.Write(p)
-	n, err := w.out.Write(p)
-	if err != nil {
-		return n, fmt.Errorf("can't write to repository %s: %w", w.c.dir, err)
-	}
-	return n, nil
+func (w *summedWriter) Write(p []byte) (int, error) {
+	w.hash.Write(p)
+	w.size += int64(len(p))
+	n, err := w.to.Write(p)
+	return n, w.r.writeError(err)
 }
 
-// Finish checks what has come and takes it into the repository.
-func (w *FileWriter) Finish() error {
-	if err := w.finish(); err != nil {
-		w.Drop()
-		return err
-	}
-	return nil
+func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
+
+// maxIncrements bounds the increments of a backup.
+const maxIncrements = 500
+
+// CanExtend reports whether an increment may follow Previous. All its files must exist, and a restore
+// must not take much longer than that of a full backup.
+func (c *Creation) CanExtend() bool {
+	p := c.Previous
+	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
+		!slices.ContainsFunc(p.allFiles(), func(f File) bool { return !c.has(f) })
 }
 
-func (w *FileWriter) finish() error {
-	c := w.c
-	if got := Sum(w.sum.Sum(nil)); w.size != w.want.Size || got != w.want.SHA {
-		return fmt.Errorf("file %s has come damaged: %d bytes with checksum %s, and not %d with %s", w.want.Name, w.size, got, w.want.Size, w.want.SHA)
-	}
-	err := w.out.Sync()
-	out := w.out
-	w.out = nil
-	if err = errors.Join(err, out.Close()); err != nil {
-		return fmt.Errorf("can't write to repository %s: %w", c.dir, err)
-	}
-	path := c.file(w.want.SHA)
-	dir := c.fs.PathDir(path)
-	if !c.dirs[dir] {
-		if err := c.fs.MkdirAll(dir, dirMode); err != nil {
-			return fmt.Errorf("can't write to repository %s: %w", c.dir, err)
-		}
-		c.dirs[dir] = true
-	}
-	if err := c.fs.Rename(w.temp, path); err != nil {
-		return fmt.Errorf("can't write to repository %s: %w", c.dir, err)
-	}
-	c.newBytes += w.size
-	c.files = append(c.files, w.want)
-	return nil
-}
-
-// Drop ends a file that is not to be.
-func (w *FileWriter) Drop() {
-	if w.out != nil {
-		_ = w.out.Close()
-		w.out = nil
-	}
-	_ = w.c.fs.Remove(w.temp)
-}
-
-// Finish makes the backup one of the repository's, durably. It fills in what m does not
-// know: the name, the time, what there was before, and the files.
-func (c *Creation) Finish(m *Manifest, now time.Time) error {
-	ids, err := c.IDs()
+// WriteIncrement makes the backup consist of Previous and a change set that follows it.
+// REQUIRES: CanExtend.
+func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
+	// Its checksum is not known before it is written.
+	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
+	w, err := c.putChanges(ctx, f.object(), changes)
 	if err != nil {
 		return err
 	}
-	m.Format, m.Time, m.ID = manifestFormat, now.UTC(), formatID(now)
-	if n := len(ids); n > 0 {
-		if m.BasedOn = ids[n-1]; m.ID <= m.BasedOn {
-			// The clock was set back. The newest is the newest all the same.
-			if last, err := time.Parse(idLayout, m.BasedOn); err == nil {
-				m.ID = formatID(last.Add(time.Millisecond))
-			}
-		}
-		if m.ID <= m.BasedOn {
-			return fmt.Errorf("repository %s has a backup %q, which no later name follows: rename its manifest", c.dir, m.BasedOn)
-		}
+	f.Size, f.SHA = w.size, w.sum()
+	full := c.Previous.Checkpoint()
+	c.next = Manifest{Full: &full, Files: c.Previous.Files, Increments: append(slices.Clone(c.Previous.Increments), f), NewBytes: f.Size}
+	return nil
+}
+
+// Finish adds the backup to the repository, durably. It fills in m's name, times and files.
+func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
+	now := c.clock.Now().UTC()
+	m.Format, m.Time = fullFormat, now
+	m.SteadyTime, m.Interval = steady(c.Previous, now, c.Interval)
+	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
+	if m.Full != nil {
+		m.Format = incrementalFormat
 	}
-	m.NewBytes, m.Files = c.newBytes, slices.Clone(c.files)
 	slices.SortFunc(m.Files, func(a, b File) int { return strings.Compare(a.Name, b.Name) })
 	if err := m.check(); err != nil {
-		return fmt.Errorf("the backup makes no sense: %w", err)
+		return fmt.Errorf("the backup is invalid: %w", err)
 	}
-	for dir := range c.dirs {
-		if err := engine.SyncDir(c.fs, dir); err != nil {
-			return fmt.Errorf("can't write to repository %s: %w", c.dir, err)
-		}
-	}
-	err = engine.SyncDir(c.fs, c.path(filesName))
-	var content []byte
+	err := c.name(ctx, m)
 	if err == nil {
-		content, err = m.encode()
-	}
-	if err == nil {
-		err = c.place(c.path(tempName, m.ID+manifestSuffix), c.manifest(m.ID), content)
+		c.stored, err = c.storedFiles(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("can't write to repository %s: %w", c.dir, err)
+		return err
 	}
-	return nil
+	// A bucket's lock is a lease. This catches a Prune that has wrongly thought it expired.
+	if i := slices.IndexFunc(m.allFiles(), func(f File) bool { return !c.has(f) }); i >= 0 {
+		return fmt.Errorf("%s was removed during the backup", c.nameOf(m.allFiles()[i].object()))
+	}
+	content, err := m.encode()
+	if err = errors.Join(err, c.lock.Err()); err != nil {
+		return err
+	}
+	return c.writeError(c.write(ctx, manifestName(m.ID), content))
 }
 
-// idLayout makes names that sort by time.
+// idLayout makes IDs that sort by time.
 const idLayout = "20060102T150405.000Z"
 
-func formatID(t time.Time) string { return t.UTC().Format(idLayout) }
+// name gives m an ID that sorts after all others, even if the clock was set back.
+func (c *Creation) name(ctx context.Context, m *Manifest) error {
+	ids, err := c.IDs(ctx)
+	m.ID = m.Time.Format(idLayout)
+	if len(ids) == 0 {
+		return err
+	}
+	if m.BasedOn = ids[len(ids)-1]; m.ID > m.BasedOn {
+		return nil
+	}
+	last, err := time.Parse(idLayout, m.BasedOn)
+	if err != nil {
+		return fmt.Errorf("repository %s has a backup %q, and no ID sorts after it: rename its manifest", c, m.BasedOn)
+	}
+	m.ID = last.Add(time.Millisecond).Format(idLayout)
+	return nil
+}

@@ -1,31 +1,40 @@
-// Package backup keeps backups of members' states in a directory, the repository. A backup is a
-// Pebble checkpoint whose files are stored by their content. Pebble's tables never change, so a
-// backup adds only the tables that earlier backups do not have.
+// Package backup keeps a cluster's backups and changes in a repository, and restores any moment that
+// they cover. A repository is a directory, or a bucket (storage/backup/s3).
 //
-// gateway/backupclient fetches a backup from a member, and storage/mvcc (adopt.go) makes the state
-// of a new member from its rows.
+// gateway/backupclient fills a repository, and storage/member makes a data directory from it.
+//
+// # Terms
+//
+//   - A full backup is a Pebble checkpoint. Its files are stored by their content, each once.
+//   - An incremental backup is the previous backup and an increment: the change set (changes.go) since.
+//   - A segment is the change set of a few seconds. Segments cover the moments between backups.
+//   - A line is one history. Backups and segments combine only within a line, and a member confirms by a
+//     [Mark] that it continues one.
+//
+// A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //
 // # Layout
 //
-//	REPOSITORY           marks the directory, with the format (JSON)
-//	lock                 locked by everybody who uses the repository; empty
-//	create.lock          also locked while a backup is added; empty
-//	backups/<id>.json    the manifest of a backup: manifest.go
-//	files/<ab>/<abcd...> a file, by the SHA-256 of its content
-//	tmp/                 files that are being written
+//	REPOSITORY              the format (JSON)
+//	backups/<id>.json       a manifest: manifest.go
+//	files/<ab>/<abcd...>    a file of a checkpoint, named by its SHA-256
+//	files/increments/<name> an increment, compressed with zstd
+//	changes/<line>/<name>   a segment, compressed with zstd: segment.go
+//	lock, create.lock, tmp/ in a directory: locks, and objects that are being written
+//	locks/                  in a bucket: locks
 //
-// The layout and the manifest are a file format, and should not be changed.
+// With a [Key], everything in backups/, files/ and changes/ is an age file. The layout is a file format,
+// and should not be changed.
 //
 // # Invariants
 //
-//  1. A file in files/ is complete and durable: it is written in tmp/, synced and renamed, and then
-//     its directory is synced.
-//  2. A manifest exists only if all its files do, durably. It is written last. Only Prune removes
-//     anything, and it removes manifests first.
-//  3. Files are written only in tmp/, so a crash or a failed write leaves the existing backups
-//     intact. The next Create cleans tmp/, and Prune removes files that no manifest names.
+//  1. An object is visible only when it is complete and durable. So a killed writer or a full disk leaves
+//     the existing ones intact.
+//  2. A manifest exists only if all its files do. It is written last. Only Prune removes anything, and
+//     it removes manifests first.
+//  3. Prune does not run beside a Creation, which reuses files that no manifest may name yet.
+//  4. Segments need no lock. Those of two writers overlap, and a restore skips the changes it has.
+//  5. Retention does not read the clock: see steady in retention.go.
 //
-// The locks end with their process. Prune excludes all others, Creates exclude each other, and
-// readers may run beside a Create. A Repository, a Creation and a FileWriter are for one goroutine
-// each.
+// A Repository may be used concurrently. A Creation and a Restore are for one goroutine.
 package backup

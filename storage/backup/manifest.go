@@ -2,49 +2,116 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// manifestFormat is the format of manifests, and of what they describe. A newer binary
-// reads older ones.
-const manifestFormat = 1
+// The formats of manifests. A full backup has the first, so that older versions can restore it.
+const (
+	fullFormat        = 1
+	incrementalFormat = 2
+)
 
-// Manifest says what a backup is of, and of which files. Its JSON is part of the file
-// format: fields are only added.
+// Manifest describes a backup, and names every file that it needs. So a backup does not depend on other
+// manifests. Its JSON is part of the file format: fields are only added.
 type Manifest struct {
-	// Format is 1.
 	Format int `json:"format"`
-	// ID is the backup's name in the repository, by which backups sort by age.
-	ID   string    `json:"id"`
+	// ID names the backup. IDs sort in the order in which the backups were added.
+	ID string `json:"id"`
+	// Time is the writer's time when the backup was added.
 	Time time.Time `json:"time"`
-	// ClusterID, MemberID and Member say whose state it was, Version which binary's.
+	// ClusterID, MemberID, Member and Version describe the member that sent it.
 	ClusterID string `json:"cluster_id"`
 	MemberID  string `json:"member_id"`
 	Member    string `json:"member"`
 	Version   string `json:"version"`
-	// Revision is that of the backup: what is newer in the files does not count. Compacted
-	// is the compacted revision, 0 if there never was a compaction.
+	// Revision is that of the backup. Compacted is the compacted revision, or 0.
 	Revision  int64 `json:"revision"`
 	Compacted int64 `json:"compacted"`
 	// Routes is the cluster's route.Table.
 	Routes string `json:"routes"`
-	// Alarms are those that were raised, for people: the files have them, too.
+	// Alarms are the active alarms, for people to read. A restore takes them from the files.
 	Alarms []string `json:"alarms,omitempty"`
-	// BasedOn is the backup before in the repository, "" if there was none; NewBytes is
-	// what this one has added.
+	// BasedOn is the previous backup in the repository, or "". NewBytes is what this one has added.
 	BasedOn  string `json:"based_on,omitempty"`
 	NewBytes int64  `json:"new_bytes"`
-	// Files are the database's, by name.
+	// Files are those of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
+
+	// Line names the history that the backup belongs to. Mark identifies Revision in it, and MemberTime
+	// is the member's time at Revision. Older versions leave all three out.
+	Line       string    `json:"line,omitempty"`
+	Mark       Mark      `json:"mark,omitzero"`
+	MemberTime time.Time `json:"member_time,omitzero"`
+	// Hash is the member's HashKV at Revision, if it was asked.
+	Hash *Hash `json:"hash,omitempty"`
+	// SteadyTime is Time without jumps of the clock, and Interval the difference to the Time of the
+	// previous backup. See steady in retention.go.
+	SteadyTime time.Time     `json:"steady_time,omitzero"`
+	Interval   time.Duration `json:"interval,omitempty"`
+
+	// Full describes the checkpoint of an incremental backup. Increments are the change sets that lead
+	// from there to Revision, in order.
+	Full       *Checkpoint `json:"full,omitempty"`
+	Increments []File      `json:"increments,omitempty"`
 }
+
+// Checkpoint describes the state in a backup's Files. Newer versions in the files do not count.
+type Checkpoint struct {
+	Mark       Mark      `json:"mark"`
+	Compacted  int64     `json:"compacted"`
+	SteadyTime time.Time `json:"steady_time"`
+}
+
+// Hash is the result of etcd's HashKV.
+type Hash struct {
+	Sum       uint32 `json:"sum"`
+	Compacted int64  `json:"compacted"`
+}
+
+// The kinds of backups.
+const (
+	KindFull        = "full"
+	KindIncremental = "incremental"
+)
+
+// Kind returns KindFull or KindIncremental.
+func (m *Manifest) Kind() string {
+	if m.Full != nil {
+		return KindIncremental
+	}
+	return KindFull
+}
+
+// Checkpoint returns the description of m.Files.
+func (m *Manifest) Checkpoint() Checkpoint {
+	if m.Full != nil {
+		return *m.Full
+	}
+	mark := m.Mark
+	mark.Revision = m.Revision
+	return Checkpoint{Mark: mark, Compacted: m.Compacted, SteadyTime: m.steadyTime()}
+}
+
+func (m *Manifest) steadyTime() time.Time { return cmp.Or(m.SteadyTime, m.Time) }
+
+// Point returns the moment of the backup.
+func (m *Manifest) Point() Point {
+	// The names of segments have milliseconds.
+	return Point{m.Revision, cmp.Or(m.MemberTime, m.Time).Truncate(time.Millisecond)}
+}
+
+func (m *Manifest) allFiles() []File { return slices.Concat(m.Files, m.Increments) }
 
 // File is one file of a backup.
 type File struct {
@@ -53,10 +120,23 @@ type File struct {
 	SHA  Sum    `json:"sha256"`
 }
 
+// incrementPrefix begins the name of an increment. The rest is random.
+const incrementPrefix = "increment-"
+
+// object returns the file's name in the repository. The first digits of a checksum are a directory, so
+// that none grows too large.
+func (f File) object() string {
+	if strings.HasPrefix(f.Name, incrementPrefix) {
+		return path.Join(filesName, "increments", f.Name)
+	}
+	name := f.SHA.String()
+	return path.Join(filesName, name[:2], name)
+}
+
 // Sum is the SHA-256 of a file's content.
 type Sum [sha256.Size]byte
 
-// String is in hexadecimal.
+// String returns the sum in hexadecimal.
 func (s Sum) String() string { return hex.EncodeToString(s[:]) }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -71,21 +151,25 @@ func (s *Sum) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Bytes is how much the backup's files are together.
-func (m *Manifest) Bytes() (n int64) {
-	for _, f := range m.Files {
+// Bytes returns the total size of the backup's files and increments.
+func (m *Manifest) Bytes() int64 { return sizeOf(m.Files) + sizeOf(m.Increments) }
+
+func sizeOf(files []File) (n int64) {
+	for _, f := range files {
 		n += f.Size
 	}
 	return n
 }
 
-// check returns an error if no backup can be like that.
+// check validates the manifest.
 func (m *Manifest) check() error {
 	switch {
-	case m.Format > manifestFormat:
-		return fmt.Errorf("it has format %d, and this binary knows %d: use a newer pebbledash", m.Format, manifestFormat)
-	case m.Format != manifestFormat:
-		return fmt.Errorf("it has format %d", m.Format)
+	case m.Format > incrementalFormat:
+		return fmt.Errorf("it has format %d, and this binary knows %d: use a newer pebbledash", m.Format, incrementalFormat)
+	case m.Format < fullFormat || (m.Format == incrementalFormat) != (m.Full != nil) || (m.Full != nil) != (len(m.Increments) > 0):
+		return fmt.Errorf("it has format %d and %d increments", m.Format, len(m.Increments))
+	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
+		return fmt.Errorf("it has line %q, and a mark of revision %d", m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
 		return fmt.Errorf("revision %d, compacted at %d", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
@@ -95,7 +179,7 @@ func (m *Manifest) check() error {
 		return err
 	}
 	seen := map[string]bool{}
-	for _, f := range m.Files {
+	for _, f := range m.allFiles() {
 		if err := f.check(); err != nil {
 			return err
 		}
@@ -107,7 +191,7 @@ func (m *Manifest) check() error {
 	return nil
 }
 
-// check refuses what could lead out of a directory.
+// check refuses names that could lead out of a directory.
 func (f File) check() error {
 	if f.Name == "" || f.Name == "." || f.Name == ".." || strings.ContainsAny(f.Name, "/\\\x00") || f.Size < 0 {
 		return fmt.Errorf("bad file %q of %d bytes", f.Name, f.Size)
@@ -115,7 +199,7 @@ func (f File) check() error {
 	return nil
 }
 
-// A manifest is JSON in lines, and behind it a line with its own checksum:
+// A manifest is JSON, followed by a line with its checksum:
 //
 //	{...}
 //	sha256:0123...

@@ -1,93 +1,103 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-
-	"github.com/pebbledash/pebbledash/storage/engine"
+	"maps"
+	"slices"
 )
 
-// Pruned is what Prune has done.
+// Pruned is the result of Prune.
 type Pruned struct {
-	// Removed are the backups that are gone.
+	// Removed are the IDs of the removed backups.
 	Removed []string
-	// Files and Bytes are what no backup needed.
+	// Files counts the removed files and segments, Bytes their size.
 	Files int
 	Bytes int64
 }
 
-// Prune keeps the newest backups of a repository, at least one, and removes the others,
-// and all files that none needs. If it is broken off, the next one goes on.
-func Prune(cfg Config, keep int) (p Pruned, err error) {
-	if keep < 1 {
-		return p, fmt.Errorf("to keep %d backups makes no sense: at least one is kept", keep)
+// Prune removes the backups that the rule does not keep, and then the files and segments that no
+// backup needs. If it is interrupted, the next Prune completes the work.
+func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
+	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
+		return p, errors.New("the retention must not be negative or empty: at least one is kept")
 	}
-	r, err := open(cfg, toPrune)
+	lock, err := r.Lock(ctx, ToPrune)
 	if err != nil {
 		return p, err
 	}
-	defer func() { err = errors.Join(err, r.Close()) }()
-	ids, err := r.IDs()
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	c, err := r.Catalog(ctx)
 	if err != nil {
 		return p, err
 	}
-	gone := ids[:max(0, len(ids)-keep)]
-	// Before anything goes: of a manifest that can't be read nobody knows what it needs.
-	needed := map[string]bool{}
-	for _, id := range ids[len(gone):] {
-		m, err := r.Manifest(id)
-		if err != nil {
-			return p, fmt.Errorf("nothing was removed: %w; if nothing of this backup is to be kept, remove its manifest and prune again", err)
+	unneeded, err := r.storedFiles(ctx)
+	if err != nil {
+		return p, err
+	}
+	kept := rule.keeps(c)
+	var removed, manifests []string
+	for _, id := range c.IDs {
+		if _, ok := kept[id]; ok {
+			continue
 		}
-		for _, f := range m.Files {
-			needed[f.SHA.String()] = true
+		// The files of a damaged manifest are unknown. It may go only if it is older than all that stay.
+		if err := c.Damaged[id]; err != nil && (len(kept) == 0 || id > slices.Min(slices.Collect(maps.Keys(kept)))) {
+			return p, fmt.Errorf("nothing was removed: %w; to give up this backup, remove its manifest and prune again", err)
+		}
+		removed, manifests = append(removed, id), append(manifests, manifestName(id))
+	}
+	for _, m := range c.Backups {
+		if _, ok := kept[m.ID]; ok {
+			for _, f := range m.allFiles() {
+				delete(unneeded, f.object())
+			}
 		}
 	}
-	for _, id := range gone {
-		if err := r.fs.Remove(r.manifest(id)); err != nil {
-			return p, fmt.Errorf("can't write to repository %s: %w", r.dir, err)
-		}
-		p.Removed = append(p.Removed, id)
+	for _, s := range c.unneededSegments(kept) {
+		unneeded[s.object()] = s.Size
 	}
-	// No manifest may come back after a loss of power when its files are gone.
-	if err := engine.SyncDir(r.fs, r.path(backupsName)); err != nil {
-		return p, fmt.Errorf("can't write to repository %s: %w", r.dir, err)
+	// Manifests go first, and durably: none may return after a loss of power when its files are gone.
+	if err := r.remove(ctx, lock, manifests); err != nil {
+		return p, err
 	}
-	if err := r.sweep(needed, &p); err != nil {
-		return p, fmt.Errorf("can't write to repository %s: %w", r.dir, err)
+	p.Removed = removed
+	if err := r.remove(ctx, lock, slices.Sorted(maps.Keys(unneeded))); err != nil {
+		return p, err
 	}
-	return p, r.clean()
+	for _, size := range unneeded {
+		p.Files++
+		p.Bytes += size
+	}
+	return p, r.writeError(r.store.Clean(ctx))
 }
 
-// sweep removes the files that are not needed.
-func (r *Repository) sweep(needed map[string]bool, p *Pruned) error {
-	dirs, err := r.fs.List(r.path(filesName))
-	if err != nil {
-		return err
+// unneededSegments returns the segments before the first backup of each line that keeps its segments.
+func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
+	// The next backup of a line without one has a later revision than these segments.
+	unneeded := slices.Clone(c.orphans)
+	for _, l := range c.Lines {
+		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
+		for _, s := range l.Segments {
+			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {
+				unneeded = append(unneeded, s)
+			}
+		}
 	}
-	for _, dir := range dirs {
-		names, err := r.fs.List(r.path(filesName, dir))
-		if err != nil {
+	return unneeded
+}
+
+// removalsPerCheck is how many objects Prune removes between two checks of its lock.
+const removalsPerCheck = 32
+
+func (r *Repository) remove(ctx context.Context, lock Lock, names []string) error {
+	for some := range slices.Chunk(names, removalsPerCheck) {
+		if err := lock.Err(); err != nil {
 			return err
 		}
-		for _, name := range names {
-			path := r.path(filesName, dir, name)
-			if needed[name] {
-				continue
-			}
-			info, err := r.fs.Stat(path)
-			if errors.Is(err, fs.ErrNotExist) {
-				continue
-			}
-			if err == nil {
-				err = r.fs.Remove(path)
-			}
-			if err != nil {
-				return err
-			}
-			p.Files++
-			p.Bytes += info.Size()
+		if err := r.store.Remove(ctx, some); err != nil {
+			return r.writeError(err)
 		}
 	}
 	return nil

@@ -2,305 +2,302 @@ package backup
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"path"
 	"slices"
 	"strings"
+	"sync"
 
+	"filippo.io/age"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // The names in a repository. Part of the file format.
 const (
-	markName       = "REPOSITORY"
-	lockName       = "lock"
-	createLockName = "create.lock"
-	backupsName    = "backups"
-	filesName      = "files"
-	tempName       = "tmp"
+	labelName   = "REPOSITORY"
+	backupsName = "backups"
+	filesName   = "files"
+	changesName = "changes"
 
 	manifestSuffix = ".json"
-	// Latest stands for the newest backup.
-	Latest = "latest"
 )
 
-// dirMode and writeCategory are as those of data directories: the content is the same.
-const (
-	dirMode       = 0o700
-	writeCategory = "pebbledash-backup"
-)
-
-// maxManifestBytes bounds what is read of a manifest: a million files take less.
+// maxManifestBytes bounds a manifest. A million files take less.
 const maxManifestBytes = 256 << 20
 
-// ErrInUse means that another process uses the repository in a way that excludes this one.
-var ErrInUse = errors.New("the repository is in use")
-
-// Config says which repository.
+// Config says where a repository is.
 type Config struct {
-	Dir string
-	// FS is the file system; nil is the operating system's, on which there are locks.
-	FS engine.FS
+	// Store holds the repository. If it is nil, the directory Dir of FS does. A nil FS is the operating
+	// system's, and only that one is locked.
+	Store Store
+	Dir   string
+	FS    engine.FS
+	// Key is nil for a repository that is not encrypted.
+	Key *Key
+	// Clock is the real one if it is nil.
+	Clock clock.Clock
 }
 
-// Repository is an open repository. It is for one goroutine, and must be closed.
+// Repository is an open repository. It holds no resources, and its methods may be called concurrently.
 type Repository struct {
-	fs    engine.FS
-	dir   string
-	locks []io.Closer
-	lock  func(path string, exclusive bool) (io.Closer, error)
+	store Store
+	key   *Key
+	clock clock.Clock
+	// encoders and decoders hold those of zstd, which take megabytes to set up.
+	encoders, decoders sync.Pool
 }
 
-// mark is what REPOSITORY says.
-type mark struct {
-	// Format is 1.
+// label is the content of REPOSITORY.
+type label struct {
 	Format int `json:"format"`
+	// KeyCheck is an empty message, encrypted with the repository's key.
+	KeyCheck []byte `json:"key_check,omitempty"`
 }
-
-const repositoryFormat = 1
-
-// use is what a repository is opened for.
-type use int
 
 const (
-	toRead use = iota
-	toCreate
-	toPrune
+	plainFormat     = 1
+	encryptedFormat = 2
+	maxLabelBytes   = 64 << 10
 )
 
-// Open opens a repository to look into.
-func Open(cfg Config) (*Repository, error) { return open(cfg, toRead) }
+// MismatchError means that the store holds something else than the Config expects. Retrying does not help.
+type MismatchError struct{ error }
 
-func open(cfg Config, to use) (*Repository, error) {
-	if cfg.Dir == "" {
-		return nil, errors.New("no repository is given; say where it is by --repository")
+// Open opens an existing repository.
+func Open(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, false) }
+
+// OpenOrMake opens a repository, and makes it if the store is empty.
+func OpenOrMake(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, true) }
+
+func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
+	r := &Repository{store: cfg.Store, key: cfg.Key, clock: cfg.Clock}
+	if r.clock == nil {
+		r.clock = clock.Real{}
 	}
-	r := &Repository{fs: cfg.FS, dir: cfg.Dir, lock: noLock}
-	if r.fs == nil {
-		r.fs, r.lock = engine.OSFS(), flock
+	switch {
+	case r.store != nil:
+	case cfg.Dir == "":
+		return nil, errors.New("no repository is given; set --repository")
+	case cfg.FS == nil:
+		r.store = &directory{fs: engine.OSFS(), root: cfg.Dir, clock: r.clock, flocks: true}
+	default:
+		r.store = &directory{fs: cfg.FS, root: cfg.Dir, clock: r.clock}
 	}
-	if err := r.begin(to); err != nil {
-		_ = r.Close()
+	content, err := r.plain().read(ctx, labelName, maxLabelBytes)
+	switch {
+	case err == nil:
+		if err = r.checkLabel(content); err != nil {
+			err = MismatchError{err}
+		}
+	case !errors.Is(err, fs.ErrNotExist):
+		err = r.readError(err)
+	case mayMake:
+		err = r.make(ctx)
+	default:
+		err = fmt.Errorf("%s is no repository of backups (it has no %s)", r, labelName)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
-func (r *Repository) begin(to use) error {
-	there, err := r.look()
-	if err != nil {
-		return err
+// String names the repository in messages.
+func (r *Repository) String() string { return r.store.String() }
+
+// plain returns the repository without encryption.
+func (r *Repository) plain() *Repository { return &Repository{store: r.store, clock: r.clock} }
+
+func (r *Repository) readError(err error) error {
+	return fmt.Errorf("cannot read repository %s: %w", r, err)
+}
+
+func (r *Repository) writeError(err error) error {
+	if err == nil {
+		return nil
 	}
-	if !there {
-		if to != toCreate {
-			return fmt.Errorf("%s is no repository of backups (it has no %s)", r.dir, markName)
-		}
-		if err := r.make(); err != nil {
-			return fmt.Errorf("can't make repository %s: %w", r.dir, err)
-		}
+	return fmt.Errorf("cannot write to repository %s: %w", r, err)
+}
+
+func (r *Repository) checkLabel(content []byte) error {
+	var l label
+	switch err := json.Unmarshal(content, &l); {
+	case err != nil || l.Format < plainFormat:
+		return fmt.Errorf("%s is damaged: replace it with {\"format\":%d}, or with {\"format\":%d} if the repository is encrypted",
+			r.nameOf(labelName), plainFormat, encryptedFormat)
+	case l.Format > encryptedFormat:
+		return fmt.Errorf("repository %s has format %d, and this binary knows %d: use a newer pebbledash", r, l.Format, encryptedFormat)
+	case l.Format == plainFormat && r.key != nil:
+		return fmt.Errorf("repository %s is not encrypted: leave out --encryption-key-file, or use a new repository", r)
+	case l.Format == encryptedFormat && r.key == nil:
+		return fmt.Errorf("repository %s is encrypted: set --encryption-key-file", r)
+	case len(l.KeyCheck) == 0:
+		return nil
 	}
-	if err := r.take(lockName, to == toPrune); err != nil {
-		return err
-	}
-	if to == toCreate {
-		return r.take(createLockName, true)
+	if _, err := r.key.decrypt(bytes.NewReader(l.KeyCheck)); err != nil {
+		return fmt.Errorf("--encryption-key-file does not contain the key of repository %s", r)
 	}
 	return nil
 }
 
-// look says whether there is a repository, and refuses what is something else.
-func (r *Repository) look() (bool, error) {
-	names, err := r.fs.List(r.dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+// make writes the label, unless the store holds something else.
+func (r *Repository) make(ctx context.Context) error {
+	err := r.store.List(ctx, "", func(name string, _ int64) error {
+		top, _, _ := strings.Cut(name, "/")
+		if slices.Contains([]string{labelName, lockName, createLockName, backupsName, filesName, changesName, tempName}, top) {
+			return nil // Another writer is making it, or was killed.
+		}
+		return MismatchError{fmt.Errorf("it has no %s, and is not empty either (%s): choose a place of its own", labelName, top)}
+	})
+	l := label{Format: plainFormat}
+	if r.key != nil && err == nil {
+		var check bytes.Buffer
+		var w io.WriteCloser
+		if w, err = age.Encrypt(&check, r.key.recipient); err == nil {
+			err = w.Close()
+		}
+		l = label{Format: encryptedFormat, KeyCheck: check.Bytes()}
+	}
+	var content []byte
+	if err == nil {
+		content, err = json.Marshal(l)
+	}
+	if err == nil {
+		err = r.plain().write(ctx, labelName, append(content, '\n'))
 	}
 	if err != nil {
-		return false, fmt.Errorf("can't read repository %s: %w", r.dir, err)
+		return fmt.Errorf("cannot make repository %s: %w", r, err)
 	}
-	if !slices.Contains(names, markName) {
-		for _, name := range names {
-			switch name {
-			case lockName, createLockName, backupsName, filesName, tempName, "lost+found":
-				// A making that was broken off; there are no backups without the mark.
-			default:
-				return false, fmt.Errorf("%s is no repository of backups (it has no %s), and not empty either (%s): give a directory of its own", r.dir, markName, name)
-			}
-		}
-		return false, nil
-	}
-	content, err := r.read(r.path(markName), 1<<10)
-	if err != nil {
-		return false, fmt.Errorf("can't read repository %s: %w", r.dir, err)
-	}
-	var m mark
-	if err := json.Unmarshal(content, &m); err != nil || m.Format < 1 {
-		return false, fmt.Errorf("%s is damaged: restore it from another repository, of which it is a copy, or write {\"format\":%d} into it", r.path(markName), repositoryFormat)
-	}
-	if m.Format > repositoryFormat {
-		return false, fmt.Errorf("repository %s has format %d, and this binary knows %d: use a newer pebbledash", r.dir, m.Format, repositoryFormat)
-	}
-	return true, nil
-}
-
-// make makes the directory a repository. The mark is last.
-func (r *Repository) make() error {
-	// Directories whose names are new are durable when those that they are in are synced.
-	parents := []string{r.dir}
-	for at := r.dir; ; {
-		if _, err := r.fs.Stat(at); err == nil {
-			break
-		}
-		parent := r.fs.PathDir(at)
-		if parents = append(parents, parent); parent == at {
-			break
-		}
-		at = parent
-	}
-	for _, dir := range []string{backupsName, filesName, tempName} {
-		if err := r.fs.MkdirAll(r.path(dir), dirMode); err != nil {
-			return err
-		}
-	}
-	for _, dir := range slices.Backward(parents) {
-		if err := engine.SyncDir(r.fs, dir); err != nil {
-			return err
-		}
-	}
-	content, err := json.Marshal(mark{repositoryFormat})
-	if err != nil {
-		return err
-	}
-	return r.place(r.path(tempName, markName), r.path(markName), append(content, '\n'))
-}
-
-func (r *Repository) take(name string, exclusive bool) error {
-	lock, err := r.lock(r.path(name), exclusive)
-	if err != nil {
-		return fmt.Errorf("repository %s: %w", r.dir, err)
-	}
-	r.locks = append(r.locks, lock)
 	return nil
 }
 
-// Close gives the repository back.
-func (r *Repository) Close() error {
-	var errs []error
-	for _, l := range slices.Backward(r.locks) {
-		errs = append(errs, l.Close())
+// Lock locks the repository, or returns ErrInUse. A reader takes ToRead to keep Prune away from a
+// directory.
+func (r *Repository) Lock(ctx context.Context, use Use) (Lock, error) {
+	lock, err := r.store.Lock(ctx, use)
+	if err != nil {
+		return nil, fmt.Errorf("repository %s: %w", r, err)
 	}
-	r.locks = nil
-	return errors.Join(errs...)
+	return lock, nil
 }
 
-func (r *Repository) path(names ...string) string {
-	return r.fs.PathJoin(append([]string{r.dir}, names...)...)
+func (r *Repository) nameOf(object string) string {
+	return strings.TrimSuffix(r.String(), "/") + "/" + object
 }
 
-// file is where a content lies. The first digits are a directory, so that none becomes
-// too large.
-func (r *Repository) file(sum Sum) string {
-	name := sum.String()
-	return r.path(filesName, name[:2], name)
+func manifestName(id string) string { return path.Join(backupsName, id+manifestSuffix) }
+
+// get calls fn with the decrypted content of an object.
+func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) error) error {
+	in, err := r.store.Get(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = in.Close() }()
+	stored := &watchedReader{Reader: in}
+	plain, err := r.key.decrypt(stored)
+	if err == nil {
+		err = fn(plain)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case stored.err != nil:
+		return fmt.Errorf("cannot read %s: %w", r.nameOf(name), stored.err)
+	case plain == nil:
+		return damagedError{fmt.Errorf("%s is damaged, or encrypted with another key: %w", r.nameOf(name), err)}
+	}
+	return err
 }
 
-func (r *Repository) manifest(id string) string { return r.path(backupsName, id+manifestSuffix) }
+// watchedReader remembers an error of the store, which the layers above may report as damage.
+type watchedReader struct {
+	io.Reader
+	err error
+}
 
-func (r *Repository) read(path string, most int64) ([]byte, error) {
-	f, err := r.fs.Open(path)
+func (w *watchedReader) Read(p []byte) (int, error) {
+	n, err := w.Reader.Read(p)
+	if err != nil && err != io.EOF { //nolint:errorlint // Only the plain EOF is the end.
+		w.err = err
+	}
+	return n, err
+}
+
+// damagedError says that an object could be read, and makes no sense. Reading it again does not help.
+type damagedError struct{ error }
+
+func (e damagedError) Unwrap() error { return e.error }
+
+func isDamage(err error) bool { return errors.As(err, new(damagedError)) }
+
+func (r *Repository) put(ctx context.Context, name string) (Upload, error) {
+	u, err := r.store.Put(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	content, err := io.ReadAll(io.LimitReader(f, most+1))
-	if err == nil && int64(len(content)) > most {
-		err = fmt.Errorf("%s is longer than %d bytes", path, most)
-	}
-	return content, errors.Join(err, f.Close())
+	return r.key.encrypt(u)
 }
 
-// place writes a file by way of temp, durably.
-func (r *Repository) place(temp, path string, content []byte) error {
-	f, err := r.fs.Create(temp, writeCategory)
+func (r *Repository) read(ctx context.Context, name string, limit int64) (content []byte, err error) {
+	err = r.get(ctx, name, func(in io.Reader) error {
+		if content, err = io.ReadAll(io.LimitReader(in, limit+1)); int64(len(content)) > limit {
+			err = fmt.Errorf("it is longer than %d bytes", limit)
+		}
+		if err != nil {
+			return damagedError{fmt.Errorf("%s is damaged: %w", r.nameOf(name), err)}
+		}
+		return nil
+	})
+	return content, err
+}
+
+func (r *Repository) write(ctx context.Context, name string, content []byte) error {
+	u, err := r.put(ctx, name)
 	if err != nil {
 		return err
 	}
-	// The file system may change what it is given.
-	_, err = f.Write(bytes.Clone(content))
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	defer u.Abort()
+	if _, err := u.Write(content); err != nil {
 		return err
 	}
-	return r.rename(temp, path)
+	return u.Commit()
 }
 
-func (r *Repository) rename(temp, path string) error {
-	if err := r.fs.Rename(temp, path); err != nil {
-		return err
-	}
-	return engine.SyncDir(r.fs, r.fs.PathDir(path))
-}
-
-// IDs returns the backups' names, the oldest first.
-func (r *Repository) IDs() ([]string, error) {
-	names, err := r.fs.List(r.path(backupsName))
-	if err != nil {
-		return nil, fmt.Errorf("can't read repository %s: %w", r.dir, err)
-	}
-	var ids []string
-	for _, name := range names {
-		if id, ok := strings.CutSuffix(name, manifestSuffix); ok {
+// IDs returns the IDs of the backups, the oldest first.
+func (r *Repository) IDs(ctx context.Context) (ids []string, err error) {
+	err = r.store.List(ctx, backupsName, func(name string, _ int64) error {
+		if id, ok := strings.CutSuffix(path.Base(name), manifestSuffix); ok && name == manifestName(id) {
 			ids = append(ids, id)
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, r.readError(err)
 	}
 	slices.Sort(ids)
 	return ids, nil
 }
 
-// Find returns the name of a backup: id, or the newest one's if that is Latest. The newest
-// of which, can't be said if the repository has backups of several clusters.
-func (r *Repository) Find(id string) (string, error) {
-	ids, err := r.IDs()
-	if err != nil {
-		return "", err
-	}
-	switch {
-	case len(ids) == 0:
-		return "", fmt.Errorf("repository %s has no backups", r.dir)
-	case id != Latest && !slices.Contains(ids, id):
-		return "", fmt.Errorf("repository %s has no backup %q; \"pebbledash backup list\" says which there are", r.dir, id)
-	case id != Latest:
-		return id, nil
-	}
-	cluster := ""
-	for _, id := range ids {
-		m, err := r.Manifest(id)
-		if err != nil {
-			return "", fmt.Errorf("%w; say which backup is meant by its name, rather than %q", err, Latest)
-		}
-		if cluster != "" && m.ClusterID != cluster {
-			return "", fmt.Errorf("repository %s has backups of several clusters (%s and %s): say which backup is meant; \"pebbledash backup list\" says which there are", r.dir, cluster, m.ClusterID)
-		}
-		cluster = m.ClusterID
-	}
-	return ids[len(ids)-1], nil
-}
-
 // Manifest reads the manifest of a backup.
-func (r *Repository) Manifest(id string) (*Manifest, error) {
-	content, err := r.read(r.manifest(id), maxManifestBytes)
+func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error) {
+	content, err := r.read(ctx, manifestName(id), maxManifestBytes)
 	if err != nil {
-		return nil, fmt.Errorf("can't read the manifest of backup %s: %w", id, err)
+		return nil, fmt.Errorf("cannot read the manifest of backup %s: %w", id, err)
 	}
 	m, err := decodeManifest(content)
 	if err == nil && m.ID != id {
-		err = fmt.Errorf("it says that it is backup %q's", m.ID)
+		err = fmt.Errorf("it belongs to backup %q", m.ID)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the manifest of backup %s is damaged (%s): %w", id, r.manifest(id), err)
+		return nil, damagedError{fmt.Errorf("the manifest of backup %s is damaged (%s): %w", id, r.nameOf(manifestName(id)), err)}
 	}
 	return m, nil
 }

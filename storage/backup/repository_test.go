@@ -2,19 +2,24 @@ package backup_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -22,51 +27,69 @@ import (
 
 var epoch = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// content is what a backup has, by the names of files.
+// content maps the names of a backup's files to their content.
 type content map[string]string
 
 func (c content) file(name string) backup.File {
 	return backup.File{Name: name, Size: int64(len(c[name])), SHA: sha256.Sum256([]byte(c[name]))}
 }
 
-// create adds a backup, as far as it goes.
-func create(cfg backup.Config, c content, revision int64, now time.Time) (m *backup.Manifest, err error) {
-	to, err := backup.Create(cfg)
+// create adds a full backup.
+func create(ctx context.Context, cfg backup.Config, c content, revision int64, now time.Time) (*backup.Manifest, error) {
+	return add(ctx, cfg, c, &backup.Manifest{ClusterID: "c", Revision: revision}, now, 0)
+}
+
+func add(ctx context.Context, cfg backup.Config, c content, m *backup.Manifest, now time.Time, interval time.Duration) (_ *backup.Manifest, err error) {
+	cfg.Clock = clock.NewManual(now)
+	r, err := backup.OpenOrMake(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	to, err := r.Create(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
-	for name := range c {
+	for _, name := range slices.Sorted(maps.Keys(c)) {
 		has, err := to.Has(c.file(name))
+		if err == nil && !has {
+			err = to.Write(ctx, c.file(name), strings.NewReader(c[name]))
+		}
 		if err != nil {
-			return nil, err
-		}
-		if has {
-			continue
-		}
-		w, err := to.Write(c.file(name))
-		if err != nil {
-			return nil, err
-		}
-		if _, err := io.Copy(w, bytes.NewReader([]byte(c[name]))); err != nil {
-			w.Drop()
-			return nil, err
-		}
-		if err := w.Finish(); err != nil {
 			return nil, err
 		}
 	}
-	m = &backup.Manifest{ClusterID: "c", Revision: revision, Routes: route.CoreOnly().String()}
-	return m, to.Finish(m, now)
+	m.Routes, to.Interval = route.CoreOnly().String(), interval
+	return m, to.Finish(ctx, m)
+}
+
+func prune(ctx context.Context, cfg backup.Config, keep int) (backup.Pruned, error) {
+	r, err := backup.Open(ctx, cfg)
+	if err != nil {
+		return backup.Pruned{}, err
+	}
+	return r.Prune(ctx, backup.Retention{Last: keep})
+}
+
+func open(t *testing.T, cfg backup.Config) *backup.Repository {
+	t.Helper()
+	r, err := backup.Open(t.Context(), cfg)
+	require.NoError(t, err)
+	return r
+}
+
+func catalog(t *testing.T, cfg backup.Config) *backup.Catalog {
+	t.Helper()
+	c, err := open(t, cfg).Catalog(t.Context())
+	require.NoError(t, err)
+	return c
 }
 
 // check reads a backup again.
 func check(t *testing.T, cfg backup.Config, id string, c content) {
 	t.Helper()
-	r, err := backup.Open(cfg)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, r.Close()) }()
-	m, err := r.Manifest(id)
+	r := open(t, cfg)
+	m, err := r.Manifest(t.Context(), id)
 	require.NoError(t, err)
 	require.Len(t, m.Files, len(c))
 	out := engine.NewMem()
@@ -82,32 +105,28 @@ func check(t *testing.T, cfg backup.Config, id string, c content) {
 	}
 }
 
-// whole reads all backups that there are.
+// whole reads all backups.
 func whole(t *testing.T, cfg backup.Config) {
 	t.Helper()
 	if _, err := cfg.FS.Stat("r/REPOSITORY"); err != nil {
 		return // not made yet
 	}
-	r, err := backup.Open(cfg)
-	require.NoError(t, err)
-	ids, err := r.IDs()
+	r := open(t, cfg)
+	ids, err := r.IDs(t.Context())
 	require.NoError(t, err)
 	for _, id := range ids {
-		m, err := r.Manifest(id)
+		m, err := r.Manifest(t.Context(), id)
 		require.NoError(t, err, "no manifest is half there")
 		out := engine.NewMem()
 		require.NoError(t, out.MkdirAll("out", 0o700))
 		require.NoError(t, r.Copy(t.Context(), m, out, "out", func(int64) {}))
 	}
-	require.NoError(t, r.Close())
 }
 
 func list(t *testing.T, cfg backup.Config) []string {
 	t.Helper()
-	r, err := backup.Open(cfg)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, r.Close()) }()
-	ids, err := r.IDs()
+	r := open(t, cfg)
+	ids, err := r.IDs(t.Context())
 	require.NoError(t, err)
 	return ids
 }
@@ -116,11 +135,11 @@ func TestRepository(t *testing.T) {
 	cfg := backup.Config{Dir: filepath.Join(t.TempDir(), "a", "b")}
 	one := content{"x.sst": "shared", "MANIFEST": "1", "marker": "", "other": ""}
 	two := content{"x.sst": "shared", "MANIFEST": "2"}
-	first, err := create(cfg, one, 5, epoch)
+	first, err := create(t.Context(), cfg, one, 5, epoch)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, first.NewBytes)
 	// The clock was set back.
-	second, err := create(cfg, two, 6, epoch.Add(-time.Hour))
+	second, err := create(t.Context(), cfg, two, 6, epoch.Add(-time.Hour))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, second.NewBytes)
 	require.Equal(t, first.ID, second.BasedOn)
@@ -128,114 +147,149 @@ func TestRepository(t *testing.T) {
 	check(t, cfg, first.ID, one)
 	check(t, cfg, second.ID, two)
 
-	p, err := backup.Prune(cfg, 1)
+	p, err := prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
 	require.Equal(t, backup.Pruned{Removed: []string{first.ID}, Files: 2, Bytes: 1}, p)
 	check(t, cfg, second.ID, two)
-	p, err = backup.Prune(cfg, 3)
+	p, err = prune(t.Context(), cfg, 3)
 	require.NoError(t, err)
 	require.Empty(t, p)
-	_, err = backup.Prune(cfg, 0)
+	_, err = prune(t.Context(), cfg, 0)
 	require.ErrorContains(t, err, "at least one is kept")
 }
 
-// TestLocks: a prune excludes all, a create only others of its kind.
+// TestLocks checks that a prune excludes everything, and a create only other creates.
 func TestLocks(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
-	_, err := create(cfg, content{"x": "1"}, 5, epoch)
+	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	reading, err := backup.Open(cfg)
+	r := open(t, cfg)
+	reading, err := r.Lock(t.Context(), backup.ToRead)
 	require.NoError(t, err)
-	_, err = backup.Prune(cfg, 1)
+	_, err = prune(t.Context(), cfg, 1)
 	require.ErrorIs(t, err, backup.ErrInUse)
-	creating, err := backup.Create(cfg)
+	creating, err := r.Create(t.Context())
 	require.NoError(t, err)
-	_, err = backup.Create(cfg)
+	_, err = r.Create(t.Context())
 	require.ErrorIs(t, err, backup.ErrInUse)
 	require.NoError(t, reading.Close())
-	_, err = backup.Prune(cfg, 1)
+	_, err = prune(t.Context(), cfg, 1)
 	require.ErrorIs(t, err, backup.ErrInUse)
 	require.NoError(t, creating.Close())
-	_, err = backup.Prune(cfg, 1)
+	_, err = prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
 }
 
-// TestLatest asks which is meant where it can't be said.
+// TestLatest refuses "latest" if the repository has several clusters.
 func TestLatest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	first, err := create(cfg, content{"x": "1"}, 5, epoch)
+	first, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	r, err := backup.Open(cfg)
+	p, err := catalog(t, cfg).Find(backup.Latest)
 	require.NoError(t, err)
-	id, err := r.Find(backup.Latest)
+	require.Equal(t, first.ID, p.Backup.ID)
+	_, err = add(t.Context(), cfg, content{"x": "1"}, &backup.Manifest{ClusterID: "other", Revision: 5}, epoch, 0)
 	require.NoError(t, err)
-	require.Equal(t, first.ID, id)
-	to, err := backup.Create(cfg)
-	require.NoError(t, err)
-	has, err := to.Has(content{"x": "1"}.file("x"))
-	require.NoError(t, err)
-	require.True(t, has)
-	require.NoError(t, to.Finish(&backup.Manifest{ClusterID: "other", Revision: 5, Routes: route.CoreOnly().String()}, epoch))
-	_, err = r.Find(backup.Latest)
+	_, err = catalog(t, cfg).Find(backup.Latest)
 	require.ErrorContains(t, err, "backups of several clusters (c and other)")
 }
 
-// TestRefuses what is no repository, what is newer, and files that could lead elsewhere.
+func newKey(t *testing.T) *backup.Key {
+	t.Helper()
+	file, err := backup.NewKeyFile()
+	require.NoError(t, err)
+	key, err := backup.ParseKey(strings.NewReader(file))
+	require.NoError(t, err)
+	return key
+}
+
+func TestEncryption(t *testing.T) {
+	cfg := backup.Config{Dir: t.TempDir(), Key: newKey(t)}
+	c := content{"x": "plain text", "empty": ""}
+	m, err := create(t.Context(), cfg, c, 5, epoch)
+	require.NoError(t, err)
+	check(t, cfg, m.ID, c)
+	again, err := create(t.Context(), cfg, c, 6, epoch)
+	require.NoError(t, err)
+	require.Zero(t, again.NewBytes)
+	addSegment(t, cfg, "a", 5, 6, epoch)
+	objects, err := filepath.Glob(cfg.Dir + "/[cf]*s/*/*")
+	require.NoError(t, err)
+	require.Len(t, objects, 3)
+	for _, path := range append(objects, filepath.Join(cfg.Dir, "backups", m.ID+".json")) {
+		stored, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.True(t, bytes.HasPrefix(stored, []byte("age-encryption.org/v1\n")), path)
+		require.NotContains(t, string(stored), "plain text")
+	}
+
+	plain := backup.Config{Dir: t.TempDir()}
+	_, err = create(t.Context(), plain, c, 5, epoch)
+	require.NoError(t, err)
+	for text, wrong := range map[string]backup.Config{
+		"is encrypted": {Dir: cfg.Dir}, "does not contain the key": {Dir: cfg.Dir, Key: newKey(t)}, "is not encrypted": {Dir: plain.Dir, Key: cfg.Key},
+	} {
+		_, err := backup.OpenOrMake(t.Context(), wrong)
+		require.ErrorContains(t, err, text)
+		require.ErrorAs(t, err, new(backup.MismatchError))
+	}
+	_, err = backup.ParseKey(strings.NewReader("AGE-SECRET-KEY-1HUNTER2"))
+	require.Error(t, err)
+	require.NotContains(t, err.Error(), "HUNTER")
+}
+
+// TestRefuses covers other directories, newer formats, and unsafe file names.
 func TestRefuses(t *testing.T) {
 	dir := t.TempDir()
 	cfg := backup.Config{Dir: dir}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "precious"), nil, 0o600))
-	_, err := create(cfg, content{"x": "1"}, 5, epoch)
-	require.ErrorContains(t, err, "and not empty either (precious)")
-	_, err = backup.Open(backup.Config{Dir: filepath.Join(dir, "none")})
+	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.ErrorContains(t, err, "not empty either (precious)")
+	_, err = backup.Open(t.Context(), backup.Config{Dir: filepath.Join(dir, "none")})
 	require.ErrorContains(t, err, "is no repository of backups")
-	_, err = backup.Open(backup.Config{})
+	_, err = backup.Open(t.Context(), backup.Config{})
 	require.ErrorContains(t, err, "--repository")
 
 	cfg.Dir = filepath.Join(dir, "r")
 	for _, name := range []string{"", ".", "..", "../x", "a/b", "a\x00"} {
-		_, err = create(cfg, content{name: "1"}, 5, epoch)
+		_, err = create(t.Context(), cfg, content{name: "1"}, 5, epoch)
 		require.ErrorContains(t, err, "bad file", name)
 	}
-	to, err := backup.Create(cfg)
+	to, err := open(t, cfg).Create(t.Context())
 	require.NoError(t, err)
-	w, err := to.Write(content{"x": "1"}.file("x"))
-	require.NoError(t, err)
-	_, err = w.Write([]byte("2"))
-	require.NoError(t, err)
-	require.ErrorContains(t, w.Finish(), "has come damaged")
-	require.ErrorContains(t, to.Finish(&backup.Manifest{Revision: 5, Routes: route.CoreOnly().String()}, epoch), "it has no files")
+	require.ErrorContains(t, to.Write(t.Context(), content{"x": "1"}.file("x"), strings.NewReader("2")), "has come damaged")
+	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Routes: route.CoreOnly().String()}), "it has no files")
 	require.NoError(t, to.Close())
 	require.Empty(t, list(t, cfg))
-	require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, "REPOSITORY"), []byte(`{"format":2}`), 0o600))
-	_, err = backup.Open(cfg)
+	require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, "REPOSITORY"), []byte(`{"format":3}`), 0o600))
+	_, err = backup.Open(t.Context(), cfg)
 	require.ErrorContains(t, err, "use a newer pebbledash")
 }
 
-// TestPruneKeepsWhatItCantRead: nobody knows what a damaged manifest needs.
+// TestPruneKeepsWhatItCantRead checks that a damaged manifest, whose files are unknown, stops a prune.
 func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
 	one, two := content{"x": "1"}, content{"x": "2"}
-	first, err := create(cfg, one, 5, epoch)
+	first, err := create(t.Context(), cfg, one, 5, epoch)
 	require.NoError(t, err)
-	second, err := create(cfg, two, 6, epoch.Add(time.Second))
+	second, err := create(t.Context(), cfg, two, 6, epoch.Add(time.Second))
 	require.NoError(t, err)
 	f, err := fs.Create("r/backups/"+second.ID+".json", "test")
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	_, err = backup.Prune(cfg, 1)
+	_, err = prune(t.Context(), cfg, 1)
 	require.ErrorContains(t, err, "nothing was removed")
 	check(t, cfg, first.ID, one)
 }
 
-// history adds backups and prunes, on a file system that fails, until something does, and
-// returns what must be there then. A backup of which nobody was told may be, too.
-func history(cfg backup.Config, steps int) (kept []string, of map[string]content, err error) {
+// history adds backups and prunes until the first error, and returns the backups that must exist then.
+// One whose creation has failed may exist too.
+func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, of map[string]content, err error) {
 	of = map[string]content{}
 	for i := range steps {
 		c := content{"shared": "always", fmt.Sprintf("of-%d", i/2): fmt.Sprintf("two have %d", i/2), "MANIFEST": fmt.Sprint(i)}
-		m, err := create(cfg, c, int64(i+1), epoch.Add(time.Duration(i)*time.Second))
+		m, err := create(ctx, cfg, c, int64(i+1), epoch.Add(time.Duration(i)*time.Second))
 		if err != nil {
 			return kept, of, err
 		}
@@ -244,7 +298,7 @@ func history(cfg backup.Config, steps int) (kept []string, of map[string]content
 		if i%3 == 2 {
 			// Whether it fails or not: at most the older ones are gone.
 			kept = kept[len(kept)-2:]
-			if _, err := backup.Prune(cfg, 2); err != nil {
+			if _, err := prune(ctx, cfg, 2); err != nil {
 				return kept, of, err
 			}
 		}
@@ -252,8 +306,8 @@ func history(cfg backup.Config, steps int) (kept []string, of map[string]content
 	return kept, of, nil
 }
 
-// TestCrashes loses the power, and has writes fail, after each operation that changes the
-// file system: what was said to be there is there, whole, and the next backup works.
+// TestCrashes loses the power, or fills the disk, at each write to the file system. Every acknowledged
+// backup must be intact, and the next one must succeed.
 func TestCrashes(t *testing.T) {
 	const steps = 7
 	for _, lost := range []int{0, 50, 100} {
@@ -274,7 +328,7 @@ func TestCrashes(t *testing.T) {
 				}
 				return nil
 			}))
-			kept, of, err := history(backup.Config{Dir: "r", FS: fs}, steps)
+			kept, of, err := history(t.Context(), backup.Config{Dir: "r", FS: fs}, steps)
 			if done = err == nil; done {
 				require.Len(t, kept, 3)
 				require.Greater(t, at, 100, "it did fail")
@@ -288,10 +342,10 @@ func TestCrashes(t *testing.T) {
 				}
 				whole(t, cfg)
 				c := content{"shared": "always", "MANIFEST": "after"}
-				m, err := create(cfg, c, 100, epoch.Add(time.Hour))
+				m, err := create(t.Context(), cfg, c, 100, epoch.Add(time.Hour))
 				require.NoError(t, err)
 				check(t, cfg, m.ID, c)
-				_, err = backup.Prune(cfg, 1)
+				_, err = prune(t.Context(), cfg, 1)
 				require.NoError(t, err)
 				check(t, cfg, m.ID, c)
 				files := 0
@@ -308,11 +362,11 @@ func TestCrashes(t *testing.T) {
 	}
 }
 
-// FuzzManifest reads what may be damaged.
+// FuzzManifest checks that no changed manifest is accepted.
 func FuzzManifest(f *testing.F) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
-	m, err := create(cfg, content{"x": "1"}, 5, epoch)
+	m, err := create(f.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(f, err)
 	path := "r/backups/" + m.ID + ".json"
 	in, err := fs.Open(path)
@@ -330,9 +384,8 @@ func FuzzManifest(f *testing.F) {
 		_, err = out.Write(bytes.Clone(data))
 		require.NoError(t, err)
 		require.NoError(t, out.Close())
-		r, err := backup.Open(cfg)
-		require.NoError(t, err)
-		if _, err := r.Manifest(m.ID); err == nil {
+		r := open(t, cfg)
+		if _, err := r.Manifest(t.Context(), m.ID); err == nil {
 			require.Equal(t, string(sound), string(data))
 		}
 	})

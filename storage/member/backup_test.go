@@ -2,12 +2,10 @@ package member_test
 
 import (
 	"context"
-	"io"
 	"math/rand/v2"
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
@@ -28,7 +26,7 @@ func backUp(t *testing.T, m *member.Member, fs engine.FS) *backup.Manifest {
 	t.Helper()
 	cp, err := m.Checkpoint(t.Context())
 	require.NoError(t, err)
-	to, err := backup.Create(backup.Config{Dir: "repository", FS: fs})
+	to, err := repositoryOn(t, fs).Create(t.Context())
 	require.NoError(t, err)
 	for _, f := range cp.Files {
 		sum, _, err := cp.Sum(t.Context(), f)
@@ -39,43 +37,63 @@ func backUp(t *testing.T, m *member.Member, fs engine.FS) *backup.Manifest {
 		if has {
 			continue
 		}
-		w, err := to.Write(file)
-		require.NoError(t, err)
 		in, err := cp.Open(f)
 		require.NoError(t, err)
-		_, err = io.Copy(w, in)
-		require.NoError(t, err)
+		require.NoError(t, to.Write(t.Context(), file, in))
 		require.NoError(t, in.Close())
-		require.NoError(t, w.Finish())
 	}
 	manifest := &backup.Manifest{
 		ClusterID: member.FormatID(cp.ClusterID), Member: cp.Name, Revision: cp.Revision, Compacted: cp.Compacted,
-		Routes: cp.Routes,
+		Routes: cp.Routes, Line: backup.LineName("test"), Mark: cp.Mark, MemberTime: cp.Time,
 	}
-	require.NoError(t, to.Finish(manifest, time.Unix(1e9, 0)))
+	require.NoError(t, to.Finish(t.Context(), manifest))
 	require.NoError(t, cp.Close())
 	require.NoError(t, to.Close())
 	return manifest
 }
 
+func repositoryOn(t *testing.T, fs engine.FS) *backup.Repository {
+	t.Helper()
+	r, err := backup.OpenOrMake(t.Context(), backup.Config{Dir: "repository", FS: fs})
+	require.NoError(t, err)
+	return r
+}
+
+// verifyBackups requires that the backups are intact, and returns the results.
+func verifyBackups(t *testing.T, r *backup.Repository, ids ...string) (all []backup.Verified) {
+	t.Helper()
+	c, err := r.Catalog(t.Context())
+	require.NoError(t, err)
+	scratch := backup.Scratch{FS: engine.NewMem(), Dir: "scratch", Progress: func(int64) {}}
+	require.NoError(t, r.Verify(t.Context(), c.Checks(ids), scratch, func(v backup.Verified) {
+		require.Empty(t, v.Damage)
+		all = append(all, v)
+	}))
+	require.Len(t, all, len(ids))
+	return all
+}
+
 // fromBackup restores a backup of a repository on fs, and starts a member over it.
 func fromBackup(t *testing.T, manifest *backup.Manifest, fs engine.FS, bump int64) *member.Member {
 	t.Helper()
-	r, err := backup.Open(backup.Config{Dir: "repository", FS: fs})
-	require.NoError(t, err)
-	require.NoError(t, r.Verify(t.Context(), []string{manifest.ID}, func(int64) {}, func(v backup.Verified) {
-		require.Empty(t, v.Damage)
-	}))
-	routes, err := route.Decode(manifest.Routes)
+	r := repositoryOn(t, fs)
+	verifyBackups(t, r, manifest.ID)
+	return fromPlan(t, r, manifest.Plan(), bump)
+}
+
+// fromPlan restores a moment, and starts a member over it.
+func fromPlan(t *testing.T, r *backup.Repository, plan *backup.Plan, bump int64) *member.Member {
+	t.Helper()
+	routes, err := route.Decode(plan.Backup.Routes)
 	require.NoError(t, err)
 	data := engine.NewMem()
 	res, err := member.Restore(t.Context(), member.RestoreConfig{
-		Files: &member.BackupFiles{Repository: r, Manifest: manifest, Progress: func(int64) {}},
+		Files: &member.BackupFiles{Repository: r, Plan: plan, Progress: func(int64) {}},
 		Dir:   "data", FS: data, Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
 		PeerURLs: []string{"http://127.0.0.1:2380"}, Routes: routes, BumpRevision: bump,
 	})
 	require.NoError(t, err)
-	require.Equal(t, manifest.Revision+bump, res.Revision)
+	require.Equal(t, plan.Revision+bump, res.Revision)
 	sound(t, data, routes)
 	m := start(t, data, routes)
 	require.Equal(t, res.Revision, m.Revision())
@@ -256,13 +274,12 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	manifest := backUp(t, m, fs)
 	require.NoError(t, m.Close())
-	r, err := backup.Open(backup.Config{Dir: "repository", FS: fs})
-	require.NoError(t, err)
+	r := repositoryOn(t, fs)
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	data := engine.NewMem()
 	_, err = member.Restore(t.Context(), member.RestoreConfig{
-		Files: &member.BackupFiles{Repository: r, Manifest: manifest, Progress: func(int64) {}},
+		Files: &member.BackupFiles{Repository: r, Plan: manifest.Plan(), Progress: func(int64) {}},
 		Dir:   "data", FS: data, Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
 		PeerURLs: []string{"http://127.0.0.1:2380"}, Routes: routes,
 	})

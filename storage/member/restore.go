@@ -47,13 +47,16 @@ type Restored struct {
 	Revision, Compacted int64
 	// Versions and Leases count what was restored from File.
 	Versions, Leases int64
+
+	// source names the backup or the snapshot, for the member's origin.
+	source string
 }
 
-// BackupFiles is a backup in a repository.
+// BackupFiles is a moment in a repository.
 type BackupFiles struct {
 	Repository *backup.Repository
-	Manifest   *backup.Manifest
-	// Progress is called with numbers of bytes written.
+	Plan       *backup.Plan
+	// Progress is called with the bytes that are read.
 	Progress func(n int64)
 }
 
@@ -73,9 +76,9 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if cfg.Routes == nil {
 		cfg.Routes = route.CoreOnly()
 	}
-	if f := cfg.Files; f != nil && f.Manifest.Routes != cfg.Routes.String() {
+	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
 		return Restored{}, fmt.Errorf("the backup has other routes than the flags say: leave out --resource-groups and --etcd-prefix; to change the routes, restore the backup without these flags, run \"etcdctl snapshot save\", and restore that snapshot with the new routes (pebbledash snapshot restore); the backup has %q, the flags say %q",
-			f.Manifest.Routes, cfg.Routes.String())
+			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
 	if err != nil {
@@ -86,10 +89,6 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		return Restored{}, err
 	}
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
-		return Restored{}, err
-	}
-	source, err := cfg.source(ctx)
-	if err != nil {
 		return Restored{}, err
 	}
 	remove, err := leftovers(cfg.FS, cfg.Dir)
@@ -117,7 +116,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err != nil {
 		return Restored{}, err
 	}
-	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: source}); err != nil {
+	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
 		return Restored{}, err
 	}
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
@@ -125,15 +124,6 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	res.ClusterID, res.MemberID = id.ClusterID, id.MemberID
 	return res, nil
-}
-
-// source names the backup or the snapshot, for the member's origin.
-func (cfg *RestoreConfig) source(ctx context.Context) (string, error) {
-	if f := cfg.Files; f != nil {
-		return fmt.Sprintf("backup %s of member %s", f.Manifest.ID, f.Manifest.MemberID), nil
-	}
-	sum, err := cfg.File.Fingerprint(ctx)
-	return fmt.Sprintf("snapshot %08x", sum), err
 }
 
 // leftovers refuses a directory that is not empty. It returns a function that removes all that is created
@@ -194,7 +184,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 		error
 	}
 	if f := cfg.Files; f != nil {
-		if err := f.Repository.Copy(ctx, f.Manifest, cfg.FS, dir.StateDir(), f.Progress); err != nil {
+		if err := f.Repository.Copy(ctx, f.Plan.Backup, cfg.FS, dir.StateDir(), f.Progress); err != nil {
 			return Restored{}, err
 		}
 	}
@@ -236,12 +226,20 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 var errUnwritable = errors.New("cannot write to the data directory")
 
 func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Restored) error {
+	if f := cfg.Files; f != nil {
+		rs := backup.Restore{Repository: f.Repository, DB: db, Keep: isRestored, Bump: cfg.BumpRevision, Progress: f.Progress}
+		err := rs.Run(ctx, f.Plan)
+		res.Revision, res.Compacted, res.source = rs.Revision, rs.Compacted, rs.Source(f.Plan)
+		return err
+	}
+	sum, err := cfg.File.Fingerprint(ctx)
+	if err != nil {
+		return err
+	}
+	res.source = fmt.Sprintf("snapshot %08x", sum)
 	var groups []mvcc.GroupID
 	for _, g := range cfg.Routes.Groups() {
 		groups = append(groups, g.ID)
-	}
-	if cfg.Files != nil {
-		return adopt(ctx, cfg, db, groups, res)
 	}
 	to := mvcc.NewRestore(db, groups, cfg.Routes.Of)
 	defer to.Drop()
@@ -273,20 +271,6 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	}
 	res.Revision, res.Compacted = revision, compacted
 	return to.Finish(revision, compacted, scrubbed)
-}
-
-// adopt turns the copied state into the new member's. It keeps the same records as restoreRecords.
-func adopt(ctx context.Context, cfg RestoreConfig, db *engine.DB, groups []mvcc.GroupID, res *Restored) error {
-	m := cfg.Files.Manifest
-	res.Revision, res.Compacted = m.Revision, m.Compacted
-	if cfg.BumpRevision > 0 {
-		res.Revision += cfg.BumpRevision
-		res.Compacted = res.Revision
-	}
-	_, err := mvcc.Adopt(ctx, db, groups, mvcc.Adoption{
-		At: m.Revision, Revision: res.Revision, Compacted: res.Compacted, Keep: isRestored,
-	})
-	return err
 }
 
 // isRestored reports whether the new cluster gets a record of the backup. It does not get token keys, with

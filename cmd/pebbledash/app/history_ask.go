@@ -269,6 +269,8 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 type askHistory struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil with conn
+	// local, if not nil, reads a restored backup instead.
+	local func(target, func(*historypb.Version) error) error
 	// ctx is for its calls.
 	ctx          context.Context //nolint:containedctx // It has who asks.
 	serializable bool
@@ -434,6 +436,10 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 		}
 		found = true
 		return fn(v)
+	}
+	if a.local != nil {
+		err = a.local(t, tell)
+		return found, err
 	}
 	if a.kube != nil {
 		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.changed, a.settle, tell)

@@ -191,16 +191,21 @@ To undo an accident use "history apply", which checks much more.
 		if err != nil {
 			return err
 		}
-		err = output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
-		for _, obj := range all {
-			if reason, _ := undo.Caution(obj); reason != "" {
-				name := path.Join(obj.GetKind(), obj.GetNamespace(), obj.GetName())
-				fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", terminal.Line(name), reason)
-			}
-		}
-		return cmp.Or(err, leftOut(unreadable))
+		return printManifests(cmd, environ, all, unreadable)
 	}
 	return cmd
+}
+
+// printManifests prints objects, and notes those that need a look. It fails if some were unreadable.
+func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Unstructured, unreadable []string) error {
+	err := output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
+	for _, obj := range all {
+		if reason, _ := undo.Caution(obj); reason != "" {
+			name := path.Join(obj.GetKind(), obj.GetNamespace(), obj.GetName())
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", terminal.Line(name), reason)
+		}
+	}
+	return cmp.Or(err, leftOut(unreadable))
 }
 
 func leftOut(unreadable []string) error {

@@ -270,8 +270,8 @@ func TestBackupBesideWrites(t *testing.T) {
 	run(t, binary, "backup", "verify", "--repository="+repository)
 }
 
-// enough exceeds the size of the first level's tables, which change as a whole.
-const enough = 160
+// enough is so many MiB that LSM compactions rewrite tables.
+const enough = 48
 
 // fillLarge writes mib MiB of incompressible values.
 func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
@@ -307,22 +307,15 @@ func TestBackupIsIncremental(t *testing.T) {
 	before := stored(t, repository)
 	_, err := c.Put(t.Context(), "one", "more")
 	require.NoError(t, err)
-	// Pebble may still be compacting the upper levels. That ends eventually.
-	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
-	defer cancel()
-	var last report
-	for settled := false; !settled; {
-		require.NoError(t, ctx.Err(), "each backup adds much")
-		last = backup(t, binary, ps[0].client, repository)
-		after, added := stored(t, repository), int64(0)
-		for path, size := range after {
-			if _, ok := before[path]; !ok {
-				added += size
-			}
+	last := backup(t, binary, ps[0].client, repository)
+	added := int64(0)
+	for path, size := range stored(t, repository) {
+		if _, ok := before[path]; !ok {
+			added += size
 		}
-		require.Equal(t, last.NewBytes, added)
-		before, settled = after, added*10 < last.TotalBytes
 	}
+	require.Equal(t, last.NewBytes, added)
+	require.Less(t, added, int64(1000), "whatever LSM compactions have rewritten meanwhile")
 	stop(t, source)
 
 	run(t, binary, "backup", "prune", "--keep=1", "--repository="+repository)
@@ -396,7 +389,7 @@ func TestBackupKilled(t *testing.T) {
 	create := func() (*exec.Cmd, *bytes.Buffer) {
 		v := newValve(t, ps[0].client, 5<<20)
 		cmd := exec.CommandContext(t.Context(), binary, "backup", "create",
-			"--endpoints=http://"+v.Addr().String(), "--repository="+repository)
+			"--endpoints=http://"+v.Addr().String(), "--repository="+repository, "--full")
 		var out bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		require.NoError(t, cmd.Start())
@@ -421,7 +414,7 @@ func TestBackupKilled(t *testing.T) {
 	}
 
 	tool, _ := create()
-	require.Len(t, names(filepath.Join(data, "checkpoints")), 1)
+	require.NotEmpty(t, names(filepath.Join(data, "checkpoints")))
 	// A concurrent command gets an error that explains the conflict.
 	require.Contains(t, fails(t, binary, "backup", "create", "--endpoints="+ps[0].client, "--repository="+repository), "is in use")
 	require.Contains(t, fails(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")

@@ -29,7 +29,7 @@ func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
 	c, repository := client(t, one[0].client, ""), filepath.Join(dir, "repository")
 	for i, command := range []*[]string{&r.backup, &r.laterBackup} {
 		do(t, c, clientv3.OpPut("key", fmt.Sprint(i)))
-		*command = []string{b.pebbledash, "backup", "restore", backup(t, b.pebbledash, one[0].client, repository).ID, "--repository=" + repository}
+		*command = []string{b.pebbledash, "backup", "restore", backup(t, b.pebbledash, one[0].client, repository, "--full").ID, "--repository=" + repository}
 	}
 	for i, command := range []*[]string{&r.snapshot, &r.laterSnapshot} {
 		_, err := c.Grant(t.Context(), 3600)

@@ -1,0 +1,104 @@
+package app
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// minFollowInterval bounds --interval and the schedule.
+const minFollowInterval = 10 * time.Millisecond
+
+func newBackupFollow(environ []string) *cobra.Command {
+	cmd := newOffline("follow", "Keep a repository seconds behind a cluster")
+	cmd.Long = `Runs until it is stopped. It takes full and incremental backups by schedule, stores every change
+between them, and deletes what the --keep flags do not name. If all of these are 0, it deletes
+nothing. It retries whatever fails, and has no state outside of the repository.
+
+Name all members in --endpoints. With users enabled, only root may follow.`
+	cmd.Args = noArguments
+	where, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
+	var client clientFlags
+	client.add(fs)
+	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.Retention{Within: 24 * time.Hour, Hourly: 48, Daily: 7, Weekly: 4}}
+	fs.DurationVar(&cfg.Interval, "interval", 2*time.Second, "Time between two uploads of changes. A disaster loses about this much.")
+	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Time between two backups. A restore applies at most this much of changes.")
+	fs.DurationVar(&cfg.FullEvery, "full-every", 24*time.Hour, "Time between two full backups.")
+	addRetentionFlags(fs, &cfg.Retention)
+	address := fs.String("listen-metrics", "", "Address, as host:port, that serves /metrics, /livez and /readyz over HTTP.")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if cfg.Interval < minFollowInterval || cfg.IncrementalEvery < cfg.Interval || cfg.FullEvery < cfg.IncrementalEvery {
+			return usageError{fmt.Errorf("--interval, --incremental-every and --full-every must be at least %v, and must not decrease in this order", minFollowInterval)}
+		}
+		if r := cfg.Retention; min(r.Last, r.Hourly, r.Daily, r.Weekly) < 0 || r.Within < 0 {
+			return usageError{errors.New("the --keep flags must not be negative")}
+		}
+		if cfg.Repository, err = where.config(); err != nil {
+			return err
+		}
+		if cfg.Dial, err = client.reloading(cmd, environ); err != nil {
+			return err
+		}
+		registry := newRegistry()
+		cfg.Registerer = registry
+		cfg.Logger = slog.New(newHandler(options.LogConfig{JSON: !isTerminal(cmd.ErrOrStderr())}, cmd.ErrOrStderr()))
+		follower := backupclient.NewFollower(cfg)
+		if *address != "" {
+			listener, err := new(net.ListenConfig).Listen(cmd.Context(), "tcp", *address)
+			if err != nil {
+				return fmt.Errorf("--listen-metrics: %w", err)
+			}
+			server := followerServer(follower, registry)
+			defer func() { _ = server.Close() }()
+			go func() { _ = server.Serve(listener) }()
+		}
+		if err := follower.Run(cmd.Context()); err != nil {
+			return configError{err}
+		}
+		return nil
+	}
+	return cmd
+}
+
+// reloading returns a function that makes the configuration with the current certificates. It asks for
+// a password only once.
+func (f *clientFlags) reloading(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
+	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
+		return nil, err
+	}
+	first, err := f.config(cmd.ErrOrStderr())
+	return func() (_ dial.Config, err error) {
+		cfg := first
+		cfg.TLS, err = f.tls()
+		return cfg, err
+	}, err
+}
+
+func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer) *http.Server {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if !follower.Following() {
+			http.Error(w, "the repository has not caught up yet", http.StatusServiceUnavailable)
+			return
+		}
+		_, _ = io.WriteString(w, "ok\n")
+	})
+	const limit = time.Minute
+	return &http.Server{Handler: mux, ReadTimeout: limit, WriteTimeout: limit, IdleTimeout: 5 * limit}
+}

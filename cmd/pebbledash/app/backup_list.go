@@ -1,0 +1,147 @@
+package app
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// backupReport describes a backup. Its JSON is for programs: fields are only added.
+type backupReport struct {
+	ID         string    `json:"id"`
+	Time       time.Time `json:"time"`
+	ClusterID  string    `json:"cluster_id"`
+	MemberID   string    `json:"member_id"`
+	Member     string    `json:"member"`
+	Version    string    `json:"version"`
+	Revision   int64     `json:"revision"`
+	Compacted  int64     `json:"compacted"`
+	Files      int       `json:"files"`
+	TotalBytes int64     `json:"total_bytes"`
+	NewBytes   int64     `json:"new_bytes"`
+	BasedOn    string    `json:"based_on"`
+	Alarms     []string  `json:"alarms"`
+	Kind       string    `json:"kind"`
+	Line       string    `json:"line"`
+	// Damage says why the other fields are empty.
+	Damage string `json:"damage,omitempty"`
+}
+
+func reportOf(m *backup.Manifest) backupReport {
+	return backupReport{
+		ID: m.ID, Time: m.Time, ClusterID: m.ClusterID, MemberID: m.MemberID, Member: m.Member, Version: m.Version,
+		Revision: m.Revision, Compacted: m.Compacted, Files: len(m.Files) + len(m.Increments), TotalBytes: m.Bytes(), NewBytes: m.NewBytes,
+		BasedOn: m.BasedOn, Alarms: append([]string{}, m.Alarms...), Kind: m.Kind(), Line: m.Plan().Line,
+	}
+}
+
+// spanReport describes a span or a gap. Its JSON is for programs: fields are only added.
+type spanReport struct {
+	Line      string `json:"line"`
+	ClusterID string `json:"cluster_id"`
+	// Covered is false for a gap, whose ends are covered.
+	Covered bool         `json:"covered"`
+	From    backup.Point `json:"from"`
+	To      backup.Point `json:"to"`
+}
+
+func newBackupList(environ []string) *cobra.Command {
+	cmd := newOffline("list", "List the backups in a repository, and the moments that it covers")
+	cmd.Long = `Lists the backups, the oldest first. A second table shows which moments can be restored, and the gaps
+between them. A line is one history: a cluster that was restored or replaced begins a new one.`
+	cmd.Args = noArguments
+	where := addRepositoryFlags(cmd, environ)
+	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the covered moments and the gaps. Without it, simple and json list only the backups.")
+	writeOut(cmd, []string{formatTable, formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) error {
+		return where.read(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
+			out := cmd.OutOrStdout()
+			if !*onlyCoverage {
+				if err := writeReports(out, format, backupHeader, backupReports(c)); err != nil || format != formatTable {
+					return err
+				}
+			}
+			return writeReports(out, format, spanHeader, spanReports(c))
+		})
+	})
+	return cmd
+}
+
+func backupReports(c *backup.Catalog) []backupReport {
+	all := []backupReport{}
+	for _, m := range c.Backups {
+		all = append(all, reportOf(m))
+	}
+	for id, err := range c.Damaged {
+		all = append(all, backupReport{ID: id, Damage: err.Error()})
+	}
+	slices.SortFunc(all, func(a, b backupReport) int { return strings.Compare(a.ID, b.ID) })
+	return all
+}
+
+func spanReports(c *backup.Catalog) []spanReport {
+	all := []spanReport{}
+	for _, l := range c.Lines {
+		spans := l.Spans()
+		for i, s := range spans {
+			if i > 0 {
+				all = append(all, spanReport{l.Name, l.ClusterID(), false, spans[i-1].To, s.From})
+			}
+			all = append(all, spanReport{l.Name, l.ClusterID(), true, s.From, s.To})
+		}
+	}
+	return all
+}
+
+var (
+	backupHeader = []string{"ID", "CLUSTER", "MEMBER", "REVISION", "COMPACTED", "FILES", "TOTAL SIZE", "NEW", "KIND", "LINE"}
+	spanHeader   = []string{"LINE", "CLUSTER", "MOMENTS", "FROM", "TO", "FROM REVISION", "TO REVISION"}
+)
+
+func (r backupReport) row() []string {
+	if r.Damage != "" {
+		return append([]string{r.ID, "damaged"}, make([]string, len(backupHeader)-2)...)
+	}
+	return []string{
+		r.ID, r.ClusterID, r.Member, fmt.Sprint(r.Revision), fmt.Sprint(r.Compacted), fmt.Sprint(r.Files),
+		humanBytes(r.TotalBytes), humanBytes(r.NewBytes), r.Kind, r.Line,
+	}
+}
+
+func (r spanReport) row() []string {
+	moments := "covered"
+	if !r.Covered {
+		moments = "gap"
+	}
+	// With milliseconds, so that --at accepts both ends.
+	const layout = "2006-01-02T15:04:05.000Z"
+	return []string{
+		r.Line, r.ClusterID, moments, r.From.Time.UTC().Format(layout), r.To.Time.UTC().Format(layout),
+		fmt.Sprint(r.From.Revision), fmt.Sprint(r.To.Revision),
+	}
+}
+
+func writeReports[R interface{ row() []string }](out io.Writer, format string, header []string, all []R) error {
+	if format == formatJSON {
+		return json.NewEncoder(out).Encode(all)
+	}
+	var rows [][]string
+	for _, r := range all {
+		rows = append(rows, r.row())
+	}
+	if format == formatTable {
+		return writeTable(out, header, rows)
+	}
+	for _, row := range rows {
+		if _, err := fmt.Fprintln(out, strings.Join(row, ", ")); err != nil {
+			return err
+		}
+	}
+	return nil
+}

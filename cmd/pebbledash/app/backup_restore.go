@@ -1,0 +1,142 @@
+package app
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// backupRestoreFlags are those of "backup restore".
+type backupRestoreFlags struct {
+	restoreFlags
+	at, line, namespace string
+	scratch             *string
+}
+
+func newBackupRestore(environ []string) *cobra.Command {
+	cmd := newOffline("restore --at=MOMENT | <ID> | latest", "Make the data directory of a member of a new cluster from a backup or a moment")
+	cmd.Long = `Makes the data directory of a member of a new cluster. It contains the keys with their revisions
+and history, leases, users and roles. The raft groups are those of the backup. "latest" is the
+newest moment, if the repository has only one cluster.
+
+For a cluster restore each member to the same revision, absolute time or ID, with the same
+--initial-cluster and --initial-cluster-token. "now" and "10 minutes ago" differ from call to
+call, and members that were restored to different moments refuse each other.
+
+With --namespace it prints the objects of a namespace as manifests instead, as "pebbledash
+history manifests" does:
+
+    pebbledash backup restore --at="3 hours ago" -n shop > shop.yaml`
+	where, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
+	f := backupRestoreFlags{scratch: scratchFlag(cmd)}
+	f.add(fs)
+	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" is the newest in the repository.")
+	fs.StringVar(&f.line, "line", "", "Line of --at, if several cover the moment; see \"backup list\".")
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print this namespace as manifests, and make no data directory.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix, for --namespace.")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 1 || (len(args) == 1) == (f.at != "") || f.line != "" && f.at == "" {
+			return usageError{fmt.Errorf("pebbledash backup restore takes --at, or the ID of one backup, or %s; there are %d arguments", backup.Latest, len(args))}
+		}
+		if f.namespace != "" && f.dataDir != "" {
+			return usageError{errors.New("--namespace prints manifests, and takes no --data-dir")}
+		}
+		at, err := historyclient.ParseMoment(f.at, time.Now())
+		if err != nil {
+			return usageError{fmt.Errorf("--at: %w", err)}
+		}
+		cfg, err := f.config()
+		if err != nil {
+			return err
+		}
+		return where.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+			p, err := f.plan(cmd, c, args, at)
+			if err != nil {
+				return err
+			}
+			if f.namespace != "" {
+				return f.printNamespace(cmd, environ, r, p)
+			}
+			return restoreDataDir(cmd, r, p, cfg)
+		})
+	}
+	return cmd
+}
+
+func (f *backupRestoreFlags) plan(cmd *cobra.Command, c *backup.Catalog, args []string, at *historypb.Moment) (*backup.Plan, error) {
+	switch {
+	case len(args) == 1:
+		return c.Find(args[0])
+	case at == nil || strings.TrimSpace(f.at) == "now":
+		return c.Now(f.line)
+	}
+	return c.At(cmd.Context(), f.line, backup.Point{Revision: at.GetRevision(), Time: time.UnixMilli(at.GetTime())})
+}
+
+func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cfg member.RestoreConfig) (err error) {
+	if cfg.Routes, err = route.Decode(p.Backup.Routes); err != nil {
+		return err
+	}
+	bar := newProgress(cmd.ErrOrStderr(), "restore", p.Bytes())
+	cfg.Files = &member.BackupFiles{Repository: r, Plan: p, Progress: bar.add}
+	res, err := member.Restore(cmd.Context(), cfg)
+	bar.end()
+	if err != nil {
+		return err
+	}
+	what := "backup " + p.Backup.ID
+	if len(p.Segments) > 0 {
+		what = fmt.Sprintf("%v of line %s, from %s and %d segments,", p.Point, p.Line, what, len(p.Segments))
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %s\n",
+		what, cfg.Dir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID), res.Revision, res.Compacted, humanBytes(p.Bytes()))
+	return err
+}
+
+// printNamespace restores a moment into a scratch directory, and prints a namespace as manifests.
+func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string, r *backup.Repository, p *backup.Plan) error {
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err != nil {
+		return usageError{err}
+	}
+	targets, err := (&historyFlags{etcdPrefix: f.etcdPrefix, namespace: f.namespace, consistency: "l"}).targets(nil)
+	if err != nil {
+		return err
+	}
+	itself := []byte(prefix.Join("namespaces/" + f.namespace))
+	inNamespace := func(key []byte) bool {
+		path := prefix.ResourcePath(key)
+		return bytes.Equal(key, itself) || path != nil && bytes.HasPrefix(key[len(path):], []byte(f.namespace+"/"))
+	}
+	var all []*unstructured.Unstructured
+	var unreadable []string
+	err = withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
+		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
+			a := askHistory{head: &historypb.Head{From: p.Revision, To: p.Revision}}
+			a.local = func(t target, fn func(*historypb.Version) error) error {
+				return restored.Keys(cmd.Context(), mvcc.SpanOf([]byte(t.key), []byte(t.end)), inNamespace, func(v *mvcc.Version) error {
+					return fn(&historypb.Version{Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value), Revision: v.Rev.Main})
+				})
+			}
+			all, unreadable, err = a.then(targets, labels.Everything())
+			return err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	return printManifests(cmd, environ, all, unreadable)
+}

@@ -1,0 +1,155 @@
+package app
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+func scratchFlag(cmd *cobra.Command) *string {
+	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. (default $TMPDIR)")
+}
+
+// withScratch calls fn with a private directory below parent, and a progress bar for total bytes.
+func withScratch(cmd *cobra.Command, parent string, total int64, fn func(backup.Scratch, *progress) error) error {
+	dir, err := os.MkdirTemp(parent, "pebbledash-")
+	if err != nil {
+		return fmt.Errorf("--scratch-dir: %w", err)
+	}
+	bar := newProgress(cmd.ErrOrStderr(), cmd.Name(), total)
+	defer bar.end()
+	return errors.Join(fn(backup.Scratch{FS: engine.OSFS(), Dir: filepath.Join(dir, "state"), Progress: bar.add}, bar), os.RemoveAll(dir))
+}
+
+func newBackupVerify(environ []string) *cobra.Command {
+	cmd := newOffline("verify [ID...]", "Restore backups into a scratch directory, and compare their hashes")
+	cmd.Long = `Restores every backup, or those with the given IDs, into a scratch directory, and applies the changes
+that follow it. It checks all checksums, and the rows as "pebbledash verify" does. A full backup
+must have the hash that the member reported, and the changes must lead to the hash of the next
+backup. The repository is not changed. The exit code is 1 if anything is damaged.
+
+With --against-cluster it restores only the newest moment, and compares its hash with that of the
+running cluster. The moment must not be compacted there.`
+	where, scratch := addRepositoryFlags(cmd, environ), scratchFlag(cmd)
+	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest moment with the cluster at --endpoints.")
+	var client clientFlags
+	client.add(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *live && len(args) > 0 {
+			return usageError{errors.New("--against-cluster takes no IDs")}
+		}
+		return where.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+			if !*live {
+				return verifyBackups(cmd, r, c, args, *scratch)
+			}
+			if err := client.fromEnv(cmd.Flags(), environ); err != nil {
+				return err
+			}
+			return verifyAgainstCluster(cmd, r, c, &client, *scratch)
+		})
+	}
+	return cmd
+}
+
+func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, ids []string, scratch string) error {
+	if len(ids) == 0 {
+		ids = c.IDs
+	}
+	out := cmd.OutOrStdout()
+	var bad []string
+	for i, id := range ids {
+		if err := c.Damaged[id]; err != nil {
+			bad = append(bad, id)
+			writeVerified(out, backup.Verified{ID: id, Damage: []string{err.Error()}})
+			continue
+		}
+		p, err := c.Find(id)
+		if err != nil {
+			return err
+		}
+		ids[i] = p.Backup.ID
+	}
+	checks, total := c.Checks(ids), int64(0)
+	for _, check := range checks {
+		total += check.Plan.Bytes()
+	}
+	err := withScratch(cmd, scratch, total, func(s backup.Scratch, bar *progress) error {
+		return r.Verify(cmd.Context(), checks, s, func(v backup.Verified) {
+			bar.end()
+			if writeVerified(out, v); len(v.Damage) > 0 {
+				bad = append(bad, v.ID)
+			}
+		})
+	})
+	if err != nil || len(bad) == 0 {
+		return err
+	}
+	slices.Sort(bad)
+	return fmt.Errorf("%d of %d backups failed the check (see above): %s; remove the damaged files, and run \"pebbledash backup create --full\"",
+		len(bad), len(ids), strings.Join(bad, ", "))
+}
+
+func writeVerified(out io.Writer, v backup.Verified) {
+	for _, d := range v.Damage {
+		fmt.Fprintf(out, "damaged: backup %s: %s\n", v.ID, d)
+	}
+	if len(v.Damage) > 0 {
+		return
+	}
+	text := fmt.Sprintf("backup %s at revision %d: %d keys, %d versions, %d leases, hash %d", v.ID, v.Revision, v.Rows.Keys, v.Rows.Versions, v.Rows.Leases, v.Hash)
+	if v.EqualsMember {
+		text += ", equal to the member"
+	}
+	if v.EqualsChanges {
+		text += ", equal to the changes before it"
+	}
+	if v.Segments > 0 {
+		text += fmt.Sprintf("; %d segments up to revision %d", v.Segments, v.Reached)
+	}
+	fmt.Fprintln(out, text+": ok")
+}
+
+func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, client *clientFlags, scratch string) error {
+	cfg, err := client.config(cmd.ErrOrStderr())
+	if err != nil {
+		return err
+	}
+	p, err := c.Now("")
+	if err != nil {
+		return err
+	}
+	// First, because the revision may be compacted after the restore.
+	want, err := backupclient.Hash(cmd.Context(), cfg, p.Revision)
+	if err != nil {
+		return fmt.Errorf("cannot get the cluster's hash at revision %d: %w", p.Revision, err)
+	}
+	var got uint32
+	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
+		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
+			if want.Compacted < restored.Compacted() {
+				// As etcd, a member answers for the compacted revision with the hash from before the compaction.
+				return fmt.Errorf("the cluster was compacted at revision %d, the newest in the repository; try again after a write", p.Revision)
+			}
+			got, err = restored.Hash(cmd.Context(), want.Compacted)
+			return err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	if got != want.Sum {
+		return fmt.Errorf("%v has hash %d in the repository, and %d in the cluster", p.Point, got, want.Sum)
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%v has hash %d in the repository and in the cluster: ok\n", p.Point, got)
+	return err
+}

@@ -1,0 +1,110 @@
+package backupclient
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// errOldMember has the code that makes dial.First try the next endpoint.
+var errOldMember = status.Error(codes.Unavailable, "the server cannot be followed: it is an older Pebbledash, or etcd")
+
+// isDiverged reports whether the cluster's history does not contain a mark.
+func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
+
+// isCompacted reports whether a compaction has freed changes after a mark.
+func isCompacted(err error) bool { return status.Code(err) == codes.OutOfRange }
+
+func markProto(m backup.Mark) *backuppb.Mark {
+	return &backuppb.Mark{Revision: m.Revision, Sum: m.Sum, Lineage: m.Lineage}
+}
+
+// call calls Changes, and returns the stream with its first message.
+func call(ctx context.Context, client backuppb.BackupClient, r *backuppb.ChangesRequest) (backuppb.Backup_ChangesClient, *backuppb.ChangesResponse, error) {
+	stream, err := client.Changes(ctx, r)
+	if err != nil {
+		return nil, nil, err
+	}
+	first, err := stream.Recv()
+	if status.Code(err) == codes.Unimplemented {
+		err = errOldMember
+	}
+	return stream, first, err
+}
+
+// checkMark returns nil if the cluster's history contains the mark.
+func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	_, _, err := call(ctx, client, &backuppb.ChangesRequest{After: markProto(m), CheckOnly: true})
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// changeStream reads a change set from a member. It returns io.EOF only if the call has succeeded.
+type changeStream struct {
+	source *backuppb.Head
+	head   backup.ChangesHead
+	// progress, if not nil, is called with the bytes received so far.
+	progress func(int64)
+	close    context.CancelFunc
+
+	stream   backuppb.Backup_ChangesClient
+	unread   []byte
+	received int64
+}
+
+// openChanges asks for the changes after a mark, and waits for their head.
+func openChanges(ctx context.Context, client backuppb.BackupClient, after backup.Mark, allowGap bool) (_ *changeStream, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer func() {
+		if err != nil {
+			cancel()
+		}
+	}()
+	stream, first, err := call(ctx, client, &backuppb.ChangesRequest{After: markProto(after), AllowGap: allowGap})
+	if err != nil {
+		return nil, err
+	}
+	c := &changeStream{source: first.Source, close: cancel, stream: stream}
+	if err := c.receive(); err != nil {
+		return nil, err
+	}
+	// The head is the first record, and far shorter than a chunk.
+	if c.head, err = backup.ReadChangesHead(bytes.NewReader(c.unread)); err != nil {
+		return nil, err
+	}
+	if c.source == nil || c.head.After != after {
+		return nil, errors.New("the server has sent other changes than it was asked for")
+	}
+	return c, nil
+}
+
+func (c *changeStream) receive() error {
+	msg, err := c.stream.Recv()
+	c.unread = msg.GetChunk()
+	if c.received += int64(len(c.unread)); c.progress != nil {
+		c.progress(c.received)
+	}
+	return err
+}
+
+func (c *changeStream) Read(p []byte) (int, error) {
+	for len(c.unread) == 0 {
+		if err := c.receive(); err != nil {
+			return 0, err
+		}
+	}
+	n := copy(p, c.unread)
+	c.unread = c.unread[n:]
+	return n, nil
+}

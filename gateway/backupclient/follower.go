@@ -1,0 +1,238 @@
+package backupclient
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// maxBackoff bounds the pause after a failed backup.
+const maxBackoff = time.Minute
+
+// FollowConfig configures a Follower.
+type FollowConfig struct {
+	// Dial is called for each connection, so it may load certificates that have changed.
+	Dial       func() (dial.Config, error)
+	Repository backup.Config
+	// Interval is the time between two segments, IncrementalEvery that between two backups, and FullEvery
+	// that between two full ones.
+	Interval, IncrementalEvery, FullEvery time.Duration
+	// Retention is applied after each backup. The zero value keeps everything.
+	Retention backup.Retention
+
+	Clock      clock.Clock
+	Logger     *slog.Logger
+	Registerer prometheus.Registerer
+}
+
+// Follower keeps a repository seconds behind a cluster. One goroutine adds backups and prunes, another
+// adds segments (segments.go). So segments go on during a long backup.
+type Follower struct {
+	cfg     FollowConfig
+	metrics *metrics
+	// wanted asks for a backup now.
+	wanted chan struct{}
+
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
+	// at is the end of the segments. It is nil if they cannot go on until a backup begins.
+	at *position
+	// based is true if a stored backup leads to at.
+	based bool
+	// covered is the last time at which the repository had every write; backedUp is when the last backup
+	// began. Both have monotonic readings.
+	covered, backedUp time.Time
+	// following is true once the repository has caught up in this process.
+	following bool
+}
+
+// position is a place in a line.
+type position struct {
+	line string
+	mark backup.Mark
+}
+
+// NewFollower returns a Follower, and registers its metrics.
+func NewFollower(cfg FollowConfig) *Follower {
+	now := cfg.Clock.Now()
+	f := &Follower{cfg: cfg, wanted: make(chan struct{}, 1), covered: now, backedUp: now}
+	f.metrics = newMetrics(f)
+	return f
+}
+
+// Following reports whether the repository has caught up with the cluster since the start.
+func (f *Follower) Following() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.following
+}
+
+// Run follows until ctx ends. It retries whatever fails, and returns an error only if the repository
+// does not fit the configuration.
+func (f *Follower) Run(ctx context.Context) error {
+	var repository *backup.Repository
+	var due time.Duration
+	for pause := f.cfg.Interval; ; pause = min(2*pause, maxBackoff) {
+		var err error
+		if repository, err = backup.OpenOrMake(ctx, f.cfg.Repository); err == nil {
+			due, err = f.resume(ctx, repository)
+		}
+		if err == nil {
+			break
+		}
+		if _, ok := errors.AsType[backup.MismatchError](err); ok {
+			return err
+		}
+		if f.failed(ctx, taskBackup, err); !f.sleep(ctx, pause, nil) {
+			return nil
+		}
+	}
+	var segments sync.WaitGroup
+	defer segments.Wait()
+	segments.Go(func() { (&segmenter{Follower: f, repository: repository}).run(ctx) })
+	for pause := f.cfg.Interval; f.sleep(ctx, due, f.wanted); {
+		began := f.cfg.Clock.Now()
+		err := f.backUp(ctx, began)
+		if err == nil {
+			due, pause = f.cfg.IncrementalEvery-f.cfg.Clock.Since(began), f.cfg.Interval
+		} else {
+			f.failed(ctx, taskBackup, err)
+			due, pause = pause, min(2*pause, maxBackoff)
+		}
+		// The files of a failed backup shorten the next attempt, unless they fill the disk.
+		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+			f.prune(ctx, repository)
+		}
+	}
+	return nil
+}
+
+// sleep waits for d, or for wake. It returns false if ctx has ended.
+func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
+	timer := f.cfg.Clock.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C():
+	case <-wake:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// resume takes up the line of the newest backup, and returns when the next backup is due.
+func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
+	c, err := r.Catalog(ctx)
+	if err != nil || len(c.Backups) == 0 {
+		return 0, err
+	}
+	newest := c.Backups[len(c.Backups)-1]
+	if newest.Line == "" {
+		return 0, nil
+	}
+	tip, err := r.Tip(ctx, newest.Line, newest)
+	if err != nil {
+		return 0, err
+	}
+	spans := c.Lines[len(c.Lines)-1].Spans()
+	end := spans[len(spans)-1].To
+	f.cfg.Logger.Info("continuing the repository", "line", newest.Line, "revision", tip.Revision)
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	// A restart does not hide the lag.
+	now := f.cfg.Clock.Now()
+	f.covered, f.backedUp = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
+	f.at, f.based = &position{newest.Line, tip}, end.Revision == tip.Revision
+	if !f.based {
+		return 0, nil
+	}
+	return f.cfg.IncrementalEvery - now.Sub(f.backedUp), nil
+}
+
+// backUp adds a backup.
+func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
+	from, err := f.cfg.Dial()
+	if err != nil {
+		return err
+	}
+	// Again, because somebody may have emptied it.
+	r, err := backup.OpenOrMake(ctx, f.cfg.Repository)
+	if err != nil {
+		return err
+	}
+	to, err := r.Create(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, to.Close()) }()
+	to.Interval = f.cfg.IncrementalEvery
+	opts := Options{begun: f.begun}
+	if p := to.Previous; p != nil {
+		// Half an interval allows for backups that came a little early.
+		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
+	}
+	m, err := Run(ctx, from, to, opts)
+	if err != nil {
+		return err
+	}
+	f.metrics.added(m.Kind(), m.NewBytes)
+	f.cfg.Logger.Info("added a backup", "id", m.ID, "kind", m.Kind(), "line", m.Line, "revision", m.Revision,
+		"new_bytes", m.NewBytes, "took", f.cfg.Clock.Since(began))
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.based, f.backedUp = f.at != nil, began
+	f.coverLocked(began)
+	return nil
+}
+
+// begun makes the segments continue from a backup that has just begun, unless they are in its line.
+// If they waited for its end, its revision might be compacted by then.
+func (f *Follower) begun(line string, mark backup.Mark) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.at == nil || f.at.line != line {
+		f.at, f.based = &position{line, mark}, false
+	}
+	select {
+	case <-f.wanted:
+	default:
+	}
+}
+
+func (f *Follower) coverLocked(t time.Time) {
+	if f.following = true; t.After(f.covered) {
+		f.covered = t
+	}
+}
+
+func (f *Follower) prune(ctx context.Context, r *backup.Repository) {
+	if f.cfg.Retention == (backup.Retention{}) {
+		return
+	}
+	p, err := r.Prune(ctx, f.cfg.Retention)
+	switch {
+	case errors.Is(err, backup.ErrInUse):
+		f.metrics.failures.WithLabelValues(taskPrune).Inc()
+		f.cfg.Logger.Info("pruning waits for the next backup", "error", err)
+	case err != nil:
+		f.failed(ctx, taskPrune, err)
+	case p.Files > 0 || len(p.Removed) > 0:
+		f.cfg.Logger.Info("pruned the repository", "backups", len(p.Removed), "files", p.Files, "bytes", p.Bytes)
+	}
+}
+
+func (f *Follower) failed(ctx context.Context, task string, err error) {
+	if ctx.Err() == nil {
+		f.metrics.failures.WithLabelValues(task).Inc()
+		f.cfg.Logger.Warn("a task has failed, and will be tried again", "task", task, "error", err)
+	}
+}

@@ -1,0 +1,163 @@
+package backupclient
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// beginFull has the member make a checkpoint. That takes as long as a flush.
+func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
+	client := backuppb.NewBackupClient(conn)
+	stream, err := client.Create(ctx)
+	if err != nil {
+		return err
+	}
+	msg, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	head := msg.GetHead()
+	if head == nil {
+		return errors.New("the server has not sent the head of the backup")
+	}
+	m := manifestOf(head)
+	if mark := head.Mark; mark != nil {
+		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
+		m.MemberTime = time.UnixMilli(head.Time).UTC()
+		if m.Line, err = c.chooseLine(ctx, client, m.ClusterID); err != nil {
+			return err
+		}
+	} else if c.begun != nil {
+		return errOldMember
+	}
+	// Now, and not after the transfer: the revision may be compacted by then.
+	hash := make(chan *backup.Hash, 1)
+	go func() { hash <- askHash(ctx, conn, head) }()
+	c.manifest = m
+	c.transfer = func(ctx context.Context) error {
+		r := receiver{stream: stream, to: c.to, report: c.Progress, progress: Progress{Total: int64(head.Bytes)}}
+		if err := r.run(ctx, head.Files); err != nil {
+			return err
+		}
+		m.Hash = <-hash
+		return ctx.Err()
+	}
+	return nil
+}
+
+// askHash returns the member's hash of the backup, or nil if it has none that a restore can reproduce.
+func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
+	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
+		return &hash
+	}
+	return nil
+}
+
+// receiver receives the files of a checkpoint.
+type receiver struct {
+	stream   backuppb.Backup_CreateClient
+	to       *backup.Creation
+	progress Progress
+	report   func(Progress)
+
+	// chunk is the unread part of a message, and left that of the current file, chunk included.
+	chunk []byte
+	left  int64
+}
+
+func (r *receiver) run(ctx context.Context, total uint64) error {
+	for left := total; left > 0; {
+		msg, err := r.recv()
+		if err != nil {
+			return err
+		}
+		files := msg.GetFiles().GetFiles()
+		if len(files) == 0 || uint64(len(files)) > left {
+			return fmt.Errorf("the server announces %d files where %d are left", len(files), left)
+		}
+		left -= uint64(len(files))
+		if err := r.receive(ctx, files); err != nil {
+			return err
+		}
+	}
+	if _, err := r.stream.Recv(); !errors.Is(err, io.EOF) {
+		return fmt.Errorf("the server has not ended the backup: %w", err)
+	}
+	return nil
+}
+
+func (r *receiver) recv() (*backuppb.CreateResponse, error) {
+	msg, err := r.stream.Recv()
+	if errors.Is(err, io.EOF) {
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the backup has broken off: %w", err)
+	}
+	return msg, nil
+}
+
+// receive asks for the announced files that the repository lacks, and stores them.
+func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) error {
+	var wanted backuppb.CreateRequest
+	files := make([]backup.File, len(announced))
+	for i, f := range announced {
+		if len(f.Sha256) != sha256.Size {
+			return fmt.Errorf("the server announces file %q with a checksum of %d bytes", f.Name, len(f.Sha256))
+		}
+		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
+		switch has, err := r.to.Has(files[i]); {
+		case err != nil:
+			return err
+		case has:
+			r.progress.Bytes += files[i].Size
+		default:
+			wanted.Wanted = append(wanted.Wanted, uint32(i))
+		}
+	}
+	r.report(r.progress)
+	if err := r.stream.Send(&wanted); err != nil {
+		if _, cause := r.recv(); cause != nil {
+			return cause
+		}
+		return err
+	}
+	for _, i := range wanted.Wanted {
+		r.left = files[i].Size
+		if err := r.to.Write(ctx, files[i], r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Read reads the current file.
+func (r *receiver) Read(p []byte) (int, error) {
+	if r.left == 0 {
+		return 0, io.EOF
+	}
+	if len(r.chunk) == 0 {
+		msg, err := r.recv()
+		if err != nil {
+			return 0, err
+		}
+		if r.chunk = msg.GetChunk(); len(r.chunk) == 0 || int64(len(r.chunk)) > r.left {
+			return 0, fmt.Errorf("the server sends %d bytes of a file where %d are left", len(r.chunk), r.left)
+		}
+		r.progress.Bytes += int64(len(r.chunk))
+		r.progress.New += int64(len(r.chunk))
+		r.report(r.progress)
+	}
+	n := copy(p, r.chunk)
+	r.chunk, r.left = r.chunk[n:], r.left-int64(n)
+	return n, nil
+}

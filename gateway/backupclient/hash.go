@@ -1,0 +1,29 @@
+package backupclient
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// Hash returns a member's HashKV at a revision.
+func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Hash, err error) {
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		hash, err = hashKV(ctx, conn, revision)
+		return err
+	})
+	if err != nil {
+		return hash, err
+	}
+	return hash, conn.Close()
+}
+
+func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
+	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+	// Before the first compaction the answer has -1.
+	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err
+}

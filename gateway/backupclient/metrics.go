@@ -1,0 +1,66 @@
+package backupclient
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// The values of the labels task and kind. The other kinds are those of backups.
+const (
+	taskSegment = "segment"
+	taskBackup  = "backup"
+	taskPrune   = "prune"
+	kindSegment = "segment"
+)
+
+type metrics struct {
+	revision               prometheus.Gauge
+	gaps                   prometheus.Counter
+	failures, count, bytes *prometheus.CounterVec
+}
+
+func newMetrics(f *Follower) *metrics {
+	auto := promauto.With(f.cfg.Registerer)
+	since := func(t *time.Time) func() float64 {
+		return func() float64 {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			return f.cfg.Clock.Since(*t).Seconds()
+		}
+	}
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_backup_lag_seconds", Help: "Time since the repository last had every acknowledged write.",
+	}, since(&f.covered))
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_backup_last_backup_age_seconds", Help: "Age of the newest full or incremental backup.",
+	}, since(&f.backedUp))
+	auto.NewGauge(prometheus.GaugeOpts{
+		Name: "pebbledash_backup_schedule_seconds", Help: "Value of --incremental-every.",
+	}).Set(f.cfg.IncrementalEvery.Seconds())
+	m := &metrics{
+		revision: auto.NewGauge(prometheus.GaugeOpts{Name: "pebbledash_backup_revision", Help: "Newest revision that can be restored."}),
+		gaps: auto.NewCounter(prometheus.CounterOpts{
+			Name: "pebbledash_backup_gaps_total", Help: "Times that changes could not be followed: they were compacted, or the cluster was replaced.",
+		}),
+		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed attempts."}, []string{"task"}),
+		count:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_total", Help: "Backups and segments that were added."}, []string{"kind"}),
+		bytes:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_bytes_total", Help: "Bytes that they have added."}, []string{"kind"}),
+	}
+	for _, task := range []string{taskSegment, taskBackup, taskPrune} {
+		m.failures.WithLabelValues(task)
+	}
+	for _, kind := range []string{kindSegment, backup.KindFull, backup.KindIncremental} {
+		m.count.WithLabelValues(kind)
+		m.bytes.WithLabelValues(kind)
+	}
+	return m
+}
+
+func (m *metrics) added(kind string, bytes int64) {
+	m.count.WithLabelValues(kind).Inc()
+	m.bytes.WithLabelValues(kind).Add(float64(bytes))
+}

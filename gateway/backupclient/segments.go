@@ -1,0 +1,175 @@
+package backupclient
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+const (
+	// idleInterval is the time between two segments without changes. They show that a time is covered.
+	idleInterval = 10 * time.Second
+	// headLimit is how long a member may take to begin a segment, before the next endpoint is tried.
+	headLimit = 10 * time.Second
+	// lastSegmentLimit is how long a stopping follower works on its last segment.
+	lastSegmentLimit = 5 * time.Second
+	// logInterval is the time between two log lines about segments that keep failing.
+	logInterval = time.Minute
+)
+
+// segmenter adds a Follower's segments.
+type segmenter struct {
+	*Follower
+	repository *backup.Repository
+
+	// conn is nil after a failure. token is the metadata of its calls.
+	conn  *grpc.ClientConn
+	token metadata.MD
+	// first counts the failures of members. It selects the endpoint to try first.
+	first int
+	// last is the head of the last segment, which was stored at stored.
+	last   backup.ChangesHead
+	stored time.Time
+	// logged is when a failure was last logged. It is zero while segments succeed.
+	logged time.Time
+}
+
+func (s *segmenter) run(ctx context.Context) {
+	defer s.disconnect()
+	ticker := s.cfg.Clock.NewTicker(s.cfg.Interval)
+	defer ticker.Stop()
+	for {
+		s.step(ctx)
+		select {
+		case <-ticker.C():
+		case <-ctx.Done():
+			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
+			defer cancel()
+			s.step(last)
+			return
+		}
+	}
+}
+
+// step adds one segment, and moves the position.
+func (s *segmenter) step(ctx context.Context) {
+	s.mu.Lock()
+	from := s.at
+	s.mu.Unlock()
+	if from == nil {
+		return
+	}
+	began := s.cfg.Clock.Now()
+	to, err := s.add(ctx, from)
+	if err != nil && !isDiverged(err) && !isCompacted(err) {
+		s.failure(ctx, err)
+		return
+	}
+	if !s.logged.IsZero() && err == nil {
+		s.logged = time.Time{}
+		s.cfg.Logger.Info("changes are stored again", "revision", to.Revision)
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.at != from: // A backup has begun another line.
+	case err == nil:
+		if s.at = (&position{from.line, to}); s.based {
+			s.coverLocked(began)
+			s.metrics.revision.Set(float64(to.Revision))
+		}
+	default:
+		s.at, s.based = nil, false
+		s.metrics.gaps.Inc()
+		if isDiverged(err) {
+			s.cfg.Logger.Warn("the cluster was restored or replaced; a full backup begins a new line", "line", from.line, "revision", from.mark.Revision)
+		} else {
+			s.cfg.Logger.Warn("changes were compacted before they were stored; a backup ends the gap", "line", from.line, "revision", from.mark.Revision)
+		}
+		select {
+		case s.wanted <- struct{}{}:
+		default:
+		}
+	}
+}
+
+func (s *segmenter) failure(ctx context.Context, err error) {
+	if s.logged.IsZero() || s.cfg.Clock.Since(s.logged) >= logInterval {
+		s.logged = s.cfg.Clock.Now()
+		s.failed(ctx, taskSegment, err)
+	} else {
+		s.metrics.failures.WithLabelValues(taskSegment).Inc()
+	}
+}
+
+var errNoHead = errors.New("the member has not begun to send the changes in time")
+
+// add stores the changes after a position, and returns their end.
+func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error) {
+	if err := s.connect(ctx); err != nil {
+		return backup.Mark{}, err
+	}
+	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, s.token))
+	defer cancel()
+	waiting, stopWaiting := context.WithTimeout(ctx, headLimit)
+	defer stopWaiting()
+	inTime := context.AfterFunc(waiting, cancel)
+	changes, err := openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
+	if !inTime() {
+		err = errNoHead
+	}
+	if err != nil {
+		// A new connection also gets a new token.
+		s.disconnect()
+		s.first++
+		return backup.Mark{}, err
+	}
+	defer changes.close()
+	head := changes.head
+	if head.To == head.After && head.To == s.last.To && head.StateSum == s.last.StateSum && s.cfg.Clock.Since(s.stored) < idleInterval {
+		return head.To, nil
+	}
+	size, err := s.repository.AddSegment(ctx, from.line, head, changes)
+	if err != nil {
+		return backup.Mark{}, err
+	}
+	s.last, s.stored = head, s.cfg.Clock.Now()
+	s.metrics.added(kindSegment, size)
+	return head.To, nil
+}
+
+func (s *segmenter) connect(ctx context.Context) error {
+	if s.conn != nil {
+		return nil
+	}
+	cfg, err := s.cfg.Dial()
+	if err != nil {
+		return err
+	}
+	first := s.first % max(len(cfg.Endpoints), 1)
+	cfg.Endpoints = slices.Concat(cfg.Endpoints[first:], cfg.Endpoints[:first])
+	s.conn, err = dial.First(ctx, cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
+		s.token, _ = metadata.FromOutgoingContext(ctx)
+		return nil
+	})
+	if err != nil {
+		s.first++
+	}
+	return err
+}
+
+func (s *segmenter) disconnect() {
+	if s.conn != nil {
+		_ = s.conn.Close()
+		s.conn = nil
+	}
+}

@@ -1,0 +1,140 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"time"
+)
+
+// Point is a revision, and the member's time when it was the newest.
+type Point struct {
+	Revision int64     `json:"revision"`
+	Time     time.Time `json:"time"`
+}
+
+// Catalog lists the content of a repository.
+type Catalog struct {
+	// IDs are those of all backups, the oldest first. Backups has those whose manifests are intact, and
+	// Damaged the errors of the others.
+	IDs     []string
+	Backups []*Manifest
+	Damaged map[string]error
+	// Lines are sorted by their newest backups, the oldest first.
+	Lines []*Line
+
+	repository *Repository
+	// orphans are the segments of lines without a backup.
+	orphans []Segment
+}
+
+// Line is one history of a cluster. A cluster that was restored or replaced begins a new one. A backup
+// of an older version is a line by itself, named by its ID.
+type Line struct {
+	Name string
+	// Backups are sorted by revision, Segments as Repository.Segments returns them. Backups is not empty.
+	Backups  []*Manifest
+	Segments []Segment
+}
+
+// Catalog reads all manifests, and lists the segments.
+func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
+	ids, err := r.IDs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c := &Catalog{Damaged: map[string]error{}, repository: r}
+	lines := map[string]*Line{}
+	for _, id := range ids {
+		switch m, err := r.Manifest(ctx, id); {
+		case errors.Is(err, fs.ErrNotExist): // It was pruned meanwhile.
+			continue
+		case isDamage(err):
+			c.Damaged[id] = err
+		case err != nil:
+			return nil, err
+		default:
+			c.Backups = append(c.Backups, m)
+		}
+		c.IDs = append(c.IDs, id)
+	}
+	for _, m := range slices.Backward(c.Backups) {
+		name := cmp.Or(m.Line, m.ID)
+		if lines[name] == nil {
+			lines[name] = &Line{Name: name}
+			c.Lines = append(c.Lines, lines[name])
+		}
+		lines[name].Backups = append(lines[name].Backups, m)
+	}
+	slices.Reverse(c.Lines)
+	for _, l := range c.Lines {
+		slices.SortFunc(l.Backups, func(a, b *Manifest) int {
+			return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.ID, b.ID))
+		})
+	}
+	segments, err := r.Segments(ctx, "")
+	for _, s := range segments {
+		if l := lines[s.Line]; l != nil {
+			l.Segments = append(l.Segments, s)
+		} else {
+			c.orphans = append(c.orphans, s)
+		}
+	}
+	return c, err
+}
+
+// ClusterID returns the ID of the line's cluster.
+func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
+
+// Span is a part of a line in which every revision can be restored.
+type Span struct {
+	From, To Point
+	// steps are the backups and the segments that end in the span, in order.
+	steps []step
+}
+
+// step is the end of a backup or of a segment.
+type step struct {
+	Point
+	backup  *Manifest
+	segment *Segment
+}
+
+// Spans returns the line's spans, in order. There are gaps between them.
+func (l *Line) Spans() (spans []Span) {
+	var steps []step
+	for _, m := range l.Backups {
+		steps = append(steps, step{Point: m.Point(), backup: m})
+	}
+	for i := range l.Segments {
+		s := &l.Segments[i]
+		steps = append(steps, step{Point: Point{s.To, s.Time}, segment: s})
+	}
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Or(cmp.Compare(a.Revision, b.Revision), a.Time.Compare(b.Time)) })
+	for _, s := range steps {
+		begins := s.Revision
+		if s.segment != nil {
+			begins = s.segment.After
+		}
+		// s joins every span that it touches. A backup may lie within a segment.
+		first := len(spans)
+		for first > 0 && spans[first-1].To.Revision >= begins {
+			first--
+		}
+		if first == len(spans) {
+			if s.backup != nil {
+				spans = append(spans, Span{From: s.Point, To: s.Point, steps: []step{s}})
+			}
+			continue
+		}
+		joined := &spans[first]
+		for _, later := range spans[first+1:] {
+			joined.steps = append(joined.steps, later.steps...)
+		}
+		joined.To, joined.steps = s.Point, append(joined.steps, s)
+		spans = spans[:first+1]
+	}
+	return spans
+}

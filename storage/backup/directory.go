@@ -1,0 +1,246 @@
+package backup
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// The names that only a directory has. Part of the file format.
+const (
+	lockName       = "lock"
+	createLockName = "create.lock"
+	tempName       = "tmp"
+	lostAndFound   = "lost+found"
+)
+
+const (
+	dirMode       = 0o700
+	writeCategory = "pebbledash-backup"
+	// segmentTemp begins the temporary name of a segment. Its writer holds no lock, so Clean leaves it
+	// for segmentTempLife.
+	segmentTemp     = "segment-"
+	segmentTempLife = time.Hour
+)
+
+// directory is a Store in a directory. It writes an object in tmp/, syncs it, and renames it.
+type directory struct {
+	fs    engine.FS
+	root  string
+	clock clock.Clock
+	// flocks is false on file systems that only this process has.
+	flocks bool
+}
+
+func (d *directory) String() string { return d.root }
+
+func (d *directory) path(name string) string { return d.fs.PathJoin(d.root, name) }
+
+func (d *directory) List(ctx context.Context, dir string, fn func(string, int64) error) error {
+	names, err := d.fs.List(d.path(dir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if name = path.Join(dir, name); name == lostAndFound {
+			continue
+		}
+		switch info, statErr := d.fs.Stat(d.path(name)); {
+		case errors.Is(statErr, fs.ErrNotExist):
+		case statErr != nil:
+			err = statErr
+		case info.IsDir():
+			err = d.List(ctx, name, fn)
+		default:
+			err = fn(name, info.Size())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+func (d *directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
+	return d.fs.Open(d.path(name))
+}
+
+func (d *directory) Put(_ context.Context, name string) (Upload, error) {
+	temp := rand.Text()
+	if strings.HasPrefix(name, changesName+"/") {
+		temp = segmentTemp + temp
+	}
+	u := &fileUpload{d: d, name: name, temp: d.path(path.Join(tempName, temp))}
+	err := d.makeDir(d.path(tempName))
+	if err == nil {
+		u.out, err = d.fs.Create(u.temp, writeCategory)
+	}
+	return u, err
+}
+
+// makeDir makes a directory and its parents, durably.
+func (d *directory) makeDir(dir string) error {
+	parent := d.fs.PathDir(dir)
+	if _, err := d.fs.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
+		return err
+	}
+	if err := d.makeDir(parent); err != nil {
+		return err
+	}
+	if err := d.fs.MkdirAll(dir, dirMode); err != nil {
+		return err
+	}
+	return engine.SyncDir(d.fs, parent)
+}
+
+type fileUpload struct {
+	d          *directory
+	name, temp string
+	out        engine.File
+	buf        []byte
+	renamed    bool
+}
+
+func (u *fileUpload) Write(p []byte) (int, error) {
+	u.buf = append(u.buf[:0], p...) // A File may change its argument.
+	return u.out.Write(u.buf)
+}
+
+func (u *fileUpload) Commit() error {
+	d, to := u.d, u.d.path(u.name)
+	err := errors.Join(u.out.Sync(), u.out.Close())
+	u.out = nil
+	if err == nil {
+		err = d.makeDir(d.fs.PathDir(to))
+	}
+	if err == nil {
+		err = d.fs.Rename(u.temp, to)
+		u.renamed = err == nil
+	}
+	// All of them: a writer may have been killed after it made one, and before it synced the parent.
+	for name := u.name; err == nil && name != "."; {
+		name = path.Dir(name)
+		err = engine.SyncDir(d.fs, d.path(name))
+	}
+	return err
+}
+
+func (u *fileUpload) Abort() {
+	if u.out != nil {
+		_ = u.out.Close()
+		u.out = nil
+	}
+	if !u.renamed {
+		_ = u.d.fs.Remove(u.temp)
+	}
+}
+
+func (d *directory) Remove(_ context.Context, names []string) error {
+	dirs := map[string]bool{}
+	for _, name := range names {
+		if err := d.fs.Remove(d.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		dirs[path.Dir(name)] = true
+	}
+	for dir := range dirs {
+		if err := engine.SyncDir(d.fs, d.path(dir)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *directory) Clean(context.Context) error {
+	temps, err := d.fs.List(d.path(tempName))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, name := range temps {
+		temp := d.path(path.Join(tempName, name))
+		if strings.HasPrefix(name, segmentTemp) {
+			if info, err := d.fs.Stat(temp); err != nil || d.clock.Since(info.ModTime()).Abs() < segmentTempLife {
+				continue
+			}
+		}
+		if err := d.fs.Remove(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	// A killed writer may have renamed a file without syncing its directory. The next backup reuses it.
+	dirs, err := d.fs.List(d.path(filesName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, dir := range append(dirs, ".") {
+		err = errors.Join(err, engine.SyncDir(d.fs, d.path(path.Join(filesName, dir))))
+	}
+	return err
+}
+
+// Lock uses flock, which ends with the process. ToPrune also excludes readers, and ToCreate excludes
+// other creators.
+func (d *directory) Lock(_ context.Context, use Use) (Lock, error) {
+	var held flocks
+	if !d.flocks {
+		return &held, nil
+	}
+	err := held.take(d.path(lockName), use == ToPrune)
+	if err == nil && use == ToCreate {
+		err = held.take(d.path(createLockName), true)
+	}
+	if err != nil {
+		return nil, errors.Join(err, held.Close())
+	}
+	return &held, nil
+}
+
+// flocks are locked files.
+type flocks []*os.File
+
+// take locks a file. A reader of a read-only repository needs no lock.
+func (l *flocks) take(path string, exclusive bool) error {
+	how, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
+	if exclusive {
+		how, flags = syscall.LOCK_EX, os.O_RDWR|os.O_CREATE
+	}
+	f, err := os.OpenFile(path, flags, 0o600)
+	if !exclusive && (errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)) {
+		if f, err = os.Open(path); err != nil {
+			return nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+	*l = append(*l, f)
+	err = syscall.Flock(int(f.Fd()), how|syscall.LOCK_NB)
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		return fmt.Errorf("%w: another process has locked %s; try again when it is done", ErrInUse, path)
+	}
+	return err
+}
+
+func (*flocks) Err() error { return nil }
+
+func (l *flocks) Close() (err error) {
+	for _, f := range *l {
+		err = errors.Join(err, f.Close())
+	}
+	*l = nil
+	return err
+}

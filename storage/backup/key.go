@@ -1,0 +1,78 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"filippo.io/age"
+)
+
+// Key encrypts and decrypts the objects of a repository with age (https://age-encryption.org).
+type Key struct {
+	identities []age.Identity
+	recipient  age.Recipient
+}
+
+// ParseKey reads a file of age identities, as age-keygen writes it. The first identity encrypts,
+// and each may decrypt.
+func ParseKey(in io.Reader) (*Key, error) {
+	identities, err := age.ParseIdentities(in)
+	if err != nil {
+		// The library's error may quote the file.
+		return nil, errors.New("it is not a file of age identities; make one with \"pebbledash backup keygen\" or age-keygen")
+	}
+	switch first := identities[0].(type) {
+	case *age.X25519Identity:
+		return &Key{identities, first.Recipient()}, nil
+	case *age.HybridIdentity:
+		return &Key{identities, first.Recipient()}, nil
+	default:
+		return nil, fmt.Errorf("identities of type %T are not supported", first)
+	}
+}
+
+// NewKeyFile returns the content of a new key file.
+func NewKeyFile() (string, error) {
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("# public key: %s\n%s\n", identity.Recipient(), identity), nil
+}
+
+// encryptedUpload encrypts an object.
+type encryptedUpload struct {
+	Upload
+	plain io.WriteCloser
+}
+
+// encrypt returns u unchanged if k is nil.
+func (k *Key) encrypt(u Upload) (Upload, error) {
+	if k == nil {
+		return u, nil
+	}
+	plain, err := age.Encrypt(u, k.recipient)
+	if err != nil {
+		u.Abort()
+		return nil, err
+	}
+	return &encryptedUpload{u, plain}, nil
+}
+
+func (u *encryptedUpload) Write(p []byte) (int, error) { return u.plain.Write(p) }
+
+func (u *encryptedUpload) Commit() error {
+	if err := u.plain.Close(); err != nil {
+		return err
+	}
+	return u.Upload.Commit()
+}
+
+// decrypt returns in unchanged if k is nil.
+func (k *Key) decrypt(in io.Reader) (io.Reader, error) {
+	if k == nil {
+		return in, nil
+	}
+	return age.Decrypt(in, k.identities...)
+}

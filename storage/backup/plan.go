@@ -1,0 +1,235 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Latest stands for the newest moment of a repository that has one cluster.
+const Latest = "latest"
+
+// Plan says how to restore a moment.
+type Plan struct {
+	// Point is the moment. Its Time is that of the leases, users and roles.
+	Point
+	Line   string
+	Backup *Manifest
+	// Segments follow the backup. They may overlap. If Partial is true, the last one ends after the
+	// moment: only its changes up to Revision count.
+	Segments []Segment
+	Partial  bool
+}
+
+// Plan returns the plan that restores exactly this backup.
+func (m *Manifest) Plan() *Plan {
+	return &Plan{Point: m.Point(), Line: cmp.Or(m.Line, m.ID), Backup: m}
+}
+
+// Bytes returns how much the plan reads.
+func (p *Plan) Bytes() int64 {
+	n := p.Backup.Bytes()
+	for _, s := range p.Segments {
+		n += s.Size
+	}
+	return n
+}
+
+// Find returns the plan for the backup with an ID, or for Latest.
+func (c *Catalog) Find(id string) (*Plan, error) {
+	r := c.repository
+	if id != Latest {
+		if i := slices.IndexFunc(c.Backups, func(m *Manifest) bool { return m.ID == id }); i >= 0 {
+			return c.Backups[i].Plan(), nil
+		}
+		return nil, cmp.Or(c.Damaged[id], fmt.Errorf("repository %s has no backup %q; see \"pebbledash backup list\"", r, id))
+	}
+	for _, id := range c.IDs {
+		if err := c.Damaged[id]; err != nil {
+			return nil, fmt.Errorf("%w; name a backup or a moment instead of %q", err, Latest)
+		}
+	}
+	for _, m := range c.Backups {
+		if first := c.Backups[0].ClusterID; m.ClusterID != first {
+			return nil, fmt.Errorf("repository %s has backups of several clusters (%s and %s): name a backup, or set --at; see \"pebbledash backup list\"", r, first, m.ClusterID)
+		}
+	}
+	return c.Now("")
+}
+
+// lines returns the line with a name, or all lines for "".
+func (c *Catalog) lines(name string) ([]*Line, error) {
+	if len(c.Lines) == 0 {
+		return nil, fmt.Errorf("repository %s has no backups", c.repository)
+	}
+	if name == "" {
+		return c.Lines, nil
+	}
+	if i := slices.IndexFunc(c.Lines, func(l *Line) bool { return l.Name == name }); i >= 0 {
+		return c.Lines[i : i+1], nil
+	}
+	return nil, fmt.Errorf("repository %s has no line %q; see \"pebbledash backup list\"", c.repository, name)
+}
+
+// Now returns the plan for the newest moment of a line. "" is the line with the newest backup, unless a
+// follower of the same cluster has come further in another one.
+func (c *Catalog) Now(line string) (newest *Plan, err error) {
+	lines, err := c.lines(line)
+	for _, l := range slices.Backward(lines) {
+		spans := l.Spans()
+		last := spans[len(spans)-1]
+		if p := last.plan(l, len(last.steps)-1, last.To.Revision); newest == nil ||
+			p.Backup.ClusterID == newest.Backup.ClusterID && p.Revision > newest.Revision && p.Time.After(newest.Time) {
+			newest = p
+		}
+	}
+	return newest, err
+}
+
+// At returns the plan for a revision, or for a time if at.Revision is 0. A time stands for the newest
+// revision then, to about a second. line may be "" if only one line covers the moment.
+func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) {
+	lines, err := c.lines(line)
+	if err != nil {
+		return nil, err
+	}
+	var plans []*Plan
+	var names []string
+	for _, l := range lines {
+		p, err := c.lineAt(ctx, l, at)
+		if err != nil {
+			return nil, err
+		}
+		if p != nil {
+			plans, names = append(plans, p), append(names, l.Name)
+		}
+	}
+	switch len(plans) {
+	case 0:
+		return nil, notCovered(lines, at)
+	case 1:
+		return plans[0], nil
+	}
+	return nil, fmt.Errorf("the lines %s cover that moment: set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
+}
+
+// lineAt returns nil if the line does not cover the moment.
+func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
+	// Of the pairs of steps around a time the closest counts. Others enclose a jump of the clock.
+	var found *Span
+	var before int
+	var width time.Duration
+	for _, span := range l.Spans() {
+		for i, s := range span.steps {
+			next := span.steps[min(i+1, len(span.steps)-1)]
+			switch w := next.Time.Sub(s.Time); {
+			case at.Revision != 0:
+				if s.Revision <= at.Revision && at.Revision <= span.To.Revision {
+					found, before = &span, i
+				}
+			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
+				if found == nil || w.Abs() <= width {
+					found, before, width = &span, i, w.Abs()
+				}
+			}
+		}
+	}
+	if found == nil {
+		return nil, nil
+	}
+	if at.Revision != 0 {
+		return found.plan(l, before, at.Revision), nil
+	}
+	rev, err := c.revisionAt(ctx, found, before, at.Time)
+	if err != nil {
+		return nil, err
+	}
+	return found.plan(l, before, rev), nil
+}
+
+// revisionAt returns the newest revision at a time between a step and the next one, as the history does.
+func (c *Catalog) revisionAt(ctx context.Context, span *Span, before int, t time.Time) (int64, error) {
+	from := span.steps[before]
+	s := span.covering(before)
+	if from.Time.Equal(t) || s == nil {
+		return from.Revision, nil
+	}
+	rev := span.steps[before+1].Revision
+	err := c.repository.readSegment(ctx, *s, func(changes *ChangesReader) error {
+		for _, m := range changes.Moments {
+			if m.Revision > from.Revision && m.Time.After(t) {
+				rev = min(rev, m.Revision-1)
+			}
+		}
+		return nil
+	})
+	return rev, err
+}
+
+// covering returns the first segment with the changes that follow a step, or nil.
+func (span *Span) covering(i int) *Segment {
+	rev := span.steps[i].Revision
+	for _, s := range span.steps[i+1:] {
+		if s.segment != nil && s.segment.After <= rev && rev < s.Revision {
+			return s.segment
+		}
+	}
+	return nil
+}
+
+// plan returns the plan for a revision between the step last and the next one.
+func (span *Span) plan(l *Line, last int, rev int64) *Plan {
+	first := last
+	for span.steps[first].backup == nil {
+		first--
+	}
+	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
+	reached := first
+	for i := first + 1; i <= last; i++ {
+		// With two writers a segment may follow a hole that only a longer one fills.
+		if s := span.steps[i]; s.segment.After <= p.Revision {
+			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
+		}
+	}
+	if p.Revision < rev {
+		p.Revision, p.Segments, p.Partial = rev, append(p.Segments, *span.covering(reached)), true
+	}
+	return p
+}
+
+// notCovered names the nearest moments that are covered.
+func notCovered(lines []*Line, at Point) error {
+	compare := func(a, b Point) int {
+		if at.Revision != 0 {
+			return cmp.Compare(a.Revision, b.Revision)
+		}
+		return a.Time.Compare(b.Time)
+	}
+	var before, after Point
+	for _, l := range lines {
+		for _, span := range l.Spans() {
+			if compare(span.To, at) < 0 && (before.Revision == 0 || compare(span.To, before) > 0) {
+				before = span.To
+			}
+			if compare(span.From, at) > 0 && (after.Revision == 0 || compare(span.From, after) < 0) {
+				after = span.From
+			}
+		}
+	}
+	text := "the repository does not cover that moment"
+	if before.Revision != 0 {
+		text += fmt.Sprintf("; the nearest before it is %v", before)
+	}
+	if after.Revision != 0 {
+		text += fmt.Sprintf("; the nearest after it is %v", after)
+	}
+	return fmt.Errorf("%s; see \"pebbledash backup list\"", text)
+}
+
+// String is for messages.
+func (p Point) String() string {
+	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format(time.RFC3339))
+}

@@ -1,0 +1,145 @@
+package backup_test
+
+import (
+	"bytes"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+func second(n int) time.Time { return epoch.Add(time.Duration(n) * time.Second) }
+
+// addSegment adds a segment without versions.
+func addSegment(t *testing.T, cfg backup.Config, line string, after, to int64, now time.Time, moments ...mvcc.Moment) {
+	t.Helper()
+	head := backup.ChangesHead{After: backup.Mark{Revision: after}, To: backup.Mark{Revision: to}, Time: now}
+	var changes bytes.Buffer
+	w, err := backup.NewChangesWriter(&changes, head, new(backup.State), moments)
+	require.NoError(t, err)
+	require.NoError(t, w.Finish())
+	_, err = open(t, cfg).AddSegment(t.Context(), backup.LineName(line), head, &changes)
+	require.NoError(t, err)
+}
+
+// addToLine adds a backup as an hourly follower does.
+func addToLine(t *testing.T, cfg backup.Config, line string, revision int64, now time.Time) {
+	t.Helper()
+	m := &backup.Manifest{ClusterID: line, Revision: revision, Line: backup.LineName(line), Mark: backup.Mark{Revision: revision}, MemberTime: now}
+	_, err := add(t.Context(), cfg, content{"x": fmt.Sprint(line, revision)}, m, now, time.Hour)
+	require.NoError(t, err)
+}
+
+// coverage describes the spans of all lines.
+func coverage(t *testing.T, cfg backup.Config) (text string) {
+	t.Helper()
+	for _, l := range catalog(t, cfg).Lines {
+		for _, s := range l.Spans() {
+			text += fmt.Sprintf("%s:%d-%d ", l.ClusterID(), s.From.Revision, s.To.Revision)
+		}
+	}
+	return text
+}
+
+func TestPlans(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, second(0))
+	addSegment(t, cfg, "a", 10, 20, second(10), mvcc.Moment{Revision: 11, Time: second(2)}, mvcc.Moment{Revision: 16, Time: second(7)})
+	addSegment(t, cfg, "a", 20, 20, second(20))
+	addToLine(t, cfg, "a", 25, second(25)) // within a segment
+	addSegment(t, cfg, "a", 20, 30, second(30))
+	addSegment(t, cfg, "a", 30, 35, second(1e9)) // The clock jumps forward,
+	addSegment(t, cfg, "a", 35, 40, second(40))
+	addSegment(t, cfg, "a", 40, 45, second(-1e9)) // and back.
+	addSegment(t, cfg, "a", 45, 50, second(50))
+	addSegment(t, cfg, "a", 50, 60, second(60))
+	addSegment(t, cfg, "a", 70, 80, second(80)) // after a gap, without a backup
+	addToLine(t, cfg, "a", 90, second(90))
+	addSegment(t, cfg, "a", 93, 96, second(96)) // of a second writer
+	addSegment(t, cfg, "a", 90, 99, second(99))
+	addToLine(t, cfg, "b", 99, second(200))
+	require.Equal(t, "a:10-60 a:90-99 b:99-99 ", coverage(t, cfg))
+
+	c := catalog(t, cfg)
+	describe := func(p *backup.Plan, err error) string {
+		if err != nil {
+			return err.Error()
+		}
+		text := fmt.Sprint(p.Revision, " from ", p.Backup.Revision)
+		for _, s := range p.Segments {
+			text += fmt.Sprint(",", s.To)
+		}
+		return fmt.Sprint(text, " partial=", p.Partial)
+	}
+	for at, want := range map[backup.Point]string{
+		{Revision: 10}:     "10 from 10 partial=false",
+		{Revision: 15}:     "15 from 10,20 partial=true",
+		{Revision: 20}:     "20 from 10,20,20 partial=false",
+		{Revision: 22}:     "22 from 10,20,20,30 partial=true",
+		{Revision: 27}:     "27 from 25,30 partial=true",
+		{Revision: 75}:     "nearest before it is revision 60 (2026-01-02T03:05:05Z); the nearest after it is revision 90",
+		{Revision: 96}:     "96 from 90,99 partial=true",
+		{Revision: 99}:     "set --line",
+		{Time: second(-1)}: "50 from 25", // Only the jump encloses it.
+		{Time: second(1)}:  "10 from 10 partial=false",
+		{Time: second(5)}:  "15 from 10,20 partial=true",
+		{Time: second(15)}: "20 from 10,20 partial=false",
+		{Time: second(55)}: "60 from 25,30,35,40,45,50,60 partial=true",
+		{Time: second(60)}: "60 from 25,30,35,40,45,50,60 partial=false",
+	} {
+		require.Contains(t, describe(c.At(t.Context(), "", at)), want, at)
+	}
+	require.Equal(t, "99 from 99 partial=false", describe(c.Now("")))
+	require.Equal(t, "99 from 90,99 partial=false", describe(c.Now(backup.LineName("a"))))
+}
+
+// TestRetention follows for weeks, and prunes after each backup.
+func TestRetention(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	rule := backup.Retention{Within: 3 * time.Hour, Hourly: 5, Daily: 2, Weekly: 2}
+	line, revision := "a", int64(0)
+	// hour adds the next backup, whose revision is ten times its number, at the given time.
+	hour := func(now time.Time) {
+		revision += 10
+		addToLine(t, cfg, line, revision, now)
+		addSegment(t, cfg, line, revision, revision+10, now.Add(time.Minute))
+		_, err := open(t, cfg).Prune(t.Context(), rule)
+		require.NoError(t, err)
+	}
+	monday := time.Date(2026, 1, 5, 0, 30, 0, 0, time.UTC)
+	now := monday
+	for range 9*24 + 12 {
+		hour(now)
+		now = now.Add(time.Hour)
+	}
+	// The last of the previous week, of the previous day, five hours, and three of them without gaps.
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2240-2240 a:2250-2290 ", coverage(t, cfg))
+
+	hour(now.AddDate(10, 0, 0))
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2300 ", coverage(t, cfg), "ten years count as one hour")
+	hour(now.AddDate(-10, 0, 0))
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2310 ", coverage(t, cfg), "and going back as none")
+
+	line = "b"
+	for i := range 10 {
+		hour(now.Add(time.Duration(i) * time.Hour))
+	}
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of a line stays")
+}
+
+// TestRetentionWithoutSchedule: one "backup create" with a wrong clock ages the others by one interval.
+func TestRetentionWithoutSchedule(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
+		_, err := create(t.Context(), cfg, content{"x": "1"}, int64(i+1), epoch.AddDate(0, 0, days))
+		require.NoError(t, err)
+	}
+	_, err := open(t, cfg).Prune(t.Context(), backup.Retention{Within: 72 * time.Hour})
+	require.NoError(t, err)
+	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
+}

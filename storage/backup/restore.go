@@ -1,0 +1,264 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Copy writes the checkpoint of a backup into an existing directory, durably, and checks it. It reports
+// the bytes that it reads to progress. It makes no links, which would let a member damage the backup.
+func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir string, progress func(n int64)) error {
+	buf := make([]byte, 256<<10)
+	for _, f := range m.Files {
+		err := r.readFile(ctx, f, progress, func(in io.Reader) error {
+			out, err := to.Create(to.PathJoin(dir, f.Name), writeCategory)
+			if err != nil {
+				return err
+			}
+			if _, err = io.CopyBuffer(struct{ io.Writer }{out}, in, buf); err == nil {
+				err = out.Sync()
+			}
+			return errors.Join(err, out.Close())
+		})
+		if err != nil {
+			return fmt.Errorf("backup %s: file %s: %w", m.ID, f.Name, err)
+		}
+	}
+	return engine.SyncDir(to, dir)
+}
+
+// readFile calls fn, which must read the whole file, and then checks its size and its checksum.
+func (r *Repository) readFile(ctx context.Context, f File, progress func(int64), fn func(io.Reader) error) error {
+	name, opened := r.nameOf(f.object()), false
+	err := r.get(ctx, f.object(), func(in io.Reader) error {
+		opened = true
+		sum, size := sha256.New(), int64(0)
+		err := fn(readerFunc(func(p []byte) (int, error) {
+			n, err := in.Read(p)
+			sum.Write(p[:n])
+			size += int64(n)
+			progress(int64(n))
+			if err == nil {
+				err = ctx.Err()
+			} else if err != io.EOF { //nolint:errorlint // Only the plain EOF is the end.
+				err = fmt.Errorf("%s is damaged: %w", name, err)
+			}
+			return n, err
+		}))
+		switch {
+		case err != nil:
+			return err
+		case size != f.Size:
+			return fmt.Errorf("%s is damaged: it has %d bytes, and not %d", name, size, f.Size)
+		case Sum(sum.Sum(nil)) != f.SHA:
+			return fmt.Errorf("%s is damaged: its content does not have the checksum that its name says", name)
+		}
+		return nil
+	})
+	if !opened && errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s is missing", name)
+	}
+	return err
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+// Restore turns a checkpoint, which Copy has written, into the state of a new member.
+type Restore struct {
+	Repository *Repository
+	DB         *engine.DB
+	// Keep selects the checkpoint's records, as in mvcc.Adoption.
+	Keep func(table, row string) bool
+	// Bump is added to the revision. If it is not 0, the new revision is compacted.
+	Bump int64
+	// Progress is called with the bytes that are read.
+	Progress func(n int64)
+
+	// Revision and Compacted are those of the new state, after Run.
+	Revision, Compacted int64
+
+	groups []mvcc.GroupID
+	replay *mvcc.Replay
+	// at is the revision that the state has reached. Its Lineage is not used.
+	at Mark
+	// state is that of the last complete change set, or nil. later are the leases of a partial one.
+	state *State
+	later []mvcc.Lease
+}
+
+// Run makes the state that of the plan's moment.
+func (rs *Restore) Run(ctx context.Context, p *Plan) error {
+	routes, err := route.Decode(p.Backup.Routes)
+	if err != nil {
+		return err
+	}
+	for _, g := range routes.Groups() {
+		rs.groups = append(rs.groups, g.ID)
+	}
+	checkpoint := p.Backup.Checkpoint()
+	rs.at, rs.Compacted = checkpoint.Mark, checkpoint.Compacted
+	if len(p.Backup.Increments)+len(p.Segments) > 0 {
+		if err := rs.adopt(ctx, 0); err != nil {
+			return err
+		}
+		if err := rs.advance(ctx, routes, p.Backup.Increments, p); err != nil {
+			return err
+		}
+	}
+	return rs.adopt(ctx, rs.Bump)
+}
+
+// Source describes the restored state, after Run. Members refuse each other if it differs, so it names
+// the leases and records by their content, and not by the segment that had them. Part of the protocol
+// between members.
+func (rs *Restore) Source(p *Plan) string {
+	if len(p.Segments) == 0 {
+		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
+	}
+	state := "backup " + p.Backup.ID
+	if rs.state != nil {
+		state = fmt.Sprintf("checksum %08x", rs.state.Sum())
+	}
+	later := State{Leases: rs.later}
+	return fmt.Sprintf("line %s at revision %d, with the leases and users of %s/%08x", p.Line, p.Revision, state, later.Sum())
+}
+
+func (rs *Restore) adopt(ctx context.Context, bump int64) error {
+	if rs.Revision = rs.at.Revision + bump; bump > 0 {
+		rs.Compacted = rs.Revision
+	}
+	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.Adoption{At: rs.at.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep})
+	return err
+}
+
+// advance applies the increments, and then the plan's segments.
+func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments []File, p *Plan) error {
+	r := rs.Repository
+	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.at.Revision)
+	defer rs.replay.Drop()
+	for _, f := range increments {
+		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
+			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
+				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
+			})
+		})
+		if err != nil {
+			return fmt.Errorf("backup %s: %w", p.Backup.ID, err)
+		}
+	}
+	err := r.eachSegment(ctx, p.Segments, func(i int, changes *ChangesReader) error {
+		rs.Progress(p.Segments[i].Size)
+		return rs.apply(ctx, changes, p.Revision, p.Partial && i == len(p.Segments)-1)
+	})
+	if err != nil {
+		return err
+	}
+	if rs.at.Revision != p.Revision {
+		return fmt.Errorf("the changes end at revision %d, and not at %d", rs.at.Revision, p.Revision)
+	}
+	if rs.state != nil {
+		if err := rs.replay.Replace(rs.state.Leases, rs.state.Tables); err != nil {
+			return err
+		}
+	}
+	return rs.replay.Finish(ctx, rs.later)
+}
+
+// apply applies the changes that follow the reached revision. If partial is true, it stops at upTo.
+func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
+	head, from := changes.Head, rs.at
+	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
+		return fmt.Errorf("the changes from revision %d to %d do not follow revision %d", head.After.Revision, head.To.Revision, from.Revision)
+	}
+	if !partial {
+		upTo = head.To.Revision
+	}
+	if head.Gap {
+		if err := rs.replay.Retain(ctx, changes.Kept); err != nil {
+			return err
+		}
+	}
+	for _, m := range changes.Moments {
+		if from.Revision < m.Revision && m.Revision <= upTo {
+			if err := rs.replay.Moment(m); err != nil {
+				return err
+			}
+		}
+	}
+	// sum is the set's own ChangeSum of the reached revision.
+	sum, seen := uint32(0), head.After.Revision == from.Revision
+	if seen {
+		sum = head.After.Sum
+	}
+	err := changes.Versions(func(v *mvcc.Version) error {
+		if v.Rev.Main == from.Revision && !seen {
+			sum, seen = ChangeSum(v), true
+		}
+		if v.Rev.Main <= from.Revision || v.Rev.Main > upTo {
+			return nil
+		}
+		return rs.replay.Version(v)
+	})
+	if err != nil {
+		return err
+	}
+	if sum != from.Sum {
+		return fmt.Errorf("the changes belong to another history: they differ at revision %d", from.Revision)
+	}
+	if partial {
+		rs.at, rs.later = Mark{Revision: upTo}, changes.State.Leases
+		return nil
+	}
+	rs.at, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
+	return rs.replay.Compact(ctx, rs.Compacted)
+}
+
+// A restore reads up to readAhead segments of at most readAheadBytes at once, because a bucket takes tens
+// of milliseconds for each.
+const (
+	readAhead      = 16
+	readAheadBytes = 2 << 20
+)
+
+// eachSegment calls fn for the segments, in order.
+func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn func(int, *ChangesReader) error) error {
+	for first := 0; first < len(segments); first += readAhead {
+		some := segments[first:min(first+readAhead, len(segments))]
+		contents := make([][]byte, len(some))
+		var reads errgroup.Group
+		for i, s := range some {
+			if s.Size <= readAheadBytes {
+				reads.Go(func() (err error) {
+					contents[i], err = r.read(ctx, s.object(), readAheadBytes)
+					return err
+				})
+			}
+		}
+		err := errors.Join(reads.Wait(), ctx.Err())
+		for i := 0; i < len(some) && err == nil; i++ {
+			use := func(changes *ChangesReader) error { return fn(first+i, changes) }
+			if contents[i] == nil {
+				err = r.readSegment(ctx, some[i], use)
+			} else {
+				err = r.decodeSegment(some[i], bytes.NewReader(contents[i]), use)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,183 @@
+package s3
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// Scheme begins the location of a repository in a bucket.
+const Scheme = "s3://"
+
+const (
+	// maxAttempts bounds the attempts of one request. If half of them fail, one request in a million does.
+	maxAttempts = 20
+	// silenceLimit is how long the bucket may take to begin or to continue an answer.
+	silenceLimit = 30 * time.Second
+	// requestLimit bounds a request with all its attempts, except for a download.
+	requestLimit = 5 * time.Minute
+	// maxRemovals bounds the concurrent requests of Remove.
+	maxRemovals = 8
+	// uploadLife is the age at which Clean aborts a multipart upload.
+	uploadLife = 24 * time.Hour
+)
+
+// Config says where a bucket is.
+type Config struct {
+	// Location is s3://bucket or s3://bucket/prefix.
+	Location string
+	// Endpoint is the service's URL. "" is Amazon S3.
+	Endpoint string
+	// Region is looked up if it is "".
+	Region string
+	// RootCAs verify the endpoint. nil means the system's.
+	RootCAs *x509.CertPool
+	// PathStyle puts the bucket's name into the path. Without it the library decides by the endpoint.
+	PathStyle bool
+	// Getenv reads the AWS_ variables that select credentials.
+	Getenv func(string) string
+	Clock  clock.Clock
+}
+
+// Bucket is a backup.Store.
+type Bucket struct {
+	client *minio.Core
+	name   string
+	// prefix is empty, or ends with a slash.
+	prefix string
+	clock  clock.Clock
+}
+
+// New returns the store at a location. It sends no request.
+func New(cfg Config) (*Bucket, error) {
+	name, prefix, _ := strings.Cut(strings.TrimPrefix(cfg.Location, Scheme), "/")
+	// The errors do not quote URLs, which may have been given with a password.
+	if s3utils.CheckValidBucketName(name) != nil || strings.ContainsAny(name, ":@") || strings.Contains(prefix, "@") {
+		return nil, errors.New("--repository must be s3://bucket or s3://bucket/prefix, without credentials")
+	}
+	if prefix = strings.Trim(prefix, "/"); prefix != "" {
+		prefix += "/"
+	}
+	endpoint, err := url.Parse(cmp.Or(cfg.Endpoint, "https://s3.amazonaws.com"))
+	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.User != nil || strings.Trim(endpoint.Path, "/") != "" {
+		return nil, errors.New("--s3-endpoint must be https://host[:port] or http://host[:port], without credentials")
+	}
+	secure := endpoint.Scheme == "https"
+	transport, err := minio.DefaultTransport(secure)
+	if err != nil {
+		return nil, err
+	}
+	transport.ResponseHeaderTimeout = silenceLimit
+	if cfg.RootCAs != nil {
+		if !secure {
+			return nil, errors.New("--s3-cacert needs an --s3-endpoint with https")
+		}
+		transport.TLSClientConfig.RootCAs = cfg.RootCAs
+	}
+	options := &minio.Options{Creds: newCredentials(cfg.Getenv), Secure: secure, Transport: transport, Region: cfg.Region, MaxRetries: maxAttempts}
+	if cfg.PathStyle {
+		options.BucketLookup = minio.BucketLookupPath
+	}
+	client, err := minio.NewCore(endpoint.Host, options)
+	if err != nil {
+		return nil, fmt.Errorf("--s3-endpoint: %w", err)
+	}
+	return &Bucket{client: client, name: name, prefix: prefix, clock: cfg.Clock}, nil
+}
+
+// String implements backup.Store.
+func (b *Bucket) String() string { return strings.TrimSuffix(Scheme+b.name+"/"+b.prefix, "/") }
+
+// List implements backup.Store.
+func (b *Bucket) List(ctx context.Context, dir string, fn func(name string, size int64) error) error {
+	return b.list(ctx, dir, func(name string, o minio.ObjectInfo) error { return fn(name, o.Size) })
+}
+
+func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.ObjectInfo) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	alive := b.cancelWhenSilent(ctx, cancel, requestLimit)
+	prefix := b.prefix
+	if dir != "" {
+		prefix += dir + "/"
+	}
+	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
+		alive.Reset(requestLimit)
+		if o.Err != nil {
+			return o.Err
+		}
+		// Consoles make objects that stand for folders.
+		if !strings.HasSuffix(o.Key, "/") {
+			if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
+				return err
+			}
+		}
+	}
+	// The library ends the list without an error if the context ends.
+	return context.Cause(ctx)
+}
+
+var errSilent = errors.New("the bucket has stopped answering")
+
+// cancelWhenSilent cancels ctx when the returned timer fires.
+func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
+	timer := b.clock.NewTimer(limit)
+	go func() {
+		defer timer.Stop()
+		select {
+		case <-timer.C():
+			cancel(errSilent)
+		case <-ctx.Done():
+		}
+	}()
+	return timer
+}
+
+// Remove implements backup.Store.
+func (b *Bucket) Remove(ctx context.Context, names []string) error {
+	ctx, cancel := context.WithTimeout(ctx, removeLimit)
+	defer cancel()
+	var removals errgroup.Group
+	removals.SetLimit(maxRemovals)
+	for _, name := range names {
+		removals.Go(func() error {
+			if err := b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}); !isMissing(err) {
+				return err
+			}
+			return nil
+		})
+	}
+	return removals.Wait()
+}
+
+func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio.NoSuchKey }
+
+// Clean implements backup.Store. It aborts old multipart uploads, whose parts are billed, if it has the
+// permission.
+func (b *Bucket) Clean(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	defer cancel()
+	// One page: the next Clean takes the next.
+	page, err := b.client.ListMultipartUploads(ctx, b.name, b.prefix, "", "", "", 1000)
+	if status := minio.ToErrorResponse(err).StatusCode; status == http.StatusForbidden || status == http.StatusNotImplemented || status == http.StatusNotFound {
+		return nil
+	}
+	for _, u := range page.Uploads {
+		if strings.HasPrefix(u.Key, b.prefix) && !u.Initiated.IsZero() && b.clock.Since(u.Initiated) > uploadLife {
+			_ = b.client.AbortMultipartUpload(ctx, b.name, u.Key, u.UploadID) // The next Clean tries again.
+		}
+	}
+	return err
+}

@@ -1,0 +1,82 @@
+package s3
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7/pkg/credentials"
+)
+
+// roleLimit bounds a request for the credentials of a role.
+const roleLimit = 10 * time.Second
+
+// chain finds credentials in the order of Amazon's SDKs: variables, web identity, shared files, the role
+// of the container, that of the instance. The library's own chain drops all errors, and goes on without
+// credentials.
+type chain struct {
+	getenv  func(string) string
+	current credentials.Provider
+}
+
+func newCredentials(getenv func(string) string) *credentials.Credentials {
+	return credentials.New(&chain{getenv: getenv})
+}
+
+func (c *chain) IsExpired() bool { return c.current == nil || c.current.IsExpired() }
+
+func (c *chain) Retrieve() (credentials.Value, error) { return c.RetrieveWithCredContext(nil) }
+
+func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+	c.current = nil
+	if id, secret := c.getenv("AWS_ACCESS_KEY_ID"), c.getenv("AWS_SECRET_ACCESS_KEY"); id != "" || secret != "" {
+		if id == "" || secret == "" {
+			return credentials.Value{}, errors.New("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY must be set together")
+		}
+		return c.use(cc, &credentials.Static{Value: credentials.Value{
+			AccessKeyID: id, SecretAccessKey: secret, SessionToken: c.getenv("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4,
+		}})
+	}
+	role := &credentials.IAM{Client: &http.Client{Timeout: roleLimit}}
+	if c.getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
+		role.Endpoint = c.getenv("AWS_ENDPOINT_URL_STS")
+		return c.use(cc, role)
+	}
+	value, err := c.use(cc, &credentials.FileAWSCredentials{})
+	if err == nil && value.AccessKeyID != "" {
+		return value, nil
+	}
+	c.current = nil
+	if cmp.Or(c.getenv("AWS_PROFILE"), c.getenv("AWS_SHARED_CREDENTIALS_FILE")) != "" {
+		// Other errors may quote the file.
+		if _, ok := errors.AsType[*fs.PathError](err); ok {
+			return value, err
+		}
+		return value, errors.New("the AWS credentials file is malformed, or has no credentials for the profile")
+	}
+	if cmp.Or(c.getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), c.getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI")) != "" {
+		return c.use(cc, role)
+	}
+	const hint = "found no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE"
+	if strings.EqualFold(c.getenv("AWS_EC2_METADATA_DISABLED"), "true") {
+		return value, errors.New(hint)
+	}
+	role.Endpoint = c.getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT")
+	if value, err = c.use(cc, role); err != nil {
+		return value, fmt.Errorf("%s; the instance has no role: %w", hint, err)
+	}
+	return value, nil
+}
+
+func (c *chain) use(cc *credentials.CredContext, p credentials.Provider) (credentials.Value, error) {
+	value, err := p.RetrieveWithCredContext(cc)
+	if err != nil {
+		return credentials.Value{}, fmt.Errorf("get S3 credentials: %w", err)
+	}
+	c.current = p
+	return value, nil
+}

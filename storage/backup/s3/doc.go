@@ -1,0 +1,13 @@
+// Package s3 stores a repository of backups in an S3 bucket, with minio-go. It implements backup.Store,
+// and all methods may be called concurrently.
+//
+// It needs these operations below the prefix: GetObject, PutObject, DeleteObject, ListBucket,
+// AbortMultipartUpload and, optionally, ListBucketMultipartUploads. Reads and lists must reflect
+// completed writes, as those of Amazon S3 do.
+//
+// # Invariants
+//
+//  1. An upload holds one part in memory. The bucket checks the MD5 of each part.
+//  2. Every request is retried with a backoff, and has a time limit. A download resumes where it broke.
+//  3. Errors and names contain no credentials.
+package s3

@@ -1,0 +1,97 @@
+package s3
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"github.com/minio/minio-go/v7"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// download reads an object. If the answer breaks off, it asks for the rest.
+type download struct {
+	ctx          context.Context //nolint:containedctx // Read has no context.
+	b            *Bucket
+	key          string
+	offset, size int64
+
+	// body is the current answer, or nil. silence cancels its request.
+	body    io.ReadCloser
+	silence clock.Timer
+	cancel  context.CancelCauseFunc
+}
+
+// Get implements backup.Store.
+func (b *Bucket) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	d := &download{ctx: ctx, b: b, key: b.prefix + name}
+	if err := d.request(); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+func (d *download) request() error {
+	var options minio.GetObjectOptions
+	if d.offset > 0 {
+		if err := options.SetRange(d.offset, 0); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithCancelCause(d.ctx)
+	silence := d.b.cancelWhenSilent(ctx, cancel, requestLimit)
+	body, info, _, err := d.b.client.GetObject(ctx, d.b.name, d.key, options)
+	if err != nil {
+		cancel(nil)
+		if isMissing(err) {
+			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
+		}
+		return err
+	}
+	silence.Stop()
+	if d.offset == 0 {
+		d.size = info.Size
+	}
+	d.body, d.silence, d.cancel = body, silence, cancel
+	return nil
+}
+
+func (d *download) Read(p []byte) (int, error) {
+	for attempt := 1; ; attempt++ {
+		if d.offset == d.size {
+			return 0, io.EOF
+		}
+		if d.body == nil {
+			if err := d.request(); err != nil {
+				return 0, err
+			}
+		}
+		d.silence.Reset(silenceLimit)
+		n, err := d.body.Read(p)
+		d.silence.Stop()
+		d.offset += int64(n)
+		if err == nil || errors.Is(err, io.EOF) && (d.size < 0 || d.offset == d.size) {
+			return n, err
+		}
+		_ = d.Close()
+		if n > 0 {
+			return n, nil
+		}
+		if attempt == maxAttempts || d.ctx.Err() != nil {
+			return 0, fmt.Errorf("the download has broken off: %w", err)
+		}
+	}
+}
+
+func (d *download) Close() error {
+	if d.body == nil {
+		return nil
+	}
+	err := d.body.Close()
+	d.cancel(nil)
+	d.body = nil
+	return err
+}

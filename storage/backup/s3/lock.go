@@ -1,0 +1,145 @@
+package s3
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"path"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// A lock is an object locks/<use>-<random> that its holder writes again and again. A process first
+// writes its own lock, and then lists the others. So of two that exclude each other at least one sees
+// the other. The age of a lock is measured between two times of the bucket, so the clocks of the
+// writers do not matter.
+//
+// Invariant: lockTrust + removeLimit < lockLife. So the last removal of a Prune has ended before
+// others think that its lock has expired.
+const (
+	locksName = "locks"
+	// lockRefresh is the interval between two writes of a lock.
+	lockRefresh = 15 * time.Second
+	// lockTrust is how long the holder relies on a write.
+	lockTrust = time.Minute
+	// removeLimit bounds a call of Remove.
+	removeLimit = time.Minute
+	// lockLife is how long others respect a write.
+	lockLife = 3 * time.Minute
+)
+
+type lock struct {
+	b    *Bucket
+	name string
+	stop context.CancelFunc
+	done sync.WaitGroup
+
+	mu sync.Mutex // guards the fields below
+	// written is when the last successful write began.
+	written time.Time
+	lost    bool
+}
+
+// noLock is the lock of readers, whose credentials may not allow writes.
+type noLock struct{}
+
+func (noLock) Err() error   { return nil }
+func (noLock) Close() error { return nil }
+
+// Lock implements backup.Store. Creators do not exclude each other.
+func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) {
+	if use == backup.ToRead {
+		return noLock{}, nil
+	}
+	l := &lock{b: b, name: path.Join(locksName, string(use)+"-"+rand.Text()), written: b.clock.Now()}
+	ctx, l.stop = context.WithCancel(ctx)
+	err := l.write(ctx)
+	if err == nil {
+		err = l.checkOthers(ctx, use)
+	}
+	if err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	ticker := b.clock.NewTicker(lockRefresh)
+	l.done.Go(func() {
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C():
+				_ = l.write(ctx) // Err reports it if writes keep failing.
+			}
+		}
+	})
+	return l, nil
+}
+
+func (l *lock) write(ctx context.Context) error {
+	began := l.b.clock.Now()
+	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
+		return err
+	}
+	// A lock that has lapsed stays lost: another process may have held it meanwhile.
+	if err := l.Err(); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.written = began
+	return nil
+}
+
+// checkOthers returns backup.ErrInUse if a living lock excludes this one. It removes expired locks.
+func (l *lock) checkOthers(ctx context.Context, use backup.Use) error {
+	written := map[string]time.Time{}
+	err := l.b.list(ctx, locksName, func(name string, o minio.ObjectInfo) error {
+		written[name] = o.LastModified
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	now, ok := written[l.name]
+	if !ok {
+		return errors.New("the bucket does not list an object that was just written, so it cannot be locked")
+	}
+	delete(written, l.name)
+	var expired []string
+	for name, at := range written {
+		if now.Sub(at).Abs() > lockLife {
+			expired = append(expired, name)
+		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
+			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockLife)
+		}
+	}
+	_ = l.b.Remove(ctx, expired) // They do no harm.
+	return nil
+}
+
+func (l *lock) Err() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	// The monotonic clock stands still while the machine is suspended, and the wall clock may be set back.
+	now := l.b.clock.Now()
+	if l.lost = l.lost || max(now.Sub(l.written), now.Round(0).Sub(l.written.Round(0))) > lockTrust; l.lost {
+		return fmt.Errorf("the lock of %s could not be renewed in time", l.b)
+	}
+	return nil
+}
+
+// Close removes the lock. If that fails, the lock expires.
+func (l *lock) Close() error {
+	l.stop()
+	l.done.Wait()
+	ctx, cancel := context.WithTimeout(context.Background(), lockRefresh)
+	defer cancel()
+	_ = l.b.Remove(ctx, []string{l.name})
+	return nil
+}

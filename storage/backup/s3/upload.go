@@ -1,0 +1,111 @@
+package s3
+
+import (
+	"bytes"
+	"context"
+	"crypto/md5"
+	"encoding/base64"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+const (
+	// partBytes is the size of a part. S3 allows 10,000 parts, so an object has at most 156 GiB.
+	partBytes = 16 << 20
+	// abortLimit bounds the request that drops an upload.
+	abortLimit = 5 * time.Second
+)
+
+// upload collects a part in memory, so that a request can be repeated. An object of one part takes one
+// request.
+type upload struct {
+	ctx  context.Context //nolint:containedctx // Write has no context.
+	b    *Bucket
+	key  string
+	part []byte
+	// id is that of the multipart upload, or "".
+	id    string
+	parts []minio.CompletePart
+}
+
+// Put implements backup.Store.
+func (b *Bucket) Put(ctx context.Context, name string) (backup.Upload, error) {
+	return &upload{ctx: ctx, b: b, key: b.prefix + name}, nil
+}
+
+func (u *upload) Write(p []byte) (written int, err error) {
+	for written < len(p) {
+		if len(u.part) == partBytes {
+			if err := u.sendPart(); err != nil {
+				return written, err
+			}
+		}
+		n := min(len(p)-written, partBytes-len(u.part))
+		if need := len(u.part) + n; need > cap(u.part) {
+			u.part = append(make([]byte, 0, min(4*need, partBytes)), u.part...)
+		}
+		u.part = append(u.part, p[written:written+n]...)
+		written += n
+	}
+	return written, nil
+}
+
+func contentMD5(p []byte) string {
+	sum := md5.Sum(p)
+	return base64.StdEncoding.EncodeToString(sum[:])
+}
+
+func (u *upload) sendPart() (err error) {
+	ctx, cancel := context.WithTimeout(u.ctx, requestLimit)
+	defer cancel()
+	if u.id == "" {
+		if u.id, err = u.b.client.NewMultipartUpload(ctx, u.b.name, u.key, minio.PutObjectOptions{}); err != nil {
+			return err
+		}
+	}
+	number := len(u.parts) + 1
+	part, err := u.b.client.PutObjectPart(ctx, u.b.name, u.key, u.id, number, bytes.NewReader(u.part), int64(len(u.part)),
+		minio.PutObjectPartOptions{Md5Base64: contentMD5(u.part), DisableContentSha256: true})
+	if err != nil {
+		return err
+	}
+	u.parts, u.part = append(u.parts, minio.CompletePart{PartNumber: number, ETag: part.ETag}), u.part[:0]
+	return nil
+}
+
+func (u *upload) Commit() error {
+	if u.id == "" {
+		return u.b.putSmall(u.ctx, u.key, u.part)
+	}
+	if err := u.sendPart(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(u.ctx, requestLimit)
+	defer cancel()
+	_, err := u.b.client.CompleteMultipartUpload(ctx, u.b.name, u.key, u.id, u.parts, minio.PutObjectOptions{})
+	if err == nil {
+		u.id = ""
+	}
+	return err
+}
+
+func (b *Bucket) putSmall(ctx context.Context, key string, content []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	defer cancel()
+	_, err := b.client.PutObject(ctx, b.name, key, bytes.NewReader(content), int64(len(content)), contentMD5(content), "",
+		minio.PutObjectOptions{DisableContentSha256: true})
+	return err
+}
+
+func (u *upload) Abort() {
+	if u.id == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(u.ctx), abortLimit)
+	defer cancel()
+	_ = u.b.client.AbortMultipartUpload(ctx, u.b.name, u.key, u.id) // Clean aborts what remains.
+	u.id = ""
+}

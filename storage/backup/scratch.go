@@ -1,0 +1,118 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+const (
+	scratchCacheBytes    = 32 << 20
+	scratchMemTableBytes = 16 << 20
+)
+
+// Scratch is a directory into which moments are restored for reading.
+type Scratch struct {
+	FS engine.FS
+	// Dir is made for each restore, and removed with all its content afterwards.
+	Dir string
+	// Progress is called with the bytes that are read from the repository.
+	Progress func(n int64)
+}
+
+// Restored is a moment in a scratch directory.
+type Restored struct {
+	restore *Restore
+	routes  *route.Table
+}
+
+// Visit restores a moment into a scratch directory, and calls fn with it.
+func (r *Repository) Visit(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
+	routes, err := route.Decode(p.Backup.Routes)
+	if err != nil {
+		return err
+	}
+	if err := s.FS.MkdirAll(s.Dir, dirMode); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.FS.RemoveAll(s.Dir)) }()
+	if err := r.Copy(ctx, p.Backup, s.FS, s.Dir, s.Progress); err != nil {
+		return err
+	}
+	guard := engine.NewGuard()
+	return guard.Do(func() (err error) {
+		db, err := engine.Open(engine.Config{
+			Dir: s.Dir, FS: s.FS, CacheBytes: scratchCacheBytes, MemTableBytes: scratchMemTableBytes,
+			Logger: slog.New(slog.DiscardHandler), Fatal: guard.Fatal,
+		})
+		if err != nil {
+			return fmt.Errorf("cannot open the database: %w", err)
+		}
+		defer func() { err = errors.Join(err, db.Close()) }()
+		rs := &Restore{Repository: r, DB: db, Progress: s.Progress, Keep: func(string, string) bool { return true }}
+		if err := rs.Run(ctx, p); err != nil {
+			return err
+		}
+		return fn(&Restored{rs, routes})
+	})
+}
+
+// advance applies the segments of a plan that begins with the restored backup.
+func (r *Restored) advance(ctx context.Context, p *Plan) error {
+	if err := r.restore.advance(ctx, r.routes, nil, p); err != nil {
+		return err
+	}
+	return r.restore.adopt(ctx, 0)
+}
+
+// stores opens the groups, in the order of the routes.
+func (r *Restored) stores() (stores []*mvcc.Store, err error) {
+	for _, g := range r.restore.groups {
+		s, err := mvcc.Open(r.restore.DB, g)
+		if err != nil {
+			return nil, err
+		}
+		stores = append(stores, s)
+	}
+	return stores, nil
+}
+
+// Compacted returns the compacted revision, or 0.
+func (r *Restored) Compacted() int64 { return r.restore.Compacted }
+
+// Hash returns what etcd's HashKV would at the restored revision, after a compaction at compacted.
+func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
+	stores, err := r.stores()
+	if err != nil {
+		return 0, err
+	}
+	sum, _, err := mvcc.HashKV(ctx, stores, r.restore.Revision, compacted)
+	return sum, err
+}
+
+// Keys calls fn for the keys of a span that exist and that wanted accepts, group by group. The version
+// is valid only during the call.
+func (r *Restored) Keys(ctx context.Context, span mvcc.Span, wanted func(key []byte) bool, fn func(*mvcc.Version) error) error {
+	stores, err := r.stores()
+	var last []byte
+	newest := func(key []byte, _ mvcc.Revision) (bool, error) {
+		first := !bytes.Equal(key, last)
+		last = append(last[:0], key...)
+		return first && wanted(key), nil
+	}
+	for i := 0; i < len(stores) && err == nil; i++ {
+		err = stores[i].Versions(ctx, span, r.restore.Revision, newest, func(v *mvcc.Version) error {
+			if v.Tombstone {
+				return nil
+			}
+			return fn(v)
+		})
+	}
+	return err
+}

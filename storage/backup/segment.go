@@ -1,0 +1,172 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// Segment is a change set without a gap, which a follower has stored between backups.
+type Segment struct {
+	Line string
+	// After, To and Time are those of its ChangesHead.
+	After, To int64
+	Time      time.Time
+	// Size is that of the stored object.
+	Size int64
+}
+
+// segmentLayout is a segment's name below its line: To, Time in milliseconds, After. Part of the file
+// format.
+const segmentLayout = "%019d-%d-%d"
+
+func (s Segment) object() string {
+	return path.Join(changesName, s.Line, fmt.Sprintf(segmentLayout, s.To, s.Time.UnixMilli(), s.After))
+}
+
+func parseSegment(name string, size int64) (s Segment, ok bool) {
+	var ms int64
+	_, err := fmt.Sscanf(path.Base(name), segmentLayout, &s.To, &ms, &s.After)
+	s.Line, s.Time, s.Size = path.Base(path.Dir(name)), time.UnixMilli(ms).UTC(), size
+	return s, err == nil && isLine(s.Line) && s.After <= s.To && s.object() == name
+}
+
+// lineLength is the number of hexadecimal digits in the name of a line.
+const lineLength = 12
+
+// LineName derives the name of a line from a seed.
+func LineName(seed string) string {
+	sum := sha256.Sum256([]byte(seed))
+	return hex.EncodeToString(sum[:lineLength/2])
+}
+
+func isLine(name string) bool {
+	return len(name) == lineLength && strings.Trim(name, "0123456789abcdef") == ""
+}
+
+// Segments returns the segments of a line, or of all lines for "", sorted by To and then by Time.
+func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, err error) {
+	err = r.store.List(ctx, path.Join(changesName, line), func(name string, size int64) error {
+		if s, ok := parseSegment(name, size); ok {
+			all = append(all, s)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, r.readError(err)
+	}
+	slices.SortFunc(all, func(a, b Segment) int {
+		return cmp.Or(cmp.Compare(a.To, b.To), a.Time.Compare(b.Time), cmp.Compare(a.After, b.After))
+	})
+	return all, nil
+}
+
+// Tip returns the mark of the greatest revision in a line's segments and in a backup, which may be nil.
+// It returns the zero Mark if there is neither. It skips segments that are damaged.
+func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
+	if m != nil {
+		tip = m.Mark
+	}
+	segments, err := r.Segments(ctx, line)
+	for _, s := range slices.Backward(segments) {
+		if s.To <= tip.Revision {
+			break
+		}
+		err := r.readSegment(ctx, s, func(changes *ChangesReader) error {
+			tip = changes.Head.To
+			return nil
+		})
+		if !isDamage(err) {
+			return tip, err
+		}
+	}
+	return tip, err
+}
+
+// AddSegment stores a change set without a gap, durably, and returns its stored size.
+func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHead, changes io.Reader) (int64, error) {
+	s := Segment{Line: line, After: head.After.Revision, To: head.To.Revision, Time: head.Time}
+	w, err := r.putChanges(ctx, s.object(), changes)
+	if err != nil {
+		return 0, err
+	}
+	return w.size, nil
+}
+
+// compressionWindow bounds the memory for compressing and decompressing a change set.
+const compressionWindow = 4 << 20
+
+// putChanges compresses a change set, and stores it.
+func (r *Repository) putChanges(ctx context.Context, name string, changes io.Reader) (*summedWriter, error) {
+	u, err := r.put(ctx, name)
+	if err != nil {
+		return nil, r.writeError(err)
+	}
+	defer u.Abort()
+	w := r.summed(u)
+	z, ok := r.encoders.Get().(*zstd.Encoder)
+	if !ok {
+		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(compressionWindow)); err != nil {
+			return nil, err
+		}
+	}
+	defer func() {
+		z.Reset(nil)
+		r.encoders.Put(z)
+	}()
+	z.Reset(w)
+	if _, err := io.Copy(z, changes); err != nil {
+		return nil, err
+	}
+	if err := z.Close(); err != nil {
+		return nil, err
+	}
+	return w, r.writeError(u.Commit())
+}
+
+// decodeChanges calls fn with the change set that is compressed in stored.
+func (r *Repository) decodeChanges(name string, stored io.Reader, fn func(*ChangesReader) error) (err error) {
+	z, ok := r.decoders.Get().(*zstd.Decoder)
+	if !ok {
+		if z, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(compressionWindow)); err != nil {
+			return err
+		}
+	}
+	defer func() {
+		_ = z.Reset(nil)
+		r.decoders.Put(z)
+	}()
+	var changes *ChangesReader
+	if err = z.Reset(stored); err == nil {
+		changes, err = NewChangesReader(z)
+	}
+	if err != nil {
+		return damagedError{fmt.Errorf("%s is damaged: %w", r.nameOf(name), err)}
+	}
+	if err := fn(changes); err != nil {
+		return fmt.Errorf("%s: %w", r.nameOf(name), err)
+	}
+	return nil
+}
+
+func (r *Repository) readSegment(ctx context.Context, s Segment, fn func(*ChangesReader) error) error {
+	return r.get(ctx, s.object(), func(in io.Reader) error { return r.decodeSegment(s, in, fn) })
+}
+
+func (r *Repository) decodeSegment(s Segment, stored io.Reader, fn func(*ChangesReader) error) error {
+	return r.decodeChanges(s.object(), stored, func(changes *ChangesReader) error {
+		if h := changes.Head; h.After.Revision != s.After || h.To.Revision != s.To || h.Gap {
+			return damagedError{fmt.Errorf("it has the changes from revision %d to %d", h.After.Revision, h.To.Revision)}
+		}
+		return fn(changes)
+	})
+}

@@ -1,0 +1,58 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+)
+
+// Store holds the objects of a repository: a directory, or a bucket. Names are separated by slashes.
+// All methods may be called concurrently.
+type Store interface {
+	// String names the store in messages. It contains no credentials.
+	String() string
+	// List calls fn for every object below dir, at any depth and in any order. "" is the root. It
+	// returns nil only if the list is complete.
+	List(ctx context.Context, dir string, fn func(name string, size int64) error) error
+	// Get opens an object, or returns fs.ErrNotExist.
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	// Put begins to write an object.
+	Put(ctx context.Context, name string) (Upload, error)
+	// Remove removes objects durably. They need not exist.
+	Remove(ctx context.Context, names []string) error
+	// Lock locks the repository for a use, or returns ErrInUse. It does not wait.
+	Lock(ctx context.Context, use Use) (Lock, error)
+	// Clean tidies up after killed writers.
+	// REQUIRES: the repository is locked with ToCreate or ToPrune.
+	Clean(ctx context.Context) error
+}
+
+// Upload is an object that is being written.
+type Upload interface {
+	io.Writer
+	// Commit makes the object visible, whole and durable. It replaces an object of the same name.
+	Commit() error
+	// Abort drops the object. It does nothing after a successful Commit.
+	Abort()
+}
+
+// Use is the purpose of a lock. ToPrune excludes every other writer.
+type Use string
+
+// The uses. Segments are added without a lock.
+const (
+	ToRead   Use = "read"
+	ToCreate Use = "create"
+	ToPrune  Use = "prune"
+)
+
+// Lock is a lock of a repository.
+type Lock interface {
+	// Err returns an error if the lock may have been lost. The holder checks it before it adds a
+	// manifest or removes anything.
+	Err() error
+	io.Closer
+}
+
+// ErrInUse means that another process holds a lock that excludes this one.
+var ErrInUse = errors.New("the repository is in use")
