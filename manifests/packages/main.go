@@ -163,7 +163,7 @@ func libc(compiler string) (string, error) {
 	cmd.Stdin, cmd.Stderr = strings.NewReader("#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n"), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", cannot get the version of the C library from fmt.Errorf("%s: %w", compiler, err)
+		return "", fmt.Errorf("cannot get the version of the C library from %s: %w", compiler, err)
 	}
 	return strings.Join(strings.Fields(string(out)), "."), nil
 }
