@@ -5,8 +5,12 @@ import (
 	"time"
 )
 
-// daily is the age at which a backup is late if backups have no regular interval.
-const daily = 25 * time.Hour
+const (
+	// daily is the age at which a backup is late if backups have no regular interval.
+	daily = 25 * time.Hour
+	// followPause is how long "backup follow" may fetch nothing.
+	followPause = 5 * time.Minute
+)
 
 // backups fills in the last backup, and returns a finding if the next one is late.
 //
@@ -14,13 +18,16 @@ const daily = 25 * time.Hour
 // reported, and has run all the time in which there was none.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
+	var followed time.Time
 	var known time.Time // since when no backup can be missing from times
 	for _, m := range c.Members {
 		if m.Report == nil {
 			known = now
 			continue
 		}
-		c.Followed = c.Followed || m.Report.Followed
+		if t := m.Report.Followed; !t.IsZero() && t.Add(-m.Offset).After(followed) {
+			followed = t.Add(-m.Offset)
+		}
 		for _, t := range m.Report.Backups {
 			times = append(times, t.Add(-m.Offset))
 		}
@@ -32,16 +39,26 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	if len(times) > 0 {
 		c.LastBackup = times[len(times)-1]
 	}
+	c.Followed = now.Sub(followed) <= followPause
+	isFollowLast := followed.After(c.LastBackup)
+	if isFollowLast {
+		c.LastBackup = followed
+	}
 	if c.LastBackup.After(known) {
 		known = c.LastBackup
 	}
-	f, due := Finding{Level: Warn, Advice: `Check the job that takes them, or set one up with "pebbledash backup".`}, daily
-	f.What = "No member has served a backup or a snapshot for " + Span(now.Sub(known)) + "."
-	if interval := regularInterval(times); interval > 0 {
+	age := now.Sub(known)
+	due, f := daily, Finding{
+		Level: Warn, What: "No member has served a backup or a snapshot for " + Span(age) + ".",
+		Advice: `Check the job that takes them, or set one up with "pebbledash backup".`,
+	}
+	if isFollowLast {
+		due, f.What, f.Advice = followPause, "The continuous backup has fetched nothing for "+Span(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
+	} else if interval := regularInterval(times); interval > 0 {
 		due = 2*interval + sampleInterval
 		f.What += " Before that, there was one every " + Span(interval) + "."
 	}
-	if c.Followed || now.Sub(known) <= due {
+	if age <= due {
 		return nil
 	}
 	return []Finding{f}

@@ -109,8 +109,8 @@ func (f *fake) sync(slow int) {
 	}
 }
 
-func (f *fake) calls(metric, method string) prometheus.Counter {
-	return f.metrics.NewCounter(prometheus.CounterOpts{Name: metric, ConstLabels: prometheus.Labels{
+func (f *fake) calls(method string) prometheus.Counter {
+	return f.metrics.NewCounter(prometheus.CounterOpts{Name: handledMetric, ConstLabels: prometheus.Labels{
 		"grpc_service": "pebbledash.backup.v1.Backup", "grpc_method": method, "grpc_code": "OK",
 	}})
 }
@@ -140,7 +140,7 @@ func TestFindings(t *testing.T) {
 		{func(c *cluster) { c[0].closed, c[1].closed = 5000, 4500 }, "warn [m3] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[1].closed, c[2].closed = 5000, 5000 }, "warn [m1] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[2].isDown = true }, "warn [m3] The member is down, or cannot be reached from this one."},
-		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member is connected, but has not reported its condition."},
+		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member runs, but has not reported its condition."},
 		{
 			func(c *cluster) { c[2].askErr = member.ErrNoReports },
 			"warn [m3] The member runs an older version, which does not report its disk, certificates and clock.",
@@ -194,7 +194,7 @@ func TestLateBackups(t *testing.T) {
 	require.NotContains(t, c.findings(t), "backup", "the absent member may have served one")
 	c[2].isDown = false
 
-	served := []prometheus.Counter{c[1].calls(handledMetric, "Create"), c[2].calls(handledMetric, "Create")}
+	served := []prometheus.Counter{c[1].calls("Create"), c[2].calls("Create")}
 	for i := range 5 {
 		served[i%2].Inc()
 		c.pass(time.Hour)
@@ -202,10 +202,30 @@ func TestLateBackups(t *testing.T) {
 	}
 	c.pass(2 * time.Hour)
 	require.Equal(t, "warn [] No member has served a backup or a snapshot for 3 hours. Before that, there was one every 60 minutes.", c.findings(t))
-	c[1].calls(startedMetric, "Follow").Inc()
-	require.Empty(t, c.findings(t))
-	c[1].calls(handledMetric, "Follow").Inc()
+	fetches := c[1].calls("Changes")
+	fetches.Inc()
 	require.NotEmpty(t, c.findings(t))
+	fetches.Add(minFetches)
+	require.Empty(t, c.findings(t))
+	require.True(t, c[0].Cluster(t.Context()).Followed)
+	c.pass(2 * followPause)
+	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
+}
+
+// A disk that hangs blocks one report, and no caller.
+func TestHangingDisk(t *testing.T) {
+	f, release := newCluster()[0], make(chan struct{})
+	ctx, cancel := context.WithCancel(t.Context())
+	f.cfg.Space = func() (uint64, uint64, error) {
+		cancel()
+		<-release
+		return 0, 0, nil
+	}
+	require.Empty(t, f.Encoded(ctx))
+	require.Len(t, f.reporting, 1)
+	require.Empty(t, f.Encoded(ctx))
+	close(release)
+	require.NotEmpty(t, f.Encoded(t.Context()))
 }
 
 func TestDiskLog(t *testing.T) {

@@ -114,13 +114,10 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	return c
 }
 
-// ask fills in another member's report, or a finding that there is none.
+// ask fills in another member's report, or the reason for its absence if that is known.
 func (m *Monitor) ask(ctx context.Context, other *Member) {
-	absent := func(absence, what, advice string) {
-		other.Absence, other.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
-	}
 	if !m.cfg.Source.IsConnected(other.ID) {
-		absent("not connected", "The member is down, or cannot be reached from this one.",
+		other.absent("not connected", "The member is down, or cannot be reached from this one.",
 			"The cluster works only while more than half of its members do. Start the member, or check the network. "+
 				"If its data is lost, remove it and add it again.")
 		return
@@ -131,11 +128,10 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 	var r Report
 	switch {
 	case errors.Is(err, member.ErrNoReports):
-		absent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
+		other.absent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
 			"Upgrade it. Until then, use its own /readyz and metrics.")
 	case err != nil || json.Unmarshal(reply, &r) != nil:
-		absent("no answer", "The member is connected, but has not reported its condition.",
-			"It may be starting or overloaded, or its disk may hang. Check its log and its /readyz.")
+		// judge says so.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
 		// The report was made between the two moments.
@@ -143,9 +139,17 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 	}
 }
 
-// judge fills in the findings of a member that has reported.
+func (m *Member) absent(absence, what, advice string) {
+	m.Absence, m.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
+}
+
+// judge completes the findings of a member.
 func (m *Member) judge() {
 	if m.Report == nil {
+		if m.Absence == "" {
+			m.absent("no answer", "The member runs, but has not reported its condition.",
+				"It may be starting or overloaded, or its disk may hang. Check its log and its /readyz.")
+		}
 		return
 	}
 	m.Findings = slices.Clone(m.Report.Findings)

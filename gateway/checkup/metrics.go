@@ -15,7 +15,6 @@ const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
 	certificateMetric = "pebbledash_serving_certificate_expiration_timestamp_seconds"
-	startedMetric     = "grpc_server_started_total"
 	handledMetric     = "grpc_server_handled_total"
 )
 
@@ -94,8 +93,8 @@ type sample struct {
 	syncs, waits map[float64]float64
 	// expires has the ends of the certificates, by side.
 	expires map[string]time.Time
-	// backups counts the complete backups and snapshots, and followers the backups that follow now.
-	backups, followers float64
+	// backups counts the complete backups and snapshots, and fetches the calls for changes to back up.
+	backups, fetches float64
 }
 
 func newSample(at time.Time, families []*dto.MetricFamily) *sample {
@@ -124,14 +123,15 @@ func (s *sample) add(name string, m *dto.Metric) {
 		if !math.IsInf(value, 0) {
 			s.expires[label(m, "side")] = time.Unix(int64(value), 0)
 		}
-	case startedMetric, handledMetric:
-		switch method := label(m, "grpc_service") + "/" + label(m, "grpc_method"); {
-		case method == "pebbledash.backup.v1.Backup/Follow" && name == startedMetric:
-			s.followers += value
-		case method == "pebbledash.backup.v1.Backup/Follow":
-			s.followers -= value
-		case label(m, "grpc_code") == "OK" && (method == "pebbledash.backup.v1.Backup/Create" || method == "etcdserverpb.Maintenance/Snapshot"):
+	case handledMetric:
+		if label(m, "grpc_code") != "OK" {
+			return
+		}
+		switch label(m, "grpc_service") + "/" + label(m, "grpc_method") {
+		case "pebbledash.backup.v1.Backup/Create", "etcdserverpb.Maintenance/Snapshot":
 			s.backups += value
+		case "pebbledash.backup.v1.Backup/Changes":
+			s.fetches += value
 		}
 	default:
 		if series := s.series[name]; series != nil {
@@ -179,7 +179,6 @@ func p99(now, before map[float64]float64, ignored float64) (bound float64) {
 
 // judge adds what the metrics say to a report. ago returns the sample from a time before now.
 func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
-	r.Followed = s.followers > 0
 	r.Sync = time.Duration(p99(s.syncs, ago(short).syncs, 0) * float64(time.Second))
 	if p99(s.syncs, ago(short).syncs, fewOutliers) > slowSync {
 		r.Findings = append(r.Findings, Finding{

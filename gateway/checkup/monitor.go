@@ -22,6 +22,8 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
+	// minFetches in five minutes tell "backup follow" from a single backup, which fetches changes too.
+	minFetches = 5
 )
 
 // Source is the part of *member.Member that a Monitor uses.
@@ -56,13 +58,17 @@ type Config struct {
 type Monitor struct {
 	cfg     Config
 	started time.Time
+	// reporting has a token while a report is made.
+	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
 	// samples cover the last 15 minutes, oldest first. The first of all is empty, as counters begin at 0.
 	samples []*sample
-	// backups is Report.Backups, and served the counter that it has followed.
-	backups []time.Time
-	served  float64
+	// latest is the newest sample, which need not be among samples.
+	latest *sample
+	// backups and followed are those of a Report.
+	backups  []time.Time
+	followed time.Time
 
 	collecting sync.Mutex // guards the fields below, and is held while reports are collected; mu may be taken after it
 	cluster    *Cluster
@@ -72,7 +78,7 @@ type Monitor struct {
 // New returns a Monitor.
 func New(cfg Config) *Monitor {
 	now := cfg.Clock.Now()
-	return &Monitor{cfg: cfg, started: now, samples: []*sample{{at: now}}}
+	return &Monitor{cfg: cfg, started: now, reporting: make(chan struct{}, 1), samples: []*sample{{at: now}}, latest: &sample{}}
 }
 
 // Run remembers the metrics and watches the free space until ctx ends.
@@ -103,9 +109,6 @@ func (m *Monitor) measure(r *Report) {
 	defer m.mu.Unlock()
 	families, _ := m.cfg.Gatherer.Gather() // It returns all that it could gather.
 	s := newSample(m.cfg.Clock.Now(), families)
-	if s.backups > m.served {
-		m.served, m.backups = s.backups, append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
-	}
 	// ago returns the newest sample that is at least d old, or else the oldest.
 	ago := func(d time.Duration) *sample {
 		for _, old := range slices.Backward(m.samples) {
@@ -116,7 +119,13 @@ func (m *Monitor) measure(r *Report) {
 		return m.samples[0]
 	}
 	s.judge(r, ago)
-	r.Backups = slices.Clone(m.backups)
+	if s.backups > m.latest.backups {
+		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
+	}
+	if s.fetches > m.latest.fetches && s.fetches-ago(short).fetches >= minFetches {
+		m.followed = s.at
+	}
+	m.latest, r.Backups, r.Followed = s, slices.Clone(m.backups), m.followed
 	if s.at.Sub(m.samples[len(m.samples)-1].at) >= sampleInterval {
 		m.samples = append(slices.Clone(m.samples[slices.Index(m.samples, ago(long)):]), s)
 	}
@@ -124,11 +133,36 @@ func (m *Monitor) measure(r *Report) {
 
 // Encoded returns the member's Report for member.Config.Report.
 func (m *Monitor) Encoded(ctx context.Context) []byte {
-	text, _ := json.Marshal(m.report(ctx)) // The asking member treats an empty answer as none.
+	r := m.report(ctx)
+	if r == nil {
+		return nil
+	}
+	text, _ := json.Marshal(r) // The asking member treats an empty answer as none.
 	return text
 }
 
+// report returns nil if ctx ends first. A call to a disk that hangs cannot be interrupted, so it blocks
+// one goroutine, and later reports wait behind it.
 func (m *Monitor) report(ctx context.Context) *Report {
+	select {
+	case m.reporting <- struct{}{}:
+	case <-ctx.Done():
+		return nil
+	}
+	done := make(chan *Report, 1)
+	go func() {
+		defer func() { <-m.reporting }()
+		done <- m.examine(ctx)
+	}()
+	select {
+	case r := <-done:
+		return r
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+func (m *Monitor) examine(ctx context.Context) *Report {
 	r := &Report{Version: m.cfg.Version, Started: m.started}
 	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space() // The check "disk" reports a failure.
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
@@ -161,7 +195,7 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 		switch err := c.Run(ctx); {
 		case err == nil:
 		case c.Name == "disk":
-			if !strings.Contains(err.Error(), "is full") { // diskFindings has that.
+			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // Else diskFindings has the likely cause.
 				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
 			}
 		case status.Leader != 0:

@@ -52,8 +52,8 @@ type Report struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// Backups are the times of the latest backups and snapshots that the member has served, oldest first.
 	Backups []time.Time `json:"backups,omitempty"`
-	// Followed is set while a backup follows the member's changes.
-	Followed bool      `json:"followed,omitempty"`
+	// Followed is when "backup follow" has last fetched changes from the member, zero if it has not.
+	Followed time.Time `json:"followed,omitzero"`
 	Findings []Finding `json:"findings,omitempty"`
 }
 

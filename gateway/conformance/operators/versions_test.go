@@ -121,6 +121,10 @@ func TestObjectVersions(t *testing.T) {
 		require.NotEmpty(t, want)
 		require.Equal(t, want, run(t, target.Path, append([]string{"history", "--kubeconfig=" + config}, args...)...), "%s", args)
 	}
+	for _, query := range []string{"kind:cm ns:one", `"a"`} {
+		want := run(t, target.Path, "find", "--endpoints="+c.Endpoints()[0], "--limit=1", query)
+		require.Equal(t, want, run(t, target.Path, "find", "--kubeconfig="+config, "--limit=1", query))
+	}
 	// As a plugin of kubectl's it does so by itself.
 	plugin := t.TempDir() + "/kubectl-pebbledash"
 	require.NoError(t, os.Symlink(target.Path, plugin))
