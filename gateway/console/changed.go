@@ -22,15 +22,14 @@ import (
 )
 
 const (
-	// maxRows is how many changes a page shows, the newest, and tellTime about how long it may
-	// take to say what they are.
+	// maxRows bounds the changes on a page, and tellTime the time for describing them.
 	maxRows  = 500
 	tellTime = 150 * time.Millisecond
-	// maxPairs and maxPairBytes bound the versions that are kept to choose from.
+	// maxPairs and maxPairBytes bound the versions in memory.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
-	// maxChangesRead and maxVersionsRead are how many changes, and versions of keys, are read to
-	// find them. Changes are read from the last on backwards, first of firstRevisions.
+	// maxChangesRead and maxVersionsRead bound what a page reads. Changes are read from the newest backwards,
+	// in steps that start at firstRevisions and double.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
 	firstRevisions  = 64
@@ -43,10 +42,10 @@ type changesPage struct {
 	Of, From, To string
 	Status       bool
 	Changes      []told // the newest first
-	// Left is how many changes of nothing but a status are not shown.
+	// Left counts the changes that are left out because they affect only a status.
 	Left int64
-	// Older is the revision up to which there may be older changes, 0 if there are none, and
-	// Partly says that any may be missing.
+	// Older is the revision at which the next page ends, 0 if there is none. Partly is set if changes may be
+	// missing.
 	Older     int64
 	Partly    bool
 	Head      *historypb.Head
@@ -79,7 +78,7 @@ func (p *changesPage) arguments() (args []string) {
 	return args
 }
 
-// root begins the keys of Kubernetes.
+// root returns kube-apiserver's --etcd-prefix with a slash.
 func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }
 
 // changed shows what has changed between two moments.
@@ -107,15 +106,14 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	by := callerOf(r)
 	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
-		return errEnough // This is about the revisions alone.
+		return errEnough // Only the revisions are needed.
 	}, nil)
 	if !errors.Is(err, errEnough) {
 		return err
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// To look at the versions of all keys takes as long as there are keys, to look at the last changes
-	// as long as there are changes, of others too.
+	// older takes time for each key, and recent for each change in the range. A narrow scope has few keys.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -144,23 +142,23 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if args == nil {
 		return nil
 	}
-	// The revisions stay what they are when the page is shown to others.
+	// The commands name revisions, which mean the same later and to other people.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
 	p.Command = command("changes", slices.Concat(args, bounds)...)
 	p.BringBack = command("apply", append(args, at(p.Head.From))...)
 	return nil
 }
 
-// pair is a version, and the one before it, if there was one.
+// pair is a version and its predecessor, if it has one.
 type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs keeps the newest that fit.
+// pairs keeps the newest pairs that fit into the bounds.
 type pairs struct {
 	all   []pair
 	bytes int
-	// cut says that there were more.
+	// cut is set if pairs were dropped.
 	cut bool
 }
 
@@ -171,7 +169,7 @@ func (p *pairs) add(one pair) {
 	}
 }
 
-// newest sorts them, the newest first, and drops those that do not fit.
+// newest sorts the pairs, newest first, and drops those that do not fit.
 func (p *pairs) newest() {
 	slices.SortStableFunc(p.all, func(a, b pair) int { return cmp.Compare(b.after.Revision, a.after.Revision) })
 	p.bytes = 0
@@ -185,13 +183,13 @@ func (p *pairs) newest() {
 	}
 }
 
-// isWanted says whether a key is one that a page is about, whose range it is in.
+// isWanted reports whether a page shows a key of its range.
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
 }
 
-// recent reads changes that no compaction has freed, the last first.
+// recent reads the changes since the last compaction, newest first.
 func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	if p.Head.From < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted
@@ -219,7 +217,7 @@ func (c *console) recent(ctx context.Context, ask *member.VersionsRequest, p *ch
 	return all, nil
 }
 
-// before looks for the version before one, if recent has not.
+// before looks up the predecessor of a version that recent has found.
 func (c *console) before(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil
@@ -229,7 +227,7 @@ func (c *console) before(one *pair) error {
 		one.before = versionOf(kv)
 	}
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // It was just now.
+		return nil // A compaction has just freed it.
 	}
 	return err
 }
@@ -240,7 +238,7 @@ func versionOf(kv *mvccpb.KeyValue) *historypb.Version {
 	}
 }
 
-// older reads the versions of all keys of a range, also such as compactions have freed.
+// older reads the versions of all keys of a range, compacted ones included.
 func (c *console) older(ctx context.Context, by gateway.Caller, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	var before *historypb.Version
 	read := 0
@@ -265,7 +263,7 @@ func (c *console) older(ctx context.Context, by gateway.Caller, ask *member.Vers
 	return all, err
 }
 
-// tell says what the newest changes are, as long as there is time.
+// tell describes the newest changes until tellTime has passed.
 func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 	all.newest()
 	began := c.Clock.Now()

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A command that is copied into a shell does what the page says, whatever is in a key.
+// A shell passes a copied command's key unchanged, whatever it contains.
 func TestCommand(t *testing.T) {
 	require.Equal(t, "pebbledash history apply /registry/pods/a/b --at=7", commandFor("/registry/pods/a/b", "apply", at(7)))
 	for _, key := range []string{"--endpoints=http://example.com", "", "/registry/pods/", "/a\x00", "/a\n"} {

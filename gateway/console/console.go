@@ -33,13 +33,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Path is where the pages are.
+// Path is the URL path of the pages.
 const Path = "/console/"
 
 //go:embed pages
 var files embed.FS
 
-// Source is what the pages read: the part of *member.Member that they use.
+// Source is the part of *member.Member that the pages use.
 type Source interface {
 	Closed() int64
 	Compacted() int64
@@ -52,20 +52,20 @@ type Source interface {
 	Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error)
 }
 
-// Config of the pages. All fields are required.
+// Config of the pages. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// Name is the member's.
+	// Name is the name of the member.
 	Name string
-	// API is the operators' API. Requests are passed on to it with what says who asks.
+	// API is the operators' API. It receives the credentials of the page's request.
 	API http.Handler
-	// Caller authenticates a request; operators.Server's does.
+	// Caller authenticates a request, as operators.Server's does.
 	Caller func(*http.Request) (gateway.Caller, error)
 	Prefix route.Prefix
-	// QuotaBytes is what all versions of keys may take, 0 or less is any.
+	// QuotaBytes bounds the size of all versions of keys, if it is positive.
 	QuotaBytes int64
 	Gatherer   prometheus.Gatherer
-	// History reads what keys were; gateway.Server's does.
+	// History reads old versions of keys, as gateway.Server's does.
 	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
 	// Authors finds the authors of a change. It may be nil.
@@ -81,7 +81,7 @@ type Config struct {
 	Clock   clock.Clock
 }
 
-// New returns a handler of everything below Path.
+// New returns the handler for all paths below Path.
 func New(cfg Config) (http.Handler, error) {
 	c := &console{Config: cfg, pages: map[string]*template.Template{}, counting: make(chan struct{}, 1)}
 	mux := http.NewServeMux()
@@ -117,7 +117,7 @@ func (c *console) parse(page string) (*template.Template, error) {
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }
 
-// served is what there is below Path: a page of a template, data for a script, or a file.
+// served is a route below Path: a page, data for the script, or a file.
 type served struct {
 	path, page string
 	fill       func(*console, *http.Request) (title string, data any, err error)
@@ -141,7 +141,7 @@ var routes = []served{
 	{path: "icon.svg"},
 }
 
-// Routes returns all paths below Path, for tests of who may see them.
+// Routes returns all paths below Path, for tests of permissions.
 func Routes() (all []string) {
 	for _, r := range routes {
 		all = append(all, r.path)
@@ -152,11 +152,11 @@ func Routes() (all []string) {
 type console struct {
 	Config
 	pages map[string]*template.Template
-	// counting has a token while what is stored is counted, or asked for.
+	// counting has a token while the stored resources are being listed.
 	counting chan struct{}
 }
 
-// callerKey is where a request's context has its Caller.
+// callerKey is the key of the Caller in a request's context.
 type callerKey struct{}
 
 func callerOf(r *http.Request) gateway.Caller {
@@ -164,11 +164,11 @@ func callerOf(r *http.Request) gateway.Caller {
 	return c
 }
 
-// policy lets a page load what is here, and nothing else.
+// policy lets a page load only the console's own files.
 const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; " +
 	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 
-// guard lets only those in who may look.
+// guard authenticates and authorizes each request.
 func (c *console) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
@@ -178,8 +178,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
-		// A link may lead here from anywhere. What else a foreign page has its browser ask for
-		// is refused.
+		// Other sites may link to the console. Their other requests are refused.
 		if isForeign(r) {
 			http.Error(w, "pages of other sites may not ask", http.StatusForbidden)
 			return
@@ -199,8 +198,8 @@ func (c *console) guard(next http.Handler) http.Handler {
 	})
 }
 
-// isForeign says whether a browser asks for a page of another site. Old ones only name the origin,
-// and that not always: they keep the answer from the page.
+// isForeign reports whether a request comes from a page of another site. Old browsers send only an Origin,
+// and not always; without one, they hide the response from that page.
 func isForeign(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
@@ -209,18 +208,18 @@ func isForeign(r *http.Request) bool {
 	return httpaccess.HasForeignOrigin(r)
 }
 
-// errForbidden says that whoever asks may not see something.
+// errForbidden means that the caller may not read the keys.
 var errForbidden = errors.New("the store's users may not read these keys with your permissions")
 
-// errNotFound says that there is no such thing, errNotThen that there was none.
+// errNotFound means that a key does not exist, and errNotThen that it did not exist at the chosen moment.
 var (
 	errNotFound = errors.New("there is no such key")
 	errNotThen  = errors.New("there was no such key")
-	// errNoResource says that nothing is stored of a resource that whoever asks may see.
+	// errNoResource means that a resource has no objects, or that the caller may not read them.
 	errNoResource = errors.New("nothing of this resource is stored")
 )
 
-// notFound is one of these, of a key that may have a history.
+// notFound wraps the error for a missing key, whose history the page then links to.
 type notFound struct {
 	error
 	key string
@@ -228,7 +227,7 @@ type notFound struct {
 
 func (e notFound) Unwrap() error { return e.error }
 
-// badRequest says that a page can't be asked for so.
+// badRequest marks an error in the parameters of a page.
 type badRequest struct{ error }
 
 func codeOf(err error) int {
@@ -255,10 +254,10 @@ func codeOf(err error) int {
 	}
 }
 
-// failure is what a page says of an error.
+// failure is the content of the error page.
 type failure struct {
 	Text string
-	// Key may have a history.
+	// Key is a missing key, whose history the page links to.
 	Key string
 }
 
@@ -299,21 +298,21 @@ func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }
 
-// iso and utc write a time in milliseconds since 1970: for programs, and for people. The script
-// of the pages has it in the zone of who looks.
+// iso and utc format a time in milliseconds since 1970, for programs and for people. The script converts
+// it to the browser's time zone.
 func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
 
-// parts cuts a key behind its slashes, where a line may end.
+// parts splits a key after its slashes, where a line may break.
 func parts(key string) []string { return strings.SplitAfter(key, "/") }
 
-// view is what a page's template is given.
+// view is the data of a page's template.
 type view struct {
 	Title, Active, User, Member string
 	Data                        any
 }
 
-// page serves a page of what fill returns.
+// page returns a handler that renders the result of fill.
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		shown, code := name, http.StatusOK

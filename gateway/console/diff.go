@@ -14,11 +14,10 @@ import (
 )
 
 const (
-	// diffContext is how many lines are shown around those that differ.
+	// diffContext is the number of lines shown around a difference.
 	diffContext = 3
-	// maxDiffLines is how many lines are compared, those aside that are the same before all that
-	// differ, or behind: the time grows much faster than the lines. If there are more, all of them
-	// differ.
+	// maxDiffLines bounds the lines that are compared after the common beginning and end are removed, because
+	// the time grows faster than their number. Beyond it, all of them are shown as different.
 	maxDiffLines = 2000
 )
 
@@ -30,8 +29,8 @@ const (
 	gap     = "gap"
 )
 
-// line is one of a diff: of one version, or of both side by side. A number is 0 where a version
-// has no line.
+// line is a row of a diff, with one version or both side by side. A line number is 0 if that version has
+// no line there.
 type line struct {
 	Kind, Before, After     string
 	BeforeLine, AfterLine   int
@@ -41,11 +40,11 @@ type line struct {
 type diffPage struct {
 	Key, From, To string
 	Before, After *historypb.Version
-	// First and Last are the revisions that were asked for.
+	// First and Last are the requested revisions.
 	First, Last int64
 	Columns     bool
 	Lines       []line
-	// Covered says that secrets are covered, which reveal would show.
+	// Covered is set if the page hides secrets, and Reveal if the user has asked to see them.
 	Covered, Reveal bool
 	Note            string
 	Lacks           bool
@@ -53,7 +52,7 @@ type diffPage struct {
 	BringBack       string
 }
 
-// Earlier is a revision before that of Before.
+// Earlier returns the revision before that of Before.
 func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
 
 // diff shows how a key differs between two moments.
@@ -95,7 +94,7 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	return "What changed in " + c.short(p.Key), p, nil
 }
 
-// linesOf returns the versions as lines. Secrets are covered unless they are to be revealed.
+// linesOf returns the lines of both versions. It hides secrets unless Reveal is set.
 func (c *console) linesOf(p *diffPage) (a, b []string) {
 	before, plainBefore, secretBefore := c.contentOf(p, p.Before)
 	after, plainAfter, secretAfter := c.contentOf(p, p.After)
@@ -126,7 +125,7 @@ func split(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 }
 
-// contentOf returns what a version is: an object, or any other text, or nothing.
+// contentOf returns a version as an object or as text. A deletion is neither.
 func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructured.Unstructured, text string, isSecret bool) {
 	if v == nil || v.Deleted {
 		return nil, "", false
@@ -147,7 +146,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 	return nil, text, isSecret
 }
 
-// compare fills in the lines that differ, and some around them.
+// compare fills in the lines that differ, with their context.
 func (p *diffPage) compare(a, b []string) {
 	first := 0
 	for first < min(len(a), len(b)) && a[first] == b[first] {
@@ -183,7 +182,7 @@ func (p *diffPage) compare(a, b []string) {
 	}
 }
 
-// same adds n lines that both versions have: from i on, and from j on.
+// same adds n common lines, which begin at a[i] and b[j].
 func (p *diffPage) same(a, b []string, i, j, n int) {
 	for k := range n {
 		p.Lines = append(p.Lines, line{
@@ -193,7 +192,7 @@ func (p *diffPage) same(a, b []string, i, j, n int) {
 	}
 }
 
-// differ adds lines of which each version has its own: beside one another, or below.
+// differ adds removed and added lines, side by side or one after the other.
 func (p *diffPage) differ(a, b []string, i, j int) {
 	if !p.Columns {
 		for n, text := range a {

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCompare makes both versions of what a diff says of them, in both views: with all lines that
-// differ, their numbers, and no more around them than there should be.
+// TestCompare rebuilds both versions from a diff, in both views. It checks the lines, their numbers and
+// the amount of context.
 func TestCompare(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	tooLong := 0
@@ -35,7 +35,7 @@ func TestCompare(t *testing.T) {
 			before, after := make([]string, len(a)), make([]string, len(b))
 			copy(before, a)
 			copy(after, b)
-			var left, right []string // what both have where nothing is shown
+			var left, right []string // the lines that the diff leaves out
 			for _, l := range p.Lines {
 				if l.BeforeLine > 0 {
 					require.Equal(t, a[l.BeforeLine-1], l.Before)
@@ -73,7 +73,7 @@ func TestCompare(t *testing.T) {
 	require.Equal(t, line{Kind: removed, Before: "50000", BeforeLine: 50_001}, p.Lines[diffContext])
 }
 
-// BenchmarkCompare has the most lines that are compared, of the worst kind known.
+// BenchmarkCompare compares maxDiffLines lines of the worst known kind.
 func BenchmarkCompare(b *testing.B) {
 	var before, after []string
 	for i := range maxDiffLines / 2 {

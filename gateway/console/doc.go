@@ -1,21 +1,20 @@
-// Package console has pages that show the store to people: is it well, who fills it, what is
-// in it, what changes now, and what was. They are served beside the operators' API
-// (gateway/operators), of which they are a client, and need no content from elsewhere. What was they
-// read as the History service does (gateway/history.go).
+// Package console serves read-only pages for a browser: the condition of the members, what fills the
+// store, its objects, and their changes. The pages share the listener of the operators' API
+// (gateway/operators), and load nothing from elsewhere. They get their data from that API, from the
+// history, from gateway/search and from gateway/checkup.
 //
-// # Who may look
+// # Access
 //
-//  1. Whoever asks has the rights that the store gives them, as with the operators' API. Keys
-//     are read only where their permissions say so.
-//  2. Where the store does not ask who somebody is, only this machine is answered, and only if
-//     the page was opened by an address, or as localhost: a foreign name may lead here (DNS
-//     rebinding).
-//  3. Pages change nothing. Pages of others can neither read them nor show them in a frame.
-//  4. Values of Secrets are covered until they are asked for.
-//  5. Whatever is in a key or a value is text in a page, and nothing else.
+//  1. A caller has the permissions of its user in the store, as with the operators' API. Every read of
+//     keys checks them (read.go).
+//  2. If the store has no users and requires no certificates, only this machine is answered, and only
+//     under an IP address or localhost. Any other host name may be DNS rebinding.
+//  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
+//  4. Values of Secrets are hidden until the user asks for them.
+//  5. Keys and values appear only as text.
 //
 // # Large stores
 //
-// A page reads no more than it shows, or stops after some thousands of keys and says so. Nothing but
-// storedresources looks at the whole store, and no page waits for that.
+// A page bounds what it reads by a number of keys or by time, and says so when it stops early. Only the
+// count of the stored resources has no such bound, and no page waits for it.
 package console

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStrangers asks for everything on a store that does not ask who somebody is. Who is refused is
-// told nothing: there is no store to be read here.
+// TestStrangers sends foreign requests to every route of a store without users. The console has no Source,
+// so it must refuse them before it reads anything.
 func TestStrangers(t *testing.T) {
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),
@@ -45,7 +45,7 @@ func TestStrangers(t *testing.T) {
 		}
 	}
 
-	// A link may lead here, and no page may show another in a frame.
+	// Other sites may link to the console, but not show it in a frame.
 	r := httptest.NewRequest(http.MethodGet, "http://127.0.0.1:2383"+Path+"console.css", http.NoBody)
 	r.RemoteAddr = "127.0.0.1:1234"
 	r.Header.Set("Sec-Fetch-Site", "cross-site")

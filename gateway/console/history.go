@@ -15,8 +15,7 @@ import (
 )
 
 const (
-	// maxVersions is how many versions of a key a page shows, and maxVersionBytes about how
-	// much of them is in memory.
+	// maxVersions bounds the versions of a key on a page, and maxVersionBytes roughly bounds their memory.
 	maxVersions     = 100
 	maxVersionBytes = 16 << 20
 )
@@ -26,15 +25,15 @@ type told struct {
 	Revision, Millis     int64
 	Key, What, By, Notes string
 	Agent, AuditID       string
-	// IsStatus says that nothing but a status has changed, or nothing at all.
+	// IsStatus is set if at most the status has changed.
 	IsStatus bool
-	// Short is the key without what begins the keys of all objects.
+	// Short is the key without kube-apiserver's prefix.
 	Short string
-	// X is where it is on the line of time, from 0 to 1000.
+	// X is the position on the timeline, from 0 to 1000.
 	X int64
 }
 
-// Before is the revision before it.
+// Before returns the preceding revision.
 func (t *told) Before() int64 { return t.Revision - 1 }
 
 func (c *console) tellOf(r *historyclient.Record) told {
@@ -45,13 +44,13 @@ func (c *console) tellOf(r *historyclient.Record) told {
 	}
 }
 
-// isSecretKey says whether a key is where Secrets are.
+// isSecretKey reports whether a key belongs to the resource secrets.
 func (c *console) isSecretKey(key []byte) bool {
 	path, _ := c.Prefix.ResourceOf(key)
 	return string(path) == "secrets"
 }
 
-// note says what a value is that is no object. What may be a secret is not in it.
+// note summarizes a value that is not an object. It never quotes a possible secret.
 func (c *console) note(key, value []byte) string {
 	if c.isSecretKey(key) {
 		return "no object"
@@ -59,7 +58,7 @@ func (c *console) note(key, value []byte) string {
 	return shorten(value)
 }
 
-// shorten keeps a value to what fits into a line.
+// shorten cuts a value to one short line.
 func shorten(value []byte) string {
 	const most = 60
 	text, cut := plain(value[:min(len(value), most)])
@@ -80,7 +79,7 @@ type versionsPage struct {
 	Command  string
 }
 
-// versions shows what a key was.
+// versions lists the versions of a key.
 func (c *console) versions(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	key := []byte(q.Get("key"))
@@ -96,7 +95,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 		func(v *historypb.Version) error {
 			last = append(last, v)
 			bytes += len(v.Value)
-			// One more than is shown says what the oldest has changed.
+			// One extra version is kept, to describe the change of the oldest shown.
 			for len(last) > maxVersions+1 || bytes > maxVersionBytes && len(last) > 2 {
 				bytes -= len(last[0].Value)
 				last, isCut = slices.Delete(last, 0, 1), true
@@ -120,14 +119,14 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	return "History of " + c.short(p.Key), p, nil
 }
 
-// place puts versions on the line of time.
+// place positions versions on the timeline.
 func place(all []told) {
 	if len(all) == 0 {
 		return
 	}
 	first, last := all[0].Millis, all[len(all)-1].Millis
 	for i := range all {
-		all[i].X = int64(i+1) * 1000 / int64(len(all)+1) // All are of one second, or of no known one.
+		all[i].X = int64(i+1) * 1000 / int64(len(all)+1) // in case all times are equal or unknown
 		if last > first && first > 0 {
 			all[i].X = max(0, all[i].Millis-first) * 1000 / (last - first)
 		}
@@ -136,15 +135,15 @@ func place(all []told) {
 
 func at(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10) }
 
-// plainWord is what no shell takes for anything else.
+// plainWord matches the words that need no quotes in a shell.
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
 
 // command returns a command of "pebbledash history" for a shell.
 func command(name string, args ...string) string { return shell("pebbledash history "+name, args...) }
 
-// shell appends arguments to a command, to be copied into a shell. It has printable
-// characters only, because a terminal obeys pasted control characters even between quotes. It is
-// empty if an argument can't be written so.
+// shell appends quoted arguments to a command. The result has only printable characters, because a
+// terminal obeys pasted control characters even between quotes. It is empty if an argument cannot be
+// written that way.
 func shell(text string, args ...string) string {
 	for _, arg := range args {
 		switch {
@@ -174,8 +173,7 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command about a key, empty for those that the command would take for something
-// else.
+// commandFor returns a command for one key, or nothing if the command would not read it as a key.
 func commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""
@@ -183,7 +181,7 @@ func commandFor(key, name string, args ...string) string {
 	return command(name, append([]string{key}, args...)...)
 }
 
-// versionAt returns what a key was at a moment, nil if it was not there.
+// versionAt returns the version of a key at a moment, or nil if it did not exist.
 func (c *console) versionAt(r *http.Request, key []byte, t *then) (found *historypb.Version, err error) {
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.begin,
 		func(v *historypb.Version) error { found = v; return nil })

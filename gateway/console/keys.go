@@ -17,10 +17,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// pageLength is how many entries a page of keys has at most.
+// pageLength bounds the entries on a page.
 const pageLength = 200
 
-// entry is a key, or all keys that begin with it: those end with a slash.
+// entry is a key or a folder. A folder is a prefix that ends with a slash.
 type entry struct {
 	Name, Key string
 	IsFolder  bool
@@ -36,9 +36,9 @@ type entry struct {
 
 type keysPage struct {
 	Prefix  string
-	Above   []entry // the folders that it is in
+	Above   []entry // the enclosing folders
 	Entries []entry
-	More    string // the name behind which the next page begins
+	More    string // the name after which the next page begins
 	After   string
 	Then    then
 	// Filters has the kind and the namespace of the prefix.
@@ -49,7 +49,7 @@ type keysPage struct {
 	HasKeys bool
 }
 
-// endOf returns the first key behind all that begin with prefix, as etcd's API has it.
+// endOf returns the end of the range of a prefix, as in etcd's API.
 func endOf(prefix string) []byte {
 	end := []byte(prefix)
 	for i := len(end) - 1; i >= 0; i-- {
@@ -143,14 +143,14 @@ func behind(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// at is where the next entry may begin, nil behind the last; end is as in a Range.
+	// at is the least possible key of the next entry, or nil after the last. end is as in a Range.
 	at, end []byte
 	all     []entry
-	// more is the last name, if there is more than fits on a page.
+	// more is the last name on the page if more entries follow.
 	more string
 }
 
-// add takes the next key. It returns false if there is no room for it.
+// add adds the entry of the next key, and reports whether it has fitted.
 func (l *lister) add(key []byte) bool {
 	if len(l.all) == pageLength {
 		l.more, l.at = l.all[pageLength-1].Name, nil
@@ -216,11 +216,10 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped is how many keys of a folder are read to get behind it, before it is quicker to
-// look for what follows.
+// maxSkipped is how many keys of a folder listThen reads before it starts a new read after that folder.
 const maxSkipped = 20
 
-// listThen lists what there was.
+// listThen lists the keys at an earlier moment.
 func (c *console) listThen(r *http.Request, t *then, l *lister) error {
 	for l.at != nil {
 		ask, skipped := &member.VersionsRequest{Key: l.at, End: l.end, From: t.moment, To: t.moment, Few: true}, 0

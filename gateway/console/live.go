@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// maxChanges is how many changes are sent at once. Whoever has more to see asks again.
+	// maxChanges bounds the changes in one response. The script asks again for the rest.
 	maxChanges = 200
-	// fewChanges is how many the page begins with, if there are as many in the last maxRecent
-	// revisions. These are read from the last on backwards, first of recent.
+	// fewChanges is how many changes the page starts with, if the last maxRecent revisions have that many.
+	// They are read from the newest backwards, in steps that start at recent and double.
 	fewChanges = 50
 	recent     = 100
 	maxRecent  = 1500
@@ -31,9 +31,9 @@ type livePage struct {
 	Of    string
 	Scope scope
 	changes
-	// All says that heartbeats are shown, too.
+	// All is set if leases and events are shown.
 	All bool
-	// Denied says that who asks may not see these changes.
+	// Denied is set if the caller may not read the scope.
 	Denied bool
 }
 
@@ -63,24 +63,23 @@ type change struct {
 	Kind     string `json:"kind"`
 	Key      string `json:"key"`
 	Bytes    int64  `json:"bytes"`
-	// Millis is about when it was made, 0 if nobody knows.
+	// Millis is the approximate time of the change, or 0 if it is unknown.
 	Millis int64 `json:"millis"`
 }
 
 type changes struct {
 	Changes []change `json:"changes"`
-	// Next is the revision to ask from next.
+	// Next is the first revision of the next request.
 	Next int64 `json:"next"`
-	// Missed says that a compaction has freed what was asked for.
+	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut says that the last revision has more changes, which are left out.
+	// Cut is set if some changes of the last revision are left out.
 	Cut bool `json:"cut,omitempty"`
 }
 
 var errEnough = errors.New("there are more")
 
-// changes returns what has changed below a prefix from a revision on; if it is 0, what has
-// changed just now.
+// changes returns the changes in a scope from a revision on, or the latest ones if that is 0.
 func (c *console) changes(r *http.Request) (any, error) {
 	q := r.URL.Query()
 	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)
@@ -93,7 +92,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 	if err := checkRange(r.Context(), s.start, s.end); err != nil {
 		return answer, err
 	}
-	// In a large cluster there would be nothing else to see.
+	// In a large cluster, leases and events would bury all other changes.
 	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), of.Prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
@@ -109,7 +108,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
-			if older.Next <= closed { // Not all of it fits.
+			if older.Next <= closed { // Not all changes fit.
 				if s.to == closed {
 					answer = older
 				}
@@ -138,7 +137,7 @@ func (c *console) since(r *http.Request, of scope, from int64) (answer changes, 
 	return answer, nil
 }
 
-// stretch is a part of the revisions, of a range of keys.
+// stretch is a range of revisions and of keys.
 type stretch struct {
 	scope           scope
 	start, end      []byte
@@ -146,7 +145,8 @@ type stretch struct {
 	hidesHeartbeats bool
 }
 
-// changesIn adds the changes of a stretch, and says where to go on if there are more than fit.
+// changesIn adds the changes of a stretch. If they do not fit, it sets Next to the revision to continue
+// at.
 func (c *console) changesIn(ctx context.Context, s *stretch, to *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {

@@ -12,11 +12,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// moments are the parameters of pages that people write as moments.
+// moments are the query parameters that hold a moment.
 var moments = []string{"at", "from", "to"}
 
-// zoned has times of day count in the zone of who asks, which the script of the pages adds: it
-// leads to the same page with times that mean the same to everybody.
+// zoned interprets times of day in the browser's time zone, which the script sends. It redirects to the
+// same page with times in UTC, so that the link means the same to everybody.
 func (c *console) zoned(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
@@ -24,7 +24,7 @@ func (c *console) zoned(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		minutes, _ := strconv.Atoi(q.Get("zone")) // nothing is UTC
+		minutes, _ := strconv.Atoi(q.Get("zone")) // An empty zone is UTC.
 		now := c.Clock.Now()
 		there := now.In(time.FixedZone("", -60*min(max(minutes, -24*60), 24*60)))
 		for _, name := range moments {
@@ -44,7 +44,7 @@ func (c *console) zoned(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf reads a parameter that says up to when something is asked for; the zero Moment is now.
+// momentOf parses the end of a period. The zero Moment is now.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -52,8 +52,7 @@ func (c *console) momentOf(text string) (member.Moment, error) {
 	return c.beginOf(text)
 }
 
-// beginOf reads a parameter that says from when on something is asked for; the zero Moment is the
-// beginning.
+// beginOf parses the start of a period. The zero Moment is the beginning of the history.
 func (c *console) beginOf(text string) (member.Moment, error) {
 	m, err := historyclient.MomentOf(text, c.Clock.Now().UTC())
 	if err != nil {
@@ -62,16 +61,16 @@ func (c *console) beginOf(text string) (member.Moment, error) {
 	return m, nil
 }
 
-// then is the moment of a page that shows what was.
+// then is the moment that a page shows.
 type then struct {
-	// At is the moment as links have it; empty for now.
+	// At is the moment as it appears in links; empty for now.
 	At string
-	// Revision is the newest at that moment, Millis when it was, if it was asked for by a time.
+	// Revision is the newest revision at that moment. Millis is its time, if the user gave a time.
 	Revision, Millis int64
-	// Lacks says from when on there is a history, if that is later.
+	// Lacks is set if the history begins after the moment. Since says when.
 	Lacks bool
 	Since *historypb.Head
-	// Action and Fields are of the form that picks another.
+	// Action and Fields make the link back to the present.
 	Action string
 	Fields []field
 
@@ -92,10 +91,10 @@ func (c *console) then(r *http.Request, action string, fields ...field) (then, e
 	return t, err
 }
 
-// isNow says whether a page shows what is.
+// isNow reports whether the page shows the present.
 func (t *then) isNow() bool { return t.At == "" }
 
-// begin takes the head of a history. All that is read next is of the same revision.
+// begin fixes the moment at the revision of a history's head, so that later reads see the same revision.
 func (t *then) begin(h *historypb.Head) error {
 	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
 	t.moment = member.Moment{Revision: h.From}

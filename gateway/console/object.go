@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// maxShown is how much of a value is shown that is no object.
+// maxShown bounds the bytes shown of a value that is not an object.
 const maxShown = 64 << 10
 
 type objectPage struct {
@@ -26,13 +26,13 @@ type objectPage struct {
 	Lease                     string
 	Bytes                     int64
 	Kind, Text, ManagedFields string
-	// Note says why a value can't be read, or not all of it.
+	// Note says why a value cannot be read, or only in part.
 	Note string
-	// Covered says that secrets are covered, which Reveal would show.
+	// Covered is set if the page hides secrets.
 	Covered, IsSecret bool
 	Cut               bool
-	// Millis is when it was written, and Born when it was created, if that is known; BringBack the
-	// command that brings it back.
+	// Millis is the time of the last write and Born that of the creation, if they are known. BringBack is the
+	// command that restores this version.
 	Millis, Born int64
 	BringBack    string
 	Then         then
@@ -86,7 +86,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	return c.short(key), p, nil
 }
 
-// madeAt returns about when a revision was made, in milliseconds since 1970, 0 if nobody knows.
+// madeAt returns the approximate time of a revision in milliseconds since 1970, or 0 if it is unknown.
 func (c *console) madeAt(ctx context.Context, rev int64) (int64, error) {
 	at, err := c.Source.MadeAt(ctx, rev)
 	if err != nil || at.IsZero() {
@@ -95,12 +95,12 @@ func (c *console) madeAt(ctx context.Context, rev int64) (int64, error) {
 	return at.UnixMilli(), nil
 }
 
-// short is a key without what begins the keys of all objects.
+// short returns a key without kube-apiserver's prefix.
 func (c *console) short(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
 
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
-// show fills in what a value says; secrets only if they are to be revealed.
+// show fills in the content of a value. It hides secrets unless reveal is set.
 func (p *objectPage) show(value []byte, reveal bool) {
 	obj, err := objects.Decode(value)
 	p.IsSecret = p.IsSecret || objects.IsSecret(obj)
@@ -137,7 +137,7 @@ func asYAML(v any) string {
 	return string(text)
 }
 
-// plain shows any value: as it is if it is text, else as a dump.
+// plain returns a value as text, or as a hex dump if it is not text.
 func plain(value []byte) (text string, cut bool) {
 	if len(value) > maxShown {
 		value, cut = value[:maxShown], true

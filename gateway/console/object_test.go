@@ -34,7 +34,7 @@ func compressed(t *testing.T, value []byte) []byte {
 	return slices.Insert(b.Bytes(), 5, binary.LittleEndian.AppendUint32(nil, sum)...)
 }
 
-// TestShow has every kind of value, and what a page says of it.
+// TestShow checks how a page shows each kind of value.
 func TestShow(t *testing.T) {
 	secret := &corev1.Secret{Data: map[string][]byte{"password": []byte("hunter2")}}
 	secret.APIVersion, secret.Kind, secret.Name = "v1", "Secret", "s"
@@ -42,7 +42,7 @@ func TestShow(t *testing.T) {
 	for _, c := range []struct {
 		name             string
 		value            []byte
-		isSecret, reveal bool // what is known from the key, and what was asked for
+		isSecret, reveal bool // the key is a Secret's; the user asks to see it
 		want, not, note  string
 		covered          bool
 	}{

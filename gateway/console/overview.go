@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// data serves what a script asks for, as JSON.
+// data returns a handler that sends the result of fill as JSON.
 func (c *console) data(fill func(*console, *http.Request) (any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		data, err := fill(c, r)
@@ -27,7 +27,7 @@ func (c *console) data(fill func(*console, *http.Request) (any, error)) http.Han
 	})
 }
 
-// list asks the operators' API for a list, as whoever has asked for a page.
+// list lists a resource of the operators' API with the credentials of r.
 func (c *console) list(r *http.Request, resource string, into any) error {
 	ask := r.Clone(r.Context())
 	ask.Method, ask.Body = http.MethodGet, http.NoBody
@@ -43,7 +43,7 @@ func (c *console) list(r *http.Request, resource string, into any) error {
 	return json.Unmarshal(answer.body, into)
 }
 
-// answer keeps an answer in memory.
+// answer is an http.ResponseWriter that keeps the response in memory.
 type answer struct {
 	header http.Header
 	code   int
@@ -62,7 +62,7 @@ func (a *answer) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Flush implements http.Flusher, which k8s.io/apiserver asks for.
+// Flush implements http.Flusher, which k8s.io/apiserver requires.
 func (*answer) Flush() {}
 
 // CloseNotify implements http.CloseNotifier, for the same reason.
@@ -77,7 +77,7 @@ type overview struct {
 	Now       state
 }
 
-// Percent is how much of the quota is used.
+// Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
 // placedCell is a cell with its path in the state.
@@ -100,10 +100,10 @@ func memberName(members []v1alpha1.ClusterMember, id string) string {
 	return id
 }
 
-// share is a part of something, in percent.
+// share is a percentage.
 type share float64
 
-// String writes it for people.
+// String rounds down, but does not show a small share as 0%.
 func (s share) String() string {
 	if 0 < s && s < 1 {
 		return "<1%"
@@ -130,7 +130,7 @@ func (c *console) state(r *http.Request) (any, error) {
 	return o.Now, err
 }
 
-// look fills in what there is now.
+// look fills in the current state.
 func (c *console) look(r *http.Request, o *overview) error {
 	var members v1alpha1.ClusterMemberList
 	var groups v1alpha1.RaftGroupList
@@ -164,13 +164,13 @@ func (c *console) look(r *http.Request, o *overview) error {
 	return c.measure(&o.Now)
 }
 
-// state is what the plots of the overview are made of.
+// state is the data that the overview's script polls.
 type state struct {
 	Health   []finding             `json:"health"`
 	Revision int64                 `json:"revision"`
 	Groups   map[string]groupState `json:"groups"`
 	Bytes    int64                 `json:"bytes"`
-	// Syncs of the log, and the seconds that all of them have taken.
+	// Syncs counts the syncs of the log, and SyncSeconds is their total duration.
 	Syncs       uint64  `json:"syncs"`
 	SyncSeconds float64 `json:"syncSeconds"`
 	Waiting     float64 `json:"waiting"` // requests
@@ -182,20 +182,20 @@ type state struct {
 	Levels map[string]*level `json:"levels"`
 }
 
-// groupState is a raft group's.
+// groupState is the state of a raft group.
 type groupState struct {
 	Leader  cell  `json:"leader"`
-	Entries int64 `json:"entries"` // that are committed
-	Behind  int64 `json:"behind"`  // that this member has not applied yet
+	Entries int64 `json:"entries"` // committed
+	Behind  int64 `json:"behind"`  // entries that this member has not applied yet
 	Bytes   int64 `json:"bytes"`
 }
 
-// level is a priority level: requests take seats of it, or wait.
+// level is the state of a priority level.
 type level struct {
-	Seats   float64 `json:"seats"` // that it has
+	Seats   float64 `json:"seats"` // the limit
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
-	// Who is the resource for which most wait, if any do.
+	// Who is the resource with the most waiting requests, if there are any.
 	Who  string `json:"who"`
 	most float64
 }
@@ -216,7 +216,7 @@ func (s *state) level(m *dto.Metric) (l *level, resource string) {
 	return s.Levels[name], resource
 }
 
-// measure fills in what the metrics say.
+// measure fills in the numbers that come from metrics.
 func (c *console) measure(s *state) error {
 	families, err := c.Gatherer.Gather()
 	if err != nil && len(families) == 0 {
@@ -252,10 +252,10 @@ func (c *console) measure(s *state) error {
 
 func value(m *dto.Metric) float64 { return m.GetGauge().GetValue() + m.GetUntyped().GetValue() }
 
-// size writes bytes as people read them; console.js does the same.
+// size formats a number of bytes. console.js does the same.
 func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
 
-// count shows a number with its thousands apart.
+// count formats a number with spaces between the thousands.
 func count(n int64) string {
 	text := fmt.Sprint(n)
 	for i := len(text) - 3; i > 0; i -= 3 {

@@ -15,29 +15,29 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is how far back the plots of what was replaced go.
+// replacedSpan is the period of the plots of replaced bytes.
 const replacedSpan = 24 * time.Hour
 
-// filler is a stored resource.
+// filler is the row of a stored resource.
 type filler struct {
 	v1alpha1.StoredResource
-	// Percent is its part of the whole, in what the rows are sorted by.
+	// Percent is the resource's share of the column that the rows are sorted by.
 	Percent share
-	Prefix  string // begins its keys
-	// Plot is the line of what was replaced over time, empty if that is not known, and Most the
-	// greatest number of bytes of it.
+	Prefix  string // of its keys
+	// Plot is the SVG path of the replaced bytes over time, or empty if they are unknown. Most is their
+	// maximum.
 	Plot string
 	Most int64
 }
 
 type storePage struct {
-	// Counting says that there is nothing to show yet.
+	// Counting is set while the store is being counted.
 	Counting bool
 	// Of is the resource that the page is about, empty for all.
 	Of        string
 	Columns   []column
 	CountedAt int64
-	// HasPlots says that it is known of some what was replaced.
+	// HasPlots is set if any row has a plot.
 	HasPlots bool
 	Rows     []filler
 	Total    v1alpha1.StoredResourceStatus
@@ -53,7 +53,7 @@ func (p storePage) Under(namespace string) string {
 	return Path + "keys?" + url.Values{"prefix": {p.Rows[0].Prefix + namespace + "/"}}.Encode()
 }
 
-// column is one that rows can be sorted by.
+// column is a sortable column.
 type column struct {
 	By, Name string
 	IsSorted bool
@@ -61,7 +61,7 @@ type column struct {
 	number   func(*v1alpha1.StoredResourceStatus) int64
 }
 
-// Show is what a cell says.
+// Show formats the column's cell for a resource.
 func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	if c.isBytes {
 		return size(c.number(&s))
@@ -69,7 +69,7 @@ func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	return count(c.number(&s))
 }
 
-// columns returns those that rows can be sorted by, which they are by one of them.
+// columns returns the sortable columns, and the one named by, or else the first.
 func columns(by string) (all []column, sorted *column) {
 	type status = v1alpha1.StoredResourceStatus
 	all = []column{
@@ -89,7 +89,7 @@ func columns(by string) (all []column, sorted *column) {
 	return all, sorted
 }
 
-// add adds what a resource has.
+// add adds a resource to the total.
 func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 	p.Total.Bytes += s.Bytes
 	p.Total.Keys += s.Keys
@@ -102,8 +102,8 @@ func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 // countPatience is how long a page waits for the store to be counted.
 const countPatience = 150 * time.Millisecond
 
-// counted returns what is stored as far as who asks may see it, or nil as long as it is counted. A
-// count goes on when nobody waits for it any more, and there is one at a time.
+// counted returns the stored resources that the caller may read, or nil while they are being counted. One
+// count runs at a time, and it continues after its request has ended.
 func (c *console) counted(r *http.Request) (*v1alpha1.StoredResourceList, error) {
 	type result struct {
 		list v1alpha1.StoredResourceList
@@ -190,7 +190,7 @@ func (c *console) fillers(r *http.Request) (title string, data any, err error) {
 	return title, p, nil
 }
 
-// plot draws numbers as a line in an SVG that is 32 high, and one wide for each step.
+// plot returns an SVG path that is 32 units high and one unit wide for each number.
 func plot(all []int64) (path string, most int64) {
 	most = slices.Max(all)
 	var b strings.Builder
@@ -200,7 +200,7 @@ func plot(all []int64) (path string, most int64) {
 	return b.String(), most
 }
 
-// keysOf returns what the keys of a stored resource begin with.
+// keysOf returns the prefix of the keys of a stored resource.
 func (c *console) keysOf(name string) string {
 	if resource, group, ok := strings.Cut(name, "."); ok {
 		name = group + "/" + resource

@@ -1,6 +1,6 @@
 "use strict";
 
-// The overview asks for the state now and then, and plots what has changed.
+// The overview polls the state and plots its rates.
 const interval = 2000;
 const points = 60;
 
@@ -24,7 +24,7 @@ const remember = (name, value) => {
   if (values.length > points) values.shift();
   return values;
 };
-// The newest is at the right, so that plots can be compared.
+// The newest value is at the right, so that plots line up.
 const plot = (svg, values) => {
   const most = Math.max(...values, 1e-9);
   const line = values.map((v, i) => (i ? "L" : "M") + (points - values.length + i) + " " + (30 - (28 * v) / most).toFixed(1)).join("");
@@ -34,7 +34,7 @@ const plot = (svg, values) => {
   path.setAttribute("d", line);
 };
 
-// What is not well is told when it changes, and not every time.
+// Findings are replaced only when they change, because screen readers announce every replacement.
 const tell = (findings) => {
   const health = document.getElementById("health");
   const isShown = (f, i) => health.children[i]?.textContent === f.what + " " + f.advice;
@@ -103,7 +103,7 @@ const overview = () => {
   again();
 };
 
-// The live page asks for what has changed since it asked last.
+// The live page polls for the changes since its last request.
 const maxRows = 500;
 
 const live = (table) => {
@@ -137,7 +137,7 @@ const live = (table) => {
     const answer = await fetch("/console/live/changes?" + new URLSearchParams({ prefix, namespace, name, all, from }));
     if (!answer.ok) throw new Error(await answer.text());
     const { changes, next, missed, cut } = await answer.json();
-    if (paused) return false; // It was pressed meanwhile.
+    if (paused) return false; // Pause was pressed during the request.
     if (missed) say("Some changes were compacted before they could be shown.");
     else if (body.rows.length + changes.length) say("");
     for (const c of changes) {
@@ -164,7 +164,7 @@ const changes = document.getElementById("changes");
 if (changes) live(changes);
 if (document.getElementById("health")) overview();
 
-// Times are shown in the zone of who looks, and those of day are sent with it.
+// Times are shown in the browser's time zone, and forms send that zone.
 for (const e of document.querySelectorAll("time")) {
   const t = new Date(e.dateTime);
   e.title = e.textContent;
@@ -182,14 +182,14 @@ for (const button of document.querySelectorAll("[data-copy]")) {
   });
 }
 
-// What is not ready yet is asked for again. The page is loaded anew once it is there.
+// A page that is not ready polls until it is, and then reloads.
 const waiting = (ms) =>
   setTimeout(async () => {
     try {
       const page = await (await fetch(location.href)).text();
       if (!page.includes("data-again>")) return location.reload();
     } catch {
-      // The next try may do.
+      // The next try may succeed.
     }
     waiting(1000);
   }, ms);
