@@ -180,7 +180,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 		h.Set("Cache-Control", "no-store")
 		// Other sites may link to the console. Their other requests are refused.
 		if isForeign(r) {
-			http.Error(w, "pages of other sites may not ask", http.StatusForbidden)
+			http.Error(w, "requests from pages of other sites are refused", http.StatusForbidden)
 			return
 		}
 		who, err := c.Caller(r)
@@ -190,8 +190,8 @@ func (c *console) guard(next http.Handler) http.Handler {
 			return
 		}
 		if !who.MaySeeValues(r) {
-			http.Error(w, "the console answers only this machine while the store has no users: switch authentication on, "+
-				"or have clients show certificates", http.StatusForbidden)
+			http.Error(w, "the console answers only this machine while the store has no users: enable authentication, "+
+				"or require client certificates", http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who)))
@@ -209,14 +209,14 @@ func isForeign(r *http.Request) bool {
 }
 
 // errForbidden means that the caller may not read the keys.
-var errForbidden = errors.New("the store's users may not read these keys with your permissions")
+var errForbidden = errors.New("you may not read these keys")
 
 // errNotFound means that a key does not exist, and errNotThen that it did not exist at the chosen moment.
 var (
 	errNotFound = errors.New("there is no such key")
 	errNotThen  = errors.New("there was no such key")
 	// errNoResource means that a resource has no objects, or that the caller may not read them.
-	errNoResource = errors.New("nothing of this resource is stored")
+	errNoResource = errors.New("no such resource is stored, or you may not read it")
 )
 
 // notFound wraps the error for a missing key, whose history the page then links to.
@@ -318,14 +318,14 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 		shown, code := name, http.StatusOK
 		title, data, err := fill(c, r)
 		if err != nil {
-			shown, code, title, data = "error", codeOf(err), "This can't be shown", failureOf(err)
+			shown, code, title, data = "error", codeOf(err), "This page cannot be shown", failureOf(err)
 		} else if form, ok := data.(interface{ status() int }); ok {
 			code = form.status()
 		}
 		var out bytes.Buffer
 		if err := c.pages[shown].Execute(&out, view{title, name, callerOf(r).User(), c.Name, data}); err != nil {
-			c.Logger.Error("a page of the console can't be shown", "page", name, "error", err)
-			http.Error(w, "the page can't be shown", http.StatusInternalServerError)
+			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
+			http.Error(w, "cannot render the page", http.StatusInternalServerError)
 			return
 		}
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")

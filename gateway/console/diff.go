@@ -139,7 +139,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 	case obj != nil:
 		return obj, "", isSecret
 	case errors.As(err, &enc):
-		p.Note = "These versions can't be compared: " + err.Error() + "."
+		p.Note = "These versions cannot be compared: " + err.Error() + "."
 		return nil, "", false
 	}
 	text, _ = plain(v.Value)

@@ -141,9 +141,9 @@ func TestConsole(t *testing.T) {
 
 	// The cluster as it was.
 	b.click("Keys", "configmaps/")
-	b.fill("This is what there was at", "at", first)
+	b.fill("This is the state at", "at", first)
 	b.look("then")
-	b.click("configmaps/", "This is what there was at")
+	b.click("configmaps/", "This is the state at")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: red")
 	b.see("Bring it back")

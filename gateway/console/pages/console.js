@@ -62,7 +62,7 @@ const overview = () => {
       answer = await fetch("/console/state", { signal: AbortSignal.timeout(5 * interval) });
       if (!answer.ok) throw new Error(await answer.text());
     } catch {
-      tell([{ level: "gone", what: "This member does not answer.", advice: "What you see is from " + clock(seen) + ". Look at another member's console." }]);
+      tell([{ level: "gone", what: "This member does not answer.", advice: "This page is from " + clock(seen) + ". Look at another member's console." }]);
       before = undefined;
       return;
     }
@@ -152,7 +152,7 @@ const live = (table) => {
   const again = () => {
     const next = (more) => setTimeout(again, more === true ? 100 : 1000);
     const failed = (err) => {
-      say("No changes come: " + (err instanceof TypeError ? "this member does not answer." : err.message));
+      say("Updates have stopped: " + (err instanceof TypeError ? "this member does not answer." : err.message));
       next();
     };
     paused || document.hidden ? next() : look().then(next, failed);
