@@ -26,7 +26,10 @@ func TestMoments(t *testing.T) {
 		m.backend.replicas = append(m.backend.replicas, &replica{id: g, store: store})
 	}
 	at := func(second int) time.Time { return time.Unix(1_800_000_000+int64(second), 0) }
-	_, err = m.history.revisionAt(Moment{Time: at(0)}, 0, 1)
+	first, err := m.history.revisionAt(Moment{Time: at(0)}, 0, 1)
+	require.NoError(t, err, "a new store has no revision that could have a time")
+	require.EqualValues(t, 1, first)
+	_, err = m.history.revisionAt(Moment{Time: at(0)}, 0, 2)
 	require.ErrorIs(t, err, ErrNoTimes)
 	index := [2]uint64{}
 	write := func(g int, revision int64, second int) {
