@@ -11,25 +11,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// MomentHelp says what ParseMoment takes.
+// MomentHelp lists the forms that ParseMoment accepts.
 const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "2026-12-01 14:05", 2026-12-01T14:05:00Z, or a revision`
 
-// momentUnits are units of time, in words and as time.ParseDuration has them.
+// momentUnits are the units of time by their names.
 var momentUnits = map[string]time.Duration{
 	"s": time.Second, "sec": time.Second, "second": time.Second,
 	"m": time.Minute, "min": time.Minute, "minute": time.Minute,
 	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour, "week": 7 * 24 * time.Hour,
 }
 
-// ParseMoment reads a place in the history: how long ago, a time of day of the last 24 hours, a
-// time, or a revision. What "" stands for is nil.
+// ParseMoment parses a duration before now, a time of day in the last 24 hours, a date and time, or a
+// revision. It returns nil for "".
 func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	text = strings.TrimSpace(text)
 	switch text {
 	case "":
 		return nil, nil
 	case "now":
-		// Whatever the member's clock says.
+		// This is later than any member's clock.
 		return &historypb.Moment{At: &historypb.Moment_Time{Time: 1 << 52}}, nil
 	}
 	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
@@ -48,7 +48,7 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	return &historypb.Moment{At: &historypb.Moment_Time{Time: at.UnixMilli()}}, nil
 }
 
-// MomentOf is ParseMoment for who asks the member itself. "" is the zero Moment.
+// MomentOf is ParseMoment for callers inside a member. It returns the zero Moment for "".
 func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 	m, err := ParseMoment(text, now)
 	if err != nil || m == nil {
@@ -86,7 +86,7 @@ func ago(text string, now time.Time) (time.Time, bool) {
 	}
 }
 
-// zone is one behind a time of day.
+// zone matches a time zone after a time of day.
 var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 
 // clockTime reads a time, in the zone of now if it has none.
@@ -105,7 +105,7 @@ func clockTime(text string, now time.Time) (time.Time, bool) {
 			return at, true
 		}
 	}
-	// As "date" writes it. Of another zone's name nobody knows what it stands for.
+	// This is the format of the date command. The names of other zones are ambiguous.
 	if at, err := time.ParseInLocation(time.UnixDate, text, now.Location()); err == nil {
 		return at, at.Location() == now.Location() || at.Location() == time.UTC
 	}

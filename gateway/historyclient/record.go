@@ -15,16 +15,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// What has happened to an object.
+// The values of Record.What.
 const (
 	Created   = "created"
 	Changed   = "changed"
 	Deleted   = "deleted"
-	Unchanged = "unchanged" // written, and the same as before
+	Unchanged = "unchanged" // written with the same content
 )
 
-// Record is a version as "history versions" and "history changes" tell of it. Its JSON is for
-// programs, and should only be added to.
+// Record describes a version for "history versions" and "history changes". Programs read its JSON, so fields
+// should only be added.
 type Record struct {
 	Revision int64             `json:"revision"`
 	Time     *time.Time        `json:"time,omitempty"`
@@ -34,21 +34,21 @@ type Record struct {
 	// Authors are the users who may have made the change. If there are several, one of them did.
 	Authors []*historypb.Author `json:"authors,omitempty"`
 	Changes []objects.Change    `json:"changes,omitempty"`
-	// Note says why there are no Changes.
+	// Note explains why there are no Changes.
 	Note string `json:"note,omitempty"`
 
 	// Millis is Time in milliseconds since 1970, 0 if it is not known.
 	Millis int64 `json:"-"`
 }
 
-// Past is what is known of the version before.
+// Past remembers the previous version of a key.
 type Past struct {
-	// Plain writes the note of a value that is no object.
+	// Plain returns the note for a value that is not an object.
 	Plain func(key, value []byte) string
 	// Authors finds the authors of a change at a member. If it is nil, the versions carry them.
 	Authors AuthorsFunc
-	// Object is the last version that was told of, and Before the one before that; nil if there was
-	// none, or none that can be read.
+	// Object is the last version passed to Tell, and Before the one before it. Each is nil if it is absent
+	// or unreadable.
 	Object, Before *unstructured.Unstructured
 
 	key string
@@ -57,7 +57,7 @@ type Past struct {
 	known bool
 }
 
-// Tell says what a version has changed, and remembers it for the next.
+// Tell describes a version, and remembers it for the next call.
 func (p *Past) Tell(v *historypb.Version) *Record {
 	if p.key != string(v.Key) {
 		*p = Past{Plain: p.Plain, Authors: p.Authors, key: string(v.Key)}
@@ -108,15 +108,15 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 	return r
 }
 
-// OnlyStatus says whether a version has changed nothing, or nothing but a status.
+// OnlyStatus reports whether a version changed at most the status.
 func (r *Record) OnlyStatus() bool {
 	return r.What == Unchanged || r.What == Changed && r.Note == "" && objects.OnlyStatus(r.Changes)
 }
 
-// mostChanges is how many fields a line tells of.
+// mostChanges bounds the fields in a summary.
 const mostChanges = 3
 
-// Summary says in one line what has happened.
+// Summary describes the change in one line.
 func (r *Record) Summary() string {
 	if r.Note != "" {
 		return r.What + ": " + r.Note
@@ -124,7 +124,7 @@ func (r *Record) Summary() string {
 	if len(r.Changes) == 0 {
 		return r.What
 	}
-	// What was asked for says more than what came of it.
+	// The spec comes first, because the status only follows from it.
 	all := slices.Clone(r.Changes)
 	slices.SortStableFunc(all, func(a, b objects.Change) int { return cmp.Compare(weight(a), weight(b)) })
 	var parts []string
@@ -149,7 +149,8 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat says whether a key is of a resource that "history changes" leaves out unless it is named. root is --etcd-prefix with a slash.
+// IsHeartbeat reports whether "history changes" leaves out a key unless its resource is named. root is
+// --etcd-prefix with a slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.Heartbeats(), resource)

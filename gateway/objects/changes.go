@@ -17,22 +17,21 @@ import (
 type Change struct {
 	// Path is as in spec.template.spec.containers[web].image.
 	Path string `json:"path"`
-	// Before and After are its values, nil where there was no such field.
+	// Before and After are the field's values, or nil if it is absent.
 	Before any `json:"before,omitempty"`
 	After  any `json:"after,omitempty"`
 }
 
-// annotationsPath is where annotations are.
 const annotationsPath = "metadata.annotations"
 
-// bookkeeping are fields that change with everything, and say nothing by themselves.
+// bookkeeping are the fields that change with every write.
 var bookkeeping = map[string]bool{
 	"metadata.managedFields": true, "metadata.resourceVersion": true, "metadata.generation": true,
 	annotationsPath + "." + corev1.LastAppliedConfigAnnotation: true,
 }
 
-// Changes returns what differs between two versions of an object, in the order of paths. What
-// Secrets hold is not shown.
+// Changes returns the differences between two versions of an object, sorted by path. It hides the data of
+// Secrets.
 func Changes(before, after *unstructured.Unstructured) []Change {
 	var c comparison
 	c.maps("", before.Object, after.Object)
@@ -66,7 +65,7 @@ func (c *comparison) maps(path string, before, after map[string]any) {
 		case below == annotationsPath:
 			b, _ := before[name].(map[string]any)
 			a, _ := after[name].(map[string]any)
-			c.maps(below, b, a) // one by one also where there were none
+			c.maps(below, b, a) // one by one, also if there were none
 		default:
 			c.values(below, before[name], after[name])
 		}
@@ -91,10 +90,10 @@ func (c *comparison) values(path string, before, after any) {
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
 }
 
-// identities are fields by which the items of lists are told apart, the first that all have.
+// identities are the fields that can identify the items of a list. The first that all items have is used.
 var identities = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
-// lists compares items that have names by these, and says whether they have.
+// lists compares two lists item by item. It returns false if the items have no identities.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range identities {
 		b, order, ok := byField(before, field, nil)
@@ -113,7 +112,7 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField returns the items of a list by a field, and adds those to order that it does not have.
+// byField indexes the items of a list by a field, and appends new identities to order.
 func byField(list []any, field string, order []string) (map[string]any, []string, bool) {
 	items := map[string]any{}
 	for _, item := range list {
@@ -133,17 +132,17 @@ func byField(list []any, field string, order []string) (map[string]any, []string
 	return items, order, true
 }
 
-// OnlyStatus says whether changes are of an object's status alone.
+// OnlyStatus reports whether all changes are in the object's status.
 func OnlyStatus(changes []Change) bool {
 	return !slices.ContainsFunc(changes, func(c Change) bool {
 		return c.Path != "status" && !strings.HasPrefix(c.Path, "status.")
 	})
 }
 
-// valueLen is how much of a value String shows.
+// valueLen is the number of characters that String shows of a value.
 const valueLen = 48
 
-// String writes a change for people, in one line.
+// String formats a change in one line.
 func (c Change) String() string {
 	switch {
 	case c.Before == nil:

@@ -17,7 +17,7 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 )
 
-// How a value begins says what it is.
+// These prefixes identify the encoding of a value.
 var (
 	protobufMagic = []byte("k8s\x00") // a runtime.Unknown follows
 	cborMagic     = []byte("\xd9\xd9\xf7")
@@ -25,12 +25,11 @@ var (
 	frameMagic    = []byte("\x00k8s")  // see unframe
 )
 
-// maxInflated bounds what a compressed value may become. kube-apiserver compresses none of
-// more than etcd takes, which is a megabyte and a half by default.
+// maxInflated bounds a value after decompression. It is far above etcd's default limit of 1.5 MiB.
 const maxInflated = 64 << 20
 
 var (
-	// ErrNoObject means that a value is no object of Kubernetes.
+	// ErrNoObject means that a value is not a Kubernetes object.
 	ErrNoObject = errors.New("this is no object of Kubernetes")
 	// ErrPartly means that only the metadata of an object can be read.
 	ErrPartly = errors.New("the object is of a kind that this binary does not know: only its metadata can be read")
@@ -44,7 +43,7 @@ type EncryptedError struct {
 
 func (e *EncryptedError) Error() string { return "kube-apiserver has encrypted it (" + e.By + ")" }
 
-// Decode returns the object that a value is. With ErrPartly it has only the metadata.
+// Decode decodes a stored object. With ErrPartly the result has only the metadata.
 func Decode(value []byte) (*unstructured.Unstructured, error) {
 	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
 		return nil, &EncryptedError{By: providerOf(rest)}
@@ -72,8 +71,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	return obj, err
 }
 
-// providerOf returns who has encrypted, from what follows the magic: three fields and the
-// ciphertext.
+// providerOf returns the provider, version and key name from the bytes after the magic prefix.
 func providerOf(rest []byte) string {
 	fields := bytes.SplitN(rest[:min(len(rest), 512)], []byte(":"), 4)
 	if len(fields) < 4 {
@@ -140,7 +138,7 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	}
 	// The first field of every object is its metadata.
 	part := metav1.PartialObjectMetadata{}
-	_ = part.Unmarshal(u.Raw) // else it has none
+	_ = part.Unmarshal(u.Raw) // On an error the metadata stays empty.
 	part.APIVersion, part.Kind = u.APIVersion, u.Kind
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(&part)
 	if err != nil {

@@ -13,11 +13,11 @@ type Custom struct {
 	Scope         Scope
 }
 
-// String returns the name that kubectl takes, which is that of the definition, too.
+// String returns the name that kubectl accepts, which is also the definition's name.
 func (c Custom) String() string { return c.Plural + "." + c.Group }
 
-// CustomOf returns the resource that a CustomResourceDefinition defines, if kubectl's users may name it so:
-// in the plural, the singular, short or by its kind, and with its API group behind a dot or without.
+// CustomOf returns the resource that a CustomResourceDefinition defines, if name is its plural, singular,
+// short name or kind. name may end with a dot and the API group.
 func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)
@@ -34,8 +34,8 @@ func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok 
 	return c, ok && c.Plural != "" && c.Group != ""
 }
 
-// renewDefinition makes a CustomResourceDefinition one of v1. kube-apiserver stores them as
-// v1beta1, which it does not serve any more: what all versions share stands once, beside them.
+// renewDefinition converts a CustomResourceDefinition to v1. kube-apiserver stores definitions as v1beta1,
+// which it no longer serves. That version has the fields that all versions share only once.
 func renewDefinition(obj *unstructured.Unstructured) {
 	spec, ok := obj.Object["spec"].(map[string]any)
 	if !ok || obj.GetAPIVersion() != "apiextensions.k8s.io/v1beta1" {

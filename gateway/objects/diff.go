@@ -10,9 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// Diff returns a unified diff of two versions of an object as YAML, nil where there was none,
-// and "" if they differ in nothing but who manages which fields. What Secrets hold is not
-// shown.
+// Diff returns a unified diff of two versions of an object as YAML. An absent version is nil. The diff is
+// empty if only the managed fields differ. It hides the data of Secrets.
 func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string) (string, error) {
 	a, b, err := Lines(before, after, false)
 	if err != nil {
@@ -21,8 +20,7 @@ func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string
 	return difflib.GetUnifiedDiffString(difflib.UnifiedDiff{A: a, B: b, FromFile: nameBefore, ToFile: nameAfter, Context: 3})
 }
 
-// Lines returns two versions of an object as the lines that Diff compares, with what Secrets hold
-// if it is to be revealed.
+// Lines returns the lines that Diff compares. They have the data of Secrets only on request.
 func Lines(before, after *unstructured.Unstructured, reveal bool) (a, b []string, err error) {
 	before, after = forDiff(before), forDiff(after)
 	if !reveal {
@@ -40,7 +38,7 @@ func forDiff(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	}
 	obj = obj.DeepCopy()
 	unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
-	// It has once more what "kubectl apply" was given, in one line.
+	// This annotation repeats the whole manifest in one line.
 	unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
 	return obj
 }
@@ -54,5 +52,5 @@ func lines(obj *unstructured.Unstructured) ([]string, error) {
 		return nil, fmt.Errorf("write an object as YAML: %w", err)
 	}
 	all := difflib.SplitLines(string(text))
-	return all[:len(all)-1], nil // the last is what follows the last end of a line
+	return all[:len(all)-1], nil // The last element is the text after the last newline.
 }

@@ -1,5 +1,5 @@
-// Package objects reads the objects that kube-apiserver stores: what they were, what has changed
-// between two versions and by whom, and the manifest that brings one back.
+// Package objects reads the objects that kube-apiserver stores. It decodes them, compares two versions,
+// finds the field manager of a change, and makes the manifest that restores an object.
 //
 // It has no state, and all functions may be called concurrently.
 package objects

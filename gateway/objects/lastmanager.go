@@ -18,9 +18,8 @@ const (
 	timestampSeconds = 1
 )
 
-// LastManager returns the field manager that has written an object last, as the object says;
-// nothing if it does not, or is none. It reads no more of the value than it needs: it is called
-// for every object of a store.
+// LastManager returns the field manager with the newest time in an object, or "". It decodes as little as
+// possible, because it is called for every object in the store.
 func LastManager(value []byte) string {
 	value, err := unframe(value)
 	if err != nil {
@@ -71,8 +70,8 @@ func managerOfProtobuf(unknown []byte) string {
 	return name
 }
 
-// find returns the content of the first field of a number that has bytes, not nil, and what
-// is behind it; nothing if there is none, or the message is damaged.
+// find returns the content of the first length-delimited field with the number, and the rest of the message.
+// content is nil only if the field is absent or the message is damaged.
 func find(message []byte, field protowire.Number) (rest, content []byte) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

@@ -10,8 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// What the server and its controllers write, so that "kubectl apply" needs and takes none of
-// it.
+// The server and its controllers write these fields. A manifest leaves them out.
 var (
 	serverMade = [][]string{
 		{"status"},
@@ -35,14 +34,14 @@ var (
 		"volume.kubernetes.io/storage-provisioner",
 		"volume.kubernetes.io/selected-node",
 	}
-	// jobLabels name a Job that there will not be again.
+	// jobLabels refer to the old Job.
 	jobLabels = []string{"controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"}
-	// serverFinalizers are those that controllers add again.
+	// serverFinalizers are finalizers that controllers add again.
 	serverFinalizers = []string{
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields are others of single kinds, by kind and API group.
+	// ownFields are further such fields, by kind and API group.
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
@@ -54,7 +53,7 @@ var (
 	}
 )
 
-// Manifest returns an object as "kubectl apply" takes it, whether it is still there or not.
+// Manifest returns an object in the form that "kubectl apply" accepts, for a creation or an update.
 func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
 	headless, _, _ := unstructured.NestedString(obj.Object, "spec", "clusterIP")
@@ -82,7 +81,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		renewDefinition(obj)
 	case "ClusterRole/rbac.authorization.k8s.io":
 		if obj.Object["aggregationRule"] != nil {
-			delete(obj.Object, "rules") // They are those of other roles.
+			delete(obj.Object, "rules") // The rules come from other roles.
 		}
 	}
 	annotations := obj.GetAnnotations()
@@ -114,7 +113,7 @@ func kindOf(obj *unstructured.Unstructured) string {
 	return k.Kind + "/" + k.Group
 }
 
-// cleanJob leaves out the selector that was made for the Job, and its labels.
+// cleanJob removes the generated selector of a Job, and its labels.
 func cleanJob(obj *unstructured.Unstructured) {
 	if manual, _, _ := unstructured.NestedBool(obj.Object, "spec", "manualSelector"); manual {
 		return
@@ -127,8 +126,7 @@ func cleanJob(obj *unstructured.Unstructured) {
 	}
 }
 
-// tokenVolume begins the names of volumes with a service account's token, which each Pod gets
-// anew.
+// tokenVolume is the name prefix of the volume with a service account's token. Each Pod gets a new one.
 const tokenVolume = "kube-api-access-"
 
 func cleanPod(obj *unstructured.Unstructured) {
@@ -142,7 +140,7 @@ func cleanPod(obj *unstructured.Unstructured) {
 			}
 		}
 	}
-	delete(spec, "ephemeralContainers") // They can't be made with a Pod.
+	delete(spec, "ephemeralContainers") // A new Pod cannot have them.
 }
 
 func dropToken(in map[string]any, list string) {
@@ -162,10 +160,9 @@ func dropToken(in map[string]any, list string) {
 	}
 }
 
-// IsMade says whether others make the object anew by themselves: its owner, or the control
-// plane.
+// IsMade reports whether the object's owner or the control plane recreates it.
 func IsMade(obj *unstructured.Unstructured) bool {
-	// What has no name kube-apiserver keeps for itself.
+	// Objects without a name are internal to kube-apiserver.
 	if metav1.GetControllerOf(obj) != nil || obj.GetName() == "" {
 		return true
 	}
@@ -191,7 +188,7 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// IsDone says whether an object has had its run, as Jobs have: made anew, it would run again.
+// IsDone reports whether an object has run to its end, as a Job does. If recreated, it would run again.
 func IsDone(obj *unstructured.Unstructured) bool {
 	switch kindOf(obj) {
 	case "Pod/":
@@ -207,8 +204,7 @@ func IsDone(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// kinds are in the order in which they have to be there; all others come behind the first
-// part.
+// These kinds are in the order of their creation. All others come after those in first.
 var (
 	first = []string{
 		"Namespace", "CustomResourceDefinition", "PriorityClass", "StorageClass", "RuntimeClass", "IngressClass",

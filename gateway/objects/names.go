@@ -33,11 +33,11 @@ func plurals() map[string]string {
 	return all
 }
 
-// version is that of an API before its group, which kubectl takes, too.
+// version matches an API version before a group, which kubectl also accepts.
 var version = regexp.MustCompile(`^v[0-9]+((alpha|beta)[0-9]+)?\.`)
 
-// Resource returns a resource as route.PathOf takes it, from how kubectl's users name it: in the
-// plural, the singular or short, and with its API group behind a dot.
+// Resource converts kubectl's name of a resource to the form of route.PathOf. The name may be plural,
+// singular or short, and may end with a dot and the API group.
 func Resource(name string) string {
 	name, group, grouped := strings.Cut(strings.ToLower(name), ".")
 	group = version.ReplaceAllString(group, "")
@@ -62,7 +62,7 @@ func Resources() map[string]schema.GroupResource {
 		if err != nil {
 			continue
 		}
-		// Some are in two groups: events, and what was in extensions first.
+		// Events, and the resources that began in extensions, are in two groups.
 		if other, ok := all[path]; !ok || other.Group == "extensions" || r.Group != "extensions" && r.Group < other.Group {
 			all[path] = r
 		}
@@ -70,7 +70,7 @@ func Resources() map[string]schema.GroupResource {
 	return all
 }
 
-// IsOwn says whether the resource at a path below --etcd-prefix is one of Kubernetes' own.
+// IsOwn reports whether the resource at a path below --etcd-prefix is built into Kubernetes.
 func IsOwn(path string) bool {
 	_, ok := Resources()[path]
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.Heartbeats(), path)
@@ -88,14 +88,14 @@ var clusterWide = []string{
 	"volumeattributesclasses",
 }
 
-// Scope says where the objects of a resource are.
+// Scope tells whether the objects of a resource are in namespaces.
 type Scope int
 
 // Scopes.
 const (
 	Namespaced  Scope = iota
 	ClusterWide       // in no namespace
-	Unknown           // the one or the other: a custom resource
+	Unknown           // a custom resource, which may be either
 )
 
 // ScopeOf returns the scope of the resource at a path below --etcd-prefix.

@@ -9,13 +9,13 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// hidden stands for what Secrets hold.
+// hidden replaces the data of Secrets.
 const hidden = "***"
 
-// IsSecret says whether an object is a Secret.
+// IsSecret reports whether an object is a Secret.
 func IsSecret(obj *unstructured.Unstructured) bool { return obj != nil && obj.GetKind() == "Secret" }
 
-// holdsSecret says whether a field of a Secret holds what is to be hidden.
+// holdsSecret reports whether a field of a Secret must be hidden.
 func holdsSecret(path string) bool {
 	top, _, _ := strings.Cut(path, ".")
 	annotation, isAnnotation := strings.CutPrefix(path, annotationsPath+".")
@@ -34,8 +34,7 @@ func hide(value any) any {
 	return hidden
 }
 
-// secretFields returns the maps of a Secret that have what is to be hidden: its data, and its
-// annotations.
+// secretFields returns the maps of a Secret that may have confidential fields: its data and its annotations.
 func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	var all [3]map[string]any
 	if !IsSecret(obj) {
@@ -44,7 +43,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	for i, name := range []string{"data", "stringData"} {
 		fields, ok := obj.Object[name].(map[string]any)
 		if all[i] = fields; !ok && obj.Object[name] != nil {
-			obj.Object[name] = hidden // nothing that kube-apiserver would write
+			obj.Object[name] = hidden // kube-apiserver writes no such value.
 		}
 	}
 	annotations, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "annotations")
@@ -63,7 +62,7 @@ func each(fields [3]map[string]any, fn func(in int, name string)) {
 	}
 }
 
-// Cover replaces what a Secret holds by how long it is. Other objects stay as they are.
+// Cover replaces each value of a Secret by its length. It leaves other objects unchanged.
 func Cover(obj *unstructured.Unstructured) {
 	fields := secretFields(obj)
 	each(fields, func(in int, name string) {
@@ -76,7 +75,7 @@ func Cover(obj *unstructured.Unstructured) {
 	})
 }
 
-// hideBoth hides what Secrets hold, but not whether it differs.
+// hideBoth hides the values of two Secrets, but shows whether they differ.
 func hideBoth(before, after *unstructured.Unstructured) {
 	b, a := secretFields(before), secretFields(after)
 	each(b, func(in int, name string) {

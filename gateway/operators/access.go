@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 )
 
-// caller is a user of the store who asks.
+// caller is a user of the store who has sent a request.
 type caller struct {
 	user.DefaultInfo
 	gateway.Caller
@@ -27,7 +27,7 @@ type caller struct {
 // direct recognises users of the store.
 type direct struct{ *Config }
 
-// proxiedUser is the header in which a kube-apiserver says for whom it asks.
+// proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
 
 // errAnonymous keeps callers from going around kube-apiserver's RBAC.
@@ -61,7 +61,7 @@ func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 // AuthenticateRequest implements authenticator.Request.
 func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// A kube-apiserver that is not known, or not yet. Its users have no rights of the store's.
+		// This kube-apiserver is not trusted, or not yet. Its users have no rights in the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -70,17 +70,17 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 	case codes.Unavailable, codes.DeadlineExceeded:
 		return nil, false, err
 	default:
-		return nil, false, nil // nobody whom the store knows
+		return nil, false, nil // The store does not know the user.
 	}
 	name := who.User()
 	if name == "" {
-		name = user.Anonymous // the store does not ask who somebody is
+		name = user.Anonymous // Authentication is off.
 	}
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly lets the store's users read, and asks others whether anybody else may. others may
-// be nil.
+// readOnly lets the store's users read. The authorizer others, which may be nil, decides for all other
+// users.
 func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -96,8 +96,8 @@ func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead says whether who asks may see a stored resource. A user of the store must have
-// the right to read its keys; for others the kube-apiserver has decided.
+// mayRead reports whether the caller may see a stored resource. A user of the store needs the right to read
+// its keys. For other users kube-apiserver has decided.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

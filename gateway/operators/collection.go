@@ -14,7 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 )
 
-// object is one of v1alpha1's.
+// object is an object of v1alpha1.
 type object interface {
 	runtime.Object
 	metav1.Object
@@ -23,8 +23,8 @@ type object interface {
 // maxGone bounds the deleted objects that are remembered for watchers.
 const maxGone = 64
 
-// collection is the objects of a kind. They are looked at when somebody asks, and have
-// resource versions by what has changed since the look before.
+// collection holds the objects of a kind. It reads them on each request, and gives a new resource version to
+// those that have changed since the last.
 type collection struct {
 	// look returns the objects as they are, without resource versions.
 	look func(context.Context) ([]object, error)
@@ -32,26 +32,24 @@ type collection struct {
 	// mu guards the fields below, and is held during a look.
 	mu      sync.Mutex
 	version uint64
-	// oldest is the first version from which on all that is gone is known.
+	// oldest is the first version from which all deletions are known.
 	oldest  uint64
 	objects map[string]object
 	gone    []object
 }
 
-// newCollection makes a collection. first must be above the versions of every collection of
-// the kind before it, also in an earlier process: who watches from one of those is told to
-// begin anew.
+// newCollection makes a collection. first must exceed the versions of all earlier collections of the kind,
+// also those of earlier processes. A watch from such a version must start again.
 func newCollection(first uint64, look func(context.Context) ([]object, error)) *collection {
 	return &collection{look: look, version: first, oldest: first, objects: map[string]object{}}
 }
 
 func versionOf(o metav1.Object) uint64 {
-	v, _ := strconv.ParseUint(o.GetResourceVersion(), 10, 64) // our own
+	v, _ := strconv.ParseUint(o.GetResourceVersion(), 10, 64) // a private copy
 	return v
 }
 
-// list returns the objects by their names, and the version of the list. They must not be
-// changed.
+// list returns the objects sorted by name, and the version of the list. The caller must not change them.
 func (c *collection) list(ctx context.Context) ([]object, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,7 +105,7 @@ func (c *collection) stampLocked(o object) {
 	o.SetResourceVersion(strconv.FormatUint(c.version, 10))
 }
 
-// since returns what has changed after a version, in order, and the version as of now.
+// since returns the events after a version, in order, and the current version.
 func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -120,8 +118,8 @@ func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, 
 	var events []watch.Event
 	for _, o := range c.objects {
 		if versionOf(o) > version {
-			// NB: to who has never seen it, it is modified all the same. Clients take that for
-			// an addition.
+			// NB: an object that is new to the watcher is also sent as modified. Clients treat that as an
+			// addition.
 			events = append(events, watch.Event{Type: watch.Modified, Object: o})
 		}
 	}

@@ -20,31 +20,30 @@ import (
 )
 
 const (
-	// restFactor is how many times longer than a count there is none after it, and minRest
-	// how long at least.
+	// After a count the counter rests for restFactor times its duration, and for at least minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares bounds the namespaces, and the field managers, that are shown of a resource.
 	maxShares = 10
-	// otherKeys is the name for keys that are no object of a resource.
+	// otherKeys is the name for keys that belong to no resource.
 	otherKeys = "other"
 )
 
-// counter counts what is stored, by resource.
+// counter counts the stored keys by resource.
 type counter struct {
 	source Source
 	routes *route.Table
 	prefix route.Prefix
 	clock  clock.Clock
-	// paths has where the keys of each resource are, by its name.
+	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares has those of the last count, by the name of the resource.
+	// shares has the shares of the last count, by resource name.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
 	mu    sync.Mutex
 	last  []object
-	again time.Time // when there may be another count
+	again time.Time // the earliest time of the next count
 }
 
 // tally counts the keys of one resource.
@@ -54,7 +53,7 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// look returns the counts, which may be some time old.
+// look returns the counts, which may be stale.
 func (c *counter) look(ctx context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,7 +83,7 @@ func (c *counter) look(ctx context.Context) ([]object, error) {
 	return copies(c.last), nil
 }
 
-// copies are for who writes resource versions into them.
+// copies lets the caller set resource versions.
 func copies(all []object) []object {
 	out := make([]object, 0, len(all))
 	for _, o := range all {
@@ -107,12 +106,12 @@ func (c *counter) nameOf(path string) string {
 	return name
 }
 
-// count reads all versions of all keys that are there, once.
+// count reads every stored version once.
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// newer is the version before: of a key the newest comes first. Its memory is used again, so that
-	// a count of a large store needs none to speak of.
+	// newer is the previous version in the scan, which visits a key's newest version first. Its memory is
+	// reused, so a count of a large store allocates little.
 	var newer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, newer.Key)
@@ -158,7 +157,7 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns that of a key's resource, and the namespace that the key names, if any.
+// tally returns the tally of a key's resource, and the key's namespace if it has one.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {

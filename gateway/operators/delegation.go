@@ -15,13 +15,13 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// Where a kube-apiserver says how to recognise it: its documented place.
+// kube-apiserver publishes its front proxy's authorities and headers in this ConfigMap.
 const (
 	authenticationNamespace = "kube-system"
 	authenticationConfigMap = "extension-apiserver-authentication"
 )
 
-// How long the answer holds whether somebody may do something.
+// Authorization decisions are cached for these times.
 const (
 	allowedFor = 10 * time.Second
 	deniedFor  = 10 * time.Second

@@ -29,7 +29,7 @@ func nameColumn(description string) metav1.TableColumnDefinition {
 	return c
 }
 
-// size writes bytes as Kubernetes does: 1.5Gi.
+// size formats bytes as Kubernetes does: 1.5Gi.
 func size(bytes int64) string {
 	return strings.NewReplacer(" ", "", "B", "").Replace(humanize.IBytes(uint64(bytes)))
 }

@@ -16,16 +16,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// namespacesPath is where namespaces are themselves.
+// namespacesPath is the path of the Namespace objects.
 const namespacesPath = "namespaces"
 
-// everything is what only those may read who may read all resources there are.
+// everything is the wildcard resource. Reading it needs the right to read all resources.
 var everything = schema.GroupResource{Group: "*", Resource: "*"}
 
-// rights say who may read the versions of an object: whoever may read the object itself.
+// rights lets a user read the versions of the objects that the user may read.
 type rights struct {
 	prefix route.Prefix
-	// kube says what users of kube-apiserver may do; nil if there is none.
+	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
 	kube authorizer.Authorizer
 	// resources are Kubernetes' own, by their paths below the prefix.
 	resources map[string]schema.GroupResource
@@ -35,9 +35,8 @@ func newRights(prefix route.Prefix, kube authorizer.Authorizer) *rights {
 	return &rights{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource that is at a path. It goes by where the keys are, and not by what
-// they were asked for as: only so a name for one resource can't show another. For a path that may
-// hold anything it returns all resources.
+// resource returns the resource at a path, or everything if the path is unknown. It uses the path of the
+// keys and not the name in the request, so one resource's name cannot reveal another resource.
 func (r *rights) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known

@@ -30,7 +30,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Source is what the API shows: the part of *member.Member that it uses.
+// Source is the part of *member.Member that the API uses.
 type Source interface {
 	Status() member.Status
 	Members() []member.Info
@@ -41,20 +41,21 @@ type Source interface {
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
 }
 
-// Config of a Server. All fields are required unless said.
+// Config of a Server. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// HistoryTurn waits until a history may be read, and returns what ends that; gateway.Server's does.
+	// HistoryTurn waits until a history may be read. The caller calls done afterwards. gateway.Server
+	// implements it.
 	HistoryTurn func(context.Context) (done func(), err error)
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search finds current objects; search.Searcher's Find does.
 	Search gateway.SearchFunc
-	// Caller says who asks; gateway.Server's does.
+	// Caller authenticates a request. gateway.Server implements it.
 	Caller func(*http.Request) (gateway.Caller, error)
-	// Verify judges the certificate of who asks directly.
+	// Verify checks the certificate of a direct request.
 	Verify func(*http.Request) error
-	// CheckHost refuses a request for a foreign host name; gateway.Server's does.
+	// CheckHost refuses a request for a foreign host name. gateway.Server implements it.
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
@@ -118,7 +119,7 @@ func (s *Server) build(cfg *Config) error {
 
 	server := genericapiserver.NewConfig(codecs)
 	server.EffectiveVersion = compatibility.DefaultBuildEffectiveVersion()
-	server.ExternalAddress = "localhost:443" // required, and of no use
+	server.ExternalAddress = "localhost:443" // required, but unused
 	server.LoopbackClientConfig = &restclient.Config{}
 	server.EnableProfiling, server.EnableMetrics = false, false // the member has them elsewhere
 	server.MaxRequestsInFlight, server.RequestTimeout = maxRequests, requestTimeout
@@ -159,7 +160,7 @@ func (s *Server) build(cfg *Config) error {
 }
 
 func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]rest.Storage {
-	// A process starts later than the one before it has made its last version.
+	// Versions start at the current time, so they exceed those of an earlier process.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{
@@ -184,12 +185,11 @@ func (s *Server) Caller(r *http.Request) (gateway.Caller, error) { return s.dire
 // Connections returns the number of open connections.
 func (s *Server) Connections() int { return s.connections.Open() }
 
-// Handle adds pages below a path, beside the API. They see to it themselves who may ask. There
-// must not be any requests yet.
+// Handle adds a handler beside the API. The handler must authenticate its own requests.
+// REQUIRES: Serve has not been called.
 func (s *Server) Handle(path string, pages http.Handler) { s.pages.Handle(path, pages) }
 
-// Serve serves a listener until Stop. It may be called for several. Connections may speak
-// TLS, by a crypto/tls listener.
+// Serve serves a listener until Stop. It may be called for several listeners, also for those of crypto/tls.
 func (s *Server) Serve(l net.Listener) error {
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("operators: %w", err)

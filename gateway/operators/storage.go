@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// watchInterval is how often a watch looks for what has changed.
+// watchInterval is how often a watch checks for changes.
 const watchInterval = time.Second
 
 // kind is one kind of object, as kubectl shows it.
@@ -34,13 +34,13 @@ type kind struct {
 	cells func(object) []any
 }
 
-// storage serves a collection to k8s.io/apiserver: to be read and watched.
+// storage lets k8s.io/apiserver read and watch a collection.
 type storage struct {
 	kind
 	collection *collection
 	clock      clock.Clock
 	gate       *gate
-	// visible says whether whoever asks may see an object; nil if everybody may.
+	// visible reports whether the caller may see an object. It is nil if every caller may.
 	visible func(context.Context, object) bool
 }
 
@@ -114,7 +114,7 @@ func (s *storage) shows(ctx context.Context, o object) bool {
 	return s.visible == nil || s.visible(ctx, o)
 }
 
-// selects says whether an object is one that is asked for. None has labels.
+// selects reports whether an object matches the request's selectors. No object has labels.
 func selects(options *internalversion.ListOptions, o object) bool {
 	if options == nil {
 		return true
@@ -157,11 +157,11 @@ type watcher struct {
 	options *internalversion.ListOptions
 	events  chan watch.Event
 	out     *watch.ProxyWatcher
-	// version is up to where the client was told everything.
+	// version is the last version that the client has received.
 	version uint64
 }
 
-// begin returns all objects as additions, and a bookmark behind them if it is asked for.
+// begin returns all objects as additions, followed by a bookmark if the client wants one.
 func (w *watcher) begin(ctx context.Context, bookmark bool) ([]watch.Event, error) {
 	all, version, err := w.storage.collection.list(ctx)
 	if err != nil {
@@ -219,7 +219,7 @@ func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 	}
 }
 
-// send returns false when nobody listens any more.
+// send returns false if the watch has ended.
 func (w *watcher) send(ctx context.Context, e watch.Event) bool {
 	if o, ok := e.Object.(object); ok {
 		if e.Type != watch.Bookmark && (!selects(w.options, o) || !w.storage.shows(ctx, o)) {

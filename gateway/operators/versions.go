@@ -34,12 +34,12 @@ import (
 )
 
 const (
-	// A page of a list has at most pageVersions versions. It ends earlier when it has pageBytes,
-	// or when scanBytes were read for it, of objects without the selected labels.
+	// A page has at most pageVersions versions. It ends earlier if it has pageBytes, or after scanBytes were
+	// read for it. The latter includes objects without the selected labels.
 	pageVersions = 500
 	pageBytes    = 8 << 20
 	scanBytes    = 64 << 20
-	// fewVersions are so few that little is read for them.
+	// A page of at most fewVersions versions reads with a small buffer.
 	fewVersions = 20
 )
 
@@ -68,7 +68,7 @@ func objectVersions(now func() time.Time) kind {
 	}
 }
 
-// versions serves the history of objects to who may read them now.
+// versions serves the history of the objects that the caller may read now.
 type versions struct {
 	kind
 	source Source
@@ -112,7 +112,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 		return nil, missing
 	}
 	q := query{namespace: request.NamespaceValue(ctx), name: name[first+1 : last], to: member.Moment{Revision: rev}, limit: pageVersions}
-	q.from.Revision = rev - 1 // what it was before
+	q.from.Revision = rev - 1 // the previous version, for the difference
 	if err := q.of(name[:first]); err != nil {
 		return nil, missing
 	}
@@ -161,9 +161,9 @@ func asStatus(err error) error {
 	}
 }
 
-// query is what a list is of.
+// query selects the versions of a list.
 type query struct {
-	// path is where the resource is below the prefix, "" for all resources.
+	// path is the resource's path below the prefix, or "" for all resources.
 	path string
 	// namespace and name are "" for all.
 	namespace, name string
@@ -174,7 +174,7 @@ type query struct {
 	after           *bookmark
 }
 
-// bookmark is where the next page of a list begins. Clients get it, and may send another.
+// bookmark is the start of a list's next page. It comes from the client, so it is not trusted.
 type bookmark struct {
 	From int64  `json:"from"`
 	To   int64  `json:"to"`
@@ -183,7 +183,7 @@ type bookmark struct {
 	Revision int64 `json:"revision"`
 }
 
-// of sets the resource, from how kubectl's users name it.
+// of sets the resource from its name in kubectl.
 func (q *query) of(resource string) (err error) {
 	q.path, err = route.PathOf(objects.Resource(resource))
 	return err
@@ -258,13 +258,13 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 	return historyclient.MomentOf(text, now)
 }
 
-// place is what a key says of its object.
+// place is the resource, namespace and name in a key.
 type place struct {
 	path            string // of its resource, below the prefix
 	namespace, name string
 }
 
-// placeOf returns nil for a key that is no object's.
+// placeOf returns nil if the key is not that of an object.
 func placeOf(prefix route.Prefix, key []byte) *place {
 	path, isObject := prefix.ResourceOf(key)
 	if !isObject {
@@ -294,7 +294,7 @@ func (p place) keys(prefix route.Prefix) (key, end []byte) {
 // errFull ends a page.
 var errFull = errors.New("the page is full")
 
-// page is a list in the making.
+// page is a list under construction.
 type page struct {
 	*versions
 	*query
@@ -386,8 +386,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants says whether an object is one that the page is about. That it is among those that were
-// read is not enough: a client's token says where to begin.
+// wants reports whether the query selects an object. The range that was read does not ensure this, because
+// the client's token sets its start.
 func (q *query) wants(at *place) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),
@@ -400,7 +400,7 @@ func (q *query) wants(at *place) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds a version to the page, unless it is only needed for what the next one has changed.
+// add adds a version to the page. With before, it only remembers the version for the next difference.
 func (p *page) add(v *member.PastVersion, before bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, labelled, err := p.tell(v, placeOf(p.prefix, v.Key))
@@ -418,7 +418,8 @@ func (p *page) add(v *member.PastVersion, before bool) error {
 	return nil
 }
 
-// tell makes a version one of the API. labelled says that it has the labels, or had them before.
+// tell converts a version to the API's type. labelled reports whether it or its predecessor has the selected
+// labels.
 func (p *page) tell(v *member.PastVersion, at *place) (item *v1alpha1.ObjectVersion, labelled bool, err error) {
 	version := &historypb.Version{
 		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,

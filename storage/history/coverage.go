@@ -10,14 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Interval is a run of a group's revisions, above From up to To. Since is about when From was
-// made.
+// Interval is the revisions (From, To] of a group. Since is about the time of From.
 type Interval struct {
 	From, To int64
 	Since    time.Time
 }
 
-// contains says whether a revision is in one of the intervals, which are in order.
+// contains reports whether a revision is in one of the sorted intervals.
 func contains(all []Interval, rev int64) bool {
 	for i := len(all) - 1; i >= 0; i-- { // most are in the last
 		if rev > all[i].From {
@@ -27,10 +26,9 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row is an interval of changes, of which the versions that they have replaced are all
-// kept or in the state. The key has From, the value To and Since. Those of a group do not touch. What is missing between 'c' rows was
-// deleted when the history was off or had failed, or elsewhere, before this member was
-// given the rows that were left.
+// A 'c' row is an interval of changes whose replaced versions are all kept, here or in the state. The key
+// has From, and the value has To and Since. The intervals of a group do not touch. Versions in a gap were
+// deleted while the history was off or had failed, or before this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))
@@ -59,10 +57,10 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	return mvcc.GroupID(binary.BigEndian.Uint16(key[1:])), i, nil
 }
 
-// intervals are those of each group, in order. They are not changed, but replaced.
+// intervals has the sorted intervals of each group. It is replaced, never changed.
 type intervals map[mvcc.GroupID][]Interval
 
-// readIntervals reads all of them.
+// readIntervals reads all 'c' rows.
 func readIntervals(db *engine.DB) (intervals, error) {
 	all := intervals{}
 	err := each(db, tableCoverage, func(key, row []byte) error {
@@ -73,8 +71,7 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover adds an interval to those of a group, and writes what that changes to the batch.
-// One that begins where another ends is one with it.
+// cover adds an interval to those of a group, merges adjacent ones, and writes the difference to the batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, have []Interval, more Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

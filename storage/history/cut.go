@@ -13,21 +13,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Slots go as a whole, which is cheap. One that is too large for that, as after a storm of writes, is cut:
-// the versions go that were replaced up to a revision, and the newest stay.
+// Deleting a whole slot is cheap. A slot that is too large for that, as after a storm of writes, is cut
+// instead: the versions that were replaced up to a revision are deleted, and the newer ones stay.
 
-// isLarge says whether a slot of n bytes is too large to go as a whole, where there may be most.
+// isLarge reports whether a slot of n bytes is too large to delete whole, given the limit most.
 func isLarge(n, most int64) bool { return n > most/4 }
 
-// afterCut is how much stays of what may: a cut reads and writes all that stays, and is to be rare.
+// afterCut is the size that a cut aims for. It is well below the limit, because a cut rewrites all that
+// stays.
 func afterCut(most int64) int64 { return most - most/4 }
 
 // cut is a slot of which only a part stays.
 type cut struct {
 	slot slot
-	// class is that of the versions, -1 for all.
+	// class is the class of the versions, or -1 for all.
 	class int
-	// keep is about how many bytes of them stay on the disk.
+	// keep is about the size on disk that stays.
 	keep int64
 }
 
@@ -47,7 +48,7 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 	return all
 }
 
-// cut forgets the oldest versions of a slot. ok is false if it can't.
+// cut deletes the oldest versions of a slot. ok is false if it cannot.
 func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
@@ -71,7 +72,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// What stays is written again before the room of all is free.
+	// The remaining versions are rewritten before any space is freed.
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
 	if err != nil || known && int64(left) < leastSpace+disk {
 		return false, err
@@ -93,7 +94,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		if err := a.deleteReplaced(ctx, r, rev); err != nil {
 			return false, err
 		}
-		// Only this gives the room back.
+		// Only an LSM compaction frees the space.
 		if err := a.do(func() error { return a.db.Compact(ctx, r.Lower, r.Upper, false) }); err != nil {
 			return false, err
 		}
@@ -101,8 +102,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut notes that versions are not to be relied upon that were replaced up to a revision, which was made
-// at until at the latest.
+// noteCut records that versions replaced up to rev may be missing. rev was made no later than until.
 func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	return a.do(func() error {
 		a.writing.Lock()
@@ -111,8 +111,8 @@ func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	})
 }
 
-// deleteReplaced deletes the versions that were replaced up to a revision. The newest of each key goes after the
-// others: it may be its deletion, without which they would seem to be there still, if this ends early.
+// deleteReplaced deletes the versions that were replaced up to a revision. It deletes each key's newest
+// version last, because that may be a tombstone. Otherwise a crash could make the key seem to exist.
 func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
@@ -157,7 +157,7 @@ type replacedRow struct {
 	key  []byte // the engine's
 	size int64
 	rev  mvcc.Revision
-	// by is the revision that has replaced it, or a later one; that of a deletion is its own.
+	// by is the revision that replaced the version, or a later one. For a tombstone it is its own revision.
 	by int64
 }
 
@@ -170,7 +170,7 @@ func (r *replacedRow) user() ([]byte, error) {
 	return prefix[slotPrefixLen:], nil
 }
 
-// sameUser says whether both are versions of the same key.
+// sameUser reports whether both are versions of the same key.
 func (r *replacedRow) sameUser(other *replacedRow) bool {
 	key, err := r.user()
 	before, otherErr := other.user()
@@ -182,7 +182,7 @@ const rowsPerRead = 1 << 12
 
 // replaced calls fn for the versions in a range, of a single slot.
 func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
-	var last replacedRow // of those before
+	var last replacedRow // the last row of the previous batch
 	for next := in.Lower; len(next) > 0; {
 		var rows []replacedRow
 		err := a.do(func() (err error) {
@@ -192,7 +192,7 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 		if err != nil {
 			return err
 		}
-		// The state is not read within do, which may never come back.
+		// The state is read outside of do, which may never return.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -211,7 +211,8 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 	return nil
 }
 
-// rows reads some rows. Those of deletions have their by. next is where to go on, nil at the end.
+// rows reads a batch of rows, and sets by for tombstones. next is the start of the next batch, or nil at the
+// end.
 func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -237,7 +238,7 @@ func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err 
 	return rows, nil, it.Error()
 }
 
-// findReplacing finds what has replaced the versions in rows, behind last.
+// findReplacing sets by for rows. last is the row before them.
 func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
@@ -256,7 +257,8 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.by = last.rev.Main
 		default:
-			// It is the state that has what replaced it, or a later slot; then that in the state is newer.
+			// The replacing version is in the state or in a later slot. In the second case the state has a
+			// newer one.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		last, before = row, key
@@ -274,7 +276,7 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	return nil
 }
 
-// madeUpTo returns a time after which nothing up to a revision was made; the zero time if that is not known.
+// madeUpTo returns the latest time of the revisions up to rev, or the zero time if that is unknown.
 func (a *Store) madeUpTo(rev int64) (t time.Time, err error) {
 	for _, s := range a.stores {
 		last, ok, err := s.MomentOf(rev)
@@ -284,7 +286,7 @@ func (a *Store) madeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Clocks go back: a revision before may have a later time.
+		// Clocks can go back, so an earlier revision may have a later time.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -308,10 +310,10 @@ func (a *Store) madeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes are how many bytes revisions have replaced, of neighbours together if they are many.
+// sizes counts the bytes that revisions have replaced. It merges neighbouring revisions if there are many.
 type sizes struct {
 	of map[int64]int64 // by revision >> shift
-	// later is what was replaced by revisions that are not known, all is the sum.
+	// later counts the bytes whose replacing revision is unknown, and all counts all bytes.
 	later, all int64
 	// last is the last revision that is known.
 	last  int64
@@ -338,8 +340,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// upTo returns the revision up to which so much of all was replaced; 0 if something else would have to go, too,
-// or if nothing would be left.
+// upTo returns the revision up to which the given part of all bytes was replaced. It returns 0 if the known
+// revisions do not reach that part, or if nothing would be left.
 func (s *sizes) upTo(part float64) int64 {
 	sum, needed := int64(0), int64(part*float64(s.all))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

@@ -9,30 +9,29 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep has the scrubs of a group's store bring what they are about to delete. To be called before the
-// first.
+// Keep makes the scrubs of a group's store pass versions to the history before they delete them.
+// REQUIRES: no scrub has run yet.
 func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	a.stores = append(a.stores, store)
 	store.SetKeeper(&keeper{a: a, group: g, store: store})
 }
 
-// keeper writes what scrubs bring to tables, in the order in which it comes: nothing of it is held in
-// memory.
+// keeper writes the versions from scrubs straight to tables. It holds none in memory.
 type keeper struct {
 	a     *Store
 	group mvcc.GroupID
 	store *mvcc.Store
 
-	// The scrub deletes what changes above from up to to have replaced; covered is what is there since
-	// a scrub before.
+	// The scrub deletes the versions that the changes in (from, to] have replaced. covered are the changes
+	// that earlier scrubs have kept.
 	from, to int64
 	covered  []Interval
-	// err is why nothing more is kept of this scrub.
+	// err is the reason why this scrub keeps nothing more.
 	err error
-	// missing is the last revision of which something that it has replaced may be deleted, and not here.
+	// missing is the last revision whose replaced versions may be deleted without a copy here.
 	missing int64
-	// slot is that of what comes now, next the least of what comes after that, and now that of the time
-	// when the scrub began.
+	// slot is the slot of the current versions, next the lowest slot of later ones, and now the slot in
+	// which the scrub began.
 	slot, next, now slot
 	run             runWriter
 	piece           int
@@ -41,28 +40,28 @@ type keeper struct {
 // Begin implements mvcc.Keeper.
 func (k *keeper) Begin(from, to int64) {
 	a := k.a
-	if k.run.a != nil { // It was too much, and comes again.
+	if k.run.a != nil { // The batch was too large, and is repeated.
 		_ = k.run.close()
 		a.drop(&k.run.run)
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// A scrub may begin before what another has deleted, without a history maybe.
+		// An earlier scrub may have deleted past from, possibly while the history was off.
 		missing: max(k.missing, k.store.Scrubbed()), now: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
 }
 
-// maxScrubBytes is how many bytes a scrub brings at once where there may be many.
+// maxScrubBytes bounds the bytes that a scrub passes at once.
 const maxScrubBytes = 256 << 20
 
-// Most implements mvcc.Keeper: between one and the next the oldest can be forgotten.
+// Most implements mvcc.Keeper. The history can be trimmed between two batches.
 func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many times are read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper: a slot has its versions by key.
+// BatchEnd implements mvcc.Keeper. A batch ends with its slot, because a slot is sorted by key.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -90,12 +89,12 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 	return last
 }
 
-// slotOf returns the slot of a time, which is not in the future, whatever clocks did.
+// slotOf returns the slot of a moment, but never one in the future.
 func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.now) }
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// A crash has a scrub come again.
+	// A scrub is repeated after a crash.
 	return k.err == nil && k.a.classes.keeps(k.a.classes.near(key, &k.piece), key) && !contains(k.covered, by)
 }
 
@@ -143,7 +142,7 @@ var errNoTimes = errors.New("history: it is not known when the changes were made
 
 var errNoSpace = fmt.Errorf("history: less than %d MiB are left on the disk", leastSpace>>20)
 
-// checkSpace refuses to write where others need the room.
+// checkSpace fails if the disk is nearly full, or the database has failed.
 func (a *Store) checkSpace() error {
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
 	if err == nil && known && left < leastSpace {

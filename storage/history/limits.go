@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Limits say how much is kept: at least Retention back, unless that is more than MaxBytes
-// on the disk. Nothing is kept if one of them is 0.
+// Limits bound the history. It reaches back for Retention, unless that takes more than MaxBytes on disk.
+// Nothing is kept if either is 0.
 type Limits struct {
 	Retention time.Duration
 	MaxBytes  int64
@@ -21,33 +21,32 @@ type Limits struct {
 
 func (l Limits) keeps() bool { return l.Retention > 0 && l.MaxBytes > 0 }
 
-// Other is the resource of all keys that belong to none of Kubernetes'.
+// Other is the resource of all keys that belong to no Kubernetes resource.
 const Other = route.OtherName
 
-// class are keys with limits of their own.
+// class is a set of keys with limits of its own.
 type class struct {
-	// name is the resource's path below --etcd-prefix, "" for all that have no limits of
-	// their own.
+	// name is the resource's path below --etcd-prefix, or "" for the keys with the common limits.
 	name string
 	Limits
 }
 
-// piece is a part of the keys, all of one class; the next begins where it ends.
+// piece is a range of keys of one class. It ends where the next begins.
 type piece struct {
 	start string
 	class int
 }
 
-// classes are all limits. They do not change.
+// classes holds all limits. It does not change.
 type classes struct {
 	prefix route.Prefix
 	all    []class
 	byName map[string]int
-	// pieces are all keys, in order.
+	// pieces cover all keys, in order.
 	pieces []piece
 }
 
-// most is how many bytes there may be on the disk. If the common limits have none, it is the sum of the others.
+// most returns the limit of the size on disk. If the common limit is 0, it is the sum of the others.
 func (c *classes) most() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n
@@ -60,8 +59,7 @@ func (c *classes) most() (n int64) {
 	return n
 }
 
-// compactor is the key that kube-apiservers agree by on who compacts. Its versions say
-// nothing to anybody.
+// compactor is the key by which kube-apiservers agree on compactions. Its versions are of no use.
 const compactor = "compact_rev_key"
 
 func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *classes {
@@ -80,7 +78,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// Where one class ends another may begin, which counts.
+	// If one class begins where another ends, the beginning counts.
 	for i := 0; i+1 < len(c.pieces); {
 		if c.pieces[i].start != c.pieces[i+1].start {
 			i++
@@ -93,7 +91,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 	return c
 }
 
-// upTo returns the first key behind all that begin with a path, which ends with a slash.
+// upTo returns the end of the range of keys that begin with path. path ends with a slash.
 func upTo(path string) string { return path[:len(path)-1] + string(rune('/'+1)) }
 
 // resource returns the name of the resource that a key belongs to.
@@ -105,7 +103,7 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// near returns the class of a key. last is the place of the piece that a key before was in.
+// near returns the class of a key. last caches the index of the previous key's piece.
 func (c *classes) near(key []byte, last *int) int {
 	if string(key) < c.pieces[*last].start || *last+1 < len(c.pieces) && string(key) >= c.pieces[*last+1].start {
 		*last = c.pieceOf(key)
@@ -113,12 +111,12 @@ func (c *classes) near(key []byte, last *int) int {
 	return c.pieces[*last].class
 }
 
-// keeps says whether versions of a key of that class are kept.
+// keeps reports whether the history keeps a key of the class.
 func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactor
 }
 
-// pieceOf returns the place of the piece that a key is in.
+// pieceOf returns the index of a key's piece.
 func (c *classes) pieceOf(key []byte) int {
 	i, found := slices.BinarySearchFunc(c.pieces, key, func(p piece, key []byte) int {
 		return strings.Compare(p.start, string(key))
@@ -129,7 +127,7 @@ func (c *classes) pieceOf(key []byte) int {
 	return i
 }
 
-// touches says whether a resource has keys in a span.
+// touches reports whether a resource has keys in a span.
 func (c *classes) touches(resource string, span mvcc.Span) bool {
 	if resource == Other {
 		return true

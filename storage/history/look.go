@@ -9,8 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Look opens a history to be read, of a member that does not run. Nothing in it is changed.
-// It returns fs.ErrNotExist if there is none.
+// Look opens the history of a stopped member read-only. It returns fs.ErrNotExist if there is none.
 func Look(cfg Config) (*Store, error) {
 	cfg.complete()
 	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {
@@ -30,17 +29,17 @@ func Look(cfg Config) (*Store, error) {
 	return a, nil
 }
 
-// Verified is what Verify has found.
+// Verified is the result of Verify.
 type Verified struct {
 	Versions, Bytes int64
-	// Disk is what they take on the disk.
+	// Disk is the size of the versions on disk.
 	Disk uint64
 	// Oldest is when the oldest slot begins; the zero time if there are no versions.
 	Oldest time.Time
 }
 
-// Verify reads everything, and calls report with what is not as the package's doc says. An
-// error says that something can't be read.
+// Verify reads all rows, and calls report for each violation of the layout. It returns an error if it cannot
+// read something.
 func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
 	err = a.do(func() error {
 		if err := engine.CheckLevels(a.db); err != nil {
@@ -85,7 +84,7 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 	return v, err
 }
 
-// verifyTables looks for tables that there are not, and for intervals that touch.
+// verifyTables reports unknown tables, and intervals that touch.
 func (a *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := a.db.NewIter(nil)
 	if err != nil {

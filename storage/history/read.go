@@ -14,16 +14,15 @@ import (
 // Latest is later than everything.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns from when on it is known what the keys in span were, as far as limits go. The
-// zero time is from the beginning on. ok is false if there are keys in the span of which
-// nothing is kept.
+// Since returns the time from which the limits have kept all versions of the keys in span, or the zero time
+// if they have deleted none. ok is false if some keys in the span have no history.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
 		if forgotten.IsZero() {
 			return
 		}
-		// What is older than it has to be may be there in part.
+		// Versions older than the retention may be incomplete.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t
@@ -76,13 +75,12 @@ func (a *Store) ShortestRetention() time.Duration {
 	return shortest
 }
 
-// ErrNextSlot is what the function that Read calls returns to see nothing more of a slot.
+// ErrNextSlot can be returned by Read's callback to skip the rest of a slot.
 var ErrNextSlot = errors.New("history: go on with the next slot")
 
-// Read calls fn for the versions of the keys in span that are in the slots from one time to
-// another: slot by slot, in each by key, and of a key from the newest to the oldest. Those
-// are the versions that were replaced then, and a few from before and after; one may come more than
-// once. What fn is given is valid only within it.
+// Read calls fn for the versions of the keys in span that were replaced between two times, and for a few
+// from before and after. The order is by slot, then by key, then from the newest to the oldest. A version
+// may be passed twice. fn must not keep its argument.
 func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
@@ -91,9 +89,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 // into earlier slots.
 const slack = time.Hour + slotSpan
 
-// ReadSince is Read of the versions that were current at a time, and of all that were made
-// later, but for those that nothing has replaced. There may be some from before. The zero time is the
-// beginning.
+// ReadSince is Read for the replaced versions that were current at since or made later. It may pass some
+// older ones. The zero time is the beginning.
 func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)
@@ -139,7 +136,7 @@ type reader struct {
 	steps int
 }
 
-// stepsPerCheck is how many rows are read between looks at the context.
+// stepsPerCheck is the number of rows between two checks of the context.
 const stepsPerCheck = 1024
 
 func (r *reader) slot(s slot) error {
@@ -149,7 +146,7 @@ func (r *reader) slot(s slot) error {
 	r.seek = s.versionsKey(r.seek[:0], r.span.Key)
 	var ok bool
 	if r.span.Single() {
-		ok = r.it.SeekPrefixGE(r.seek) // which looks only into tables that may have the key
+		ok = r.it.SeekPrefixGE(r.seek) // It skips tables that cannot have the key.
 	} else {
 		ok = r.it.SeekGE(r.seek)
 	}

@@ -14,23 +14,23 @@ import (
 const (
 	tableCoverage  = 'c'
 	tableForgotten = 'd'
-	tableJournaled = 'j' // of earlier builds; nobody reads it
+	tableJournaled = 'j' // obsolete, and never read
 	tableUsage     = 's'
 	tableVersions  = 'v'
 )
 
-// slotSpan is for how long a slot is. Part of the file format.
+// slotSpan is the duration of a slot. Part of the file format.
 const slotSpan = 10 * time.Minute
 
-// slot counts times of slotSpan since 1970.
+// slot is a time in units of slotSpan since 1970.
 type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
 
-// begin is when the slot begins.
+// begin returns the start of the slot.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
-// slotPrefixLen is how long a key is up to the user's, or the resource.
+// slotPrefixLen is the length of a row's key before the user key or the resource.
 const slotPrefixLen = 5
 
 func (s slot) table(dst []byte, table byte) []byte {
@@ -49,7 +49,7 @@ func (s slot) versionsKey(dst, key []byte) []byte {
 
 var errBadRow = errors.New("history: a version is damaged")
 
-// splitRow reads a 'v' row, whose memory the version shares.
+// splitRow decodes a 'v' row. The version shares the row's memory.
 func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {
 	prefix, main, sub, err := engine.SplitVersion(key)
 	if err != nil || len(prefix) <= slotPrefixLen || prefix[0] != tableVersions || main <= 0 {

@@ -11,10 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// run is what is written together.
+// run is a set of tables that are ingested together.
 type run struct {
 	paths []string
-	slots []slot // those of the versions, in order
+	slots []slot // the slots of the versions, in order
 	usage map[usageKey]*Usage
 }
 
@@ -24,11 +24,11 @@ type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class is that of the last version, resource its resource, and used the usage of that.
+	// class and resource are those of the last version, and used is that resource's usage.
 	class, piece int
 	resource     []byte
 	used         *Usage
-	// unchecked is how many bytes were written since there was a look at the disk.
+	// unchecked counts the bytes written since the last check of the disk space.
 	unchecked int
 	key       []byte // scratch
 }
@@ -58,10 +58,10 @@ func (w *runWriter) next() (err error) {
 	return err
 }
 
-// checkEvery is how much is written between looks at what is left of the disk.
+// checkEvery is the number of bytes between two checks of the disk space.
 const checkEvery = 32 << 20
 
-// add adds a version. They come by slot, then by key, and of a key from the newest to the oldest.
+// add adds a version. The order must be by slot, then by key, then from the newest to the oldest.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
@@ -93,14 +93,14 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	return w.table.Set(w.key, record)
 }
 
-// drop removes tables that are not taken.
+// drop removes the tables of a run that is not ingested.
 func (a *Store) drop(r *run) {
 	for _, path := range r.paths {
-		_ = a.cfg.FS.Remove(path) // else Open does
+		_ = a.cfg.FS.Remove(path) // Otherwise Open removes it.
 	}
 }
 
-// add makes a run part of the history, and then notes the changes of a group that have replaced it.
+// add ingests a run, and then records that the group's changes in done are covered.
 func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	a.writing.Lock()
 	defer a.writing.Unlock()
@@ -143,7 +143,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	return nil
 }
 
-// addSlots notes slots, before their versions are there.
+// addSlots records slots before their versions are ingested.
 func (a *Store) addSlots(more []slot) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -18,20 +18,20 @@ import (
 
 // Config of a Store.
 type Config struct {
-	// Dir is the history's directory, which is made if it is not there.
+	// Dir is the history's directory. Open creates it if needed.
 	Dir string
 	// FS is the file system; nil is the operating system's.
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits say how much is kept, Resources how much of single ones, by their paths below
-	// Prefix (route.PathOf).
+	// Limits are the common limits. Resources has those of single resources, by their paths below Prefix
+	// (route.PathOf).
 	Limits    Limits
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns up to which revision the state has everything: after a crash it has less than the
-	// history until it has read its log. nil if it always has.
+	// Closed returns the revision up to which the state is complete. After a crash the state is behind the
+	// history until it has replayed its log. Closed may be nil if that cannot happen.
 	Closed func() int64
 }
 
@@ -53,8 +53,8 @@ func (c *Config) complete() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is what the history leaves of the disk to the member: it forgets the oldest
-	// instead.
+	// leastSpace is the free disk space that the history leaves to the member. Below it, the oldest versions
+	// are deleted.
 	leastSpace = 512 << 20
 )
 
@@ -66,35 +66,35 @@ type Store struct {
 
 	fuse *engine.Fuse
 
-	// stores are those of the groups: they know when a change was made, and what is newer.
+	// stores are the groups' stores. They have the times of changes, and the newer versions.
 	stores []*mvcc.Store
-	// grown says that there is more than when the size was looked at.
+	// grown means that versions were added since the last check of the size.
 	grown atomic.Bool
 
 	trimming sync.Mutex // held by Trim; all others may be taken after it
-	// writing is held by who writes. Nothing but mu is taken after it.
+	// writing serialises writes. Only mu may be taken after it.
 	writing sync.Mutex
 	mu      sync.Mutex // guards the fields below; nothing is taken after it
-	// covered are the changes of which nothing is missing.
+	// covered are the changes whose replaced versions are all kept.
 	covered intervals
-	// forgotten says up to when versions of a class may be missing, by its name (trim.go). It has all
-	// classes, and those that there are not any more.
+	// forgotten has, for each current or former class, the time up to which its versions may be missing
+	// (trim.go).
 	forgotten map[string]time.Time
-	// present are the slots that may have versions, in order. It is not changed, but replaced.
+	// present are the slots that may have versions, in order. It is replaced, never changed.
 	present []slot
 
-	// Versions and Bytes were added since the start; Lost counts how often a scrub has deleted
-	// what could not be kept, and Slots those that were forgotten.
+	// Versions and Bytes count additions since the start. Lost counts the scrubs whose versions could not be
+	// kept, and Slots the deleted slots.
 	Versions, Bytes, Lost, Slots atomic.Int64
-	// tables numbers those that are written.
+	// tables numbers the written tables.
 	tables atomic.Int64
 }
 
-// ErrFailed says that the history can't be used until the member starts again.
+// ErrFailed means that the history cannot be used until the member restarts.
 var ErrFailed = errors.New("archive: the history can't be read or written until the member is started again")
 
-// Open opens a history, or makes an empty one. One that is damaged is put aside, with
-// ".damaged" behind its name, and an empty one is made.
+// Open opens a history, or creates an empty one. It renames a damaged one to its name with ".damaged", and
+// starts again.
 func Open(cfg Config) (*Store, error) {
 	cfg.complete()
 	a, err := open(cfg)
@@ -120,7 +120,7 @@ func newStore(cfg Config) *Store {
 	}
 }
 
-// load reads what is in memory always.
+// load reads the rows that stay in memory.
 func (a *Store) load() (err error) {
 	if a.covered, err = readIntervals(a.db); err == nil {
 		err = a.readForgotten()
@@ -133,7 +133,7 @@ func (a *Store) load() (err error) {
 
 func open(cfg Config) (*Store, error) {
 	a := newStore(cfg)
-	// What was being written when a process ended.
+	// An earlier process may have left unfinished tables.
 	if err := cfg.FS.RemoveAll(a.incoming()); err != nil {
 		return nil, fmt.Errorf("history: %w", err)
 	}
@@ -171,7 +171,7 @@ func (a *Store) do(fn func() error) error { return a.fuse.Do(fn) }
 // trimInterval is how often Run looks for slots that have expired.
 const trimInterval = time.Minute
 
-// Run forgets what is too old until ctx is done.
+// Run deletes expired versions until ctx is done.
 func (a *Store) Run(ctx context.Context) {
 	ticker := a.cfg.Clock.NewTicker(trimInterval)
 	defer ticker.Stop()
@@ -193,13 +193,13 @@ func (a *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that the state is behind the history, and so does not know the times of its revisions.
+// errBehind means that the state is behind the history, and so lacks the times of its revisions.
 var errBehind = errors.New("history: the state is behind it")
 
-// againBehind is after how long it is tried again then.
+// againBehind is the delay before the next attempt after errBehind.
 const againBehind = 100 * time.Millisecond
 
-// tryTrim is Trim. It returns false if the state is behind, and it is to be called again.
+// tryTrim calls Trim. It returns false if the state is behind, and the caller must try again.
 func (a *Store) tryTrim(ctx context.Context) bool {
 	err := a.Trim(ctx)
 	if errors.Is(err, errBehind) {
@@ -211,8 +211,8 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom forgets the oldest if scrubs have brought too much. They call it between their steps, so that
-// the history is never much larger than it may be, however fast they are.
+// MakeRoom deletes the oldest versions if the history is too large. Scrubs call it between their steps, so
+// the history stays near its limit however fast they are.
 func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return
@@ -223,10 +223,10 @@ func (a *Store) MakeRoom(ctx context.Context) {
 }
 
 // Close closes the history.
-// REQUIRES: nobody uses it.
+// REQUIRES: no other call is running.
 func (a *Store) Close() error {
 	if a.Err() != nil {
-		return nil // the database may never come back from it, and needs no closing
+		return nil // A failed database may never return from Close.
 	}
 	return a.do(a.db.Close)
 }
@@ -250,14 +250,14 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns the changes of a group of which nothing is missing, in order.
+// Covered returns the changes of a group whose replaced versions are all kept, in order.
 func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.covered[g]
 }
 
-// DiskUsage returns about what the versions take on the disk.
+// DiskUsage estimates the size of the versions on disk.
 func (a *Store) DiskUsage() (n uint64, err error) {
 	err = a.do(func() (err error) {
 		n, err = a.diskUsage()
@@ -266,7 +266,7 @@ func (a *Store) DiskUsage() (n uint64, err error) {
 	return n, err
 }
 
-// MaxBytes returns how much that may be.
+// MaxBytes returns the limit of DiskUsage.
 func (a *Store) MaxBytes() int64 { return a.classes.most() }
 
 func (a *Store) diskUsage() (uint64, error) {

@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row says up to when versions of a class may be missing: 0 if none are, Latest as long as nothing is
-// kept. Resources that had limits of their own go on having one: when they get some again it says what is
-// missing.
+// A 'd' row has the time up to which versions of a class may be missing. It is 0 if none are, and Latest
+// while the class is not kept. A resource keeps its row when it loses its own limits, in case it gets some
+// again.
 
 // retentionMargin keeps a slot slightly past its retention, because the times of revisions are exact only
 // to a second, and the clocks of sequencers differ.
@@ -42,14 +42,14 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits notes what is missing because there were other limits until now.
+// changeLimits records the gaps that earlier limits have left.
 func (a *Store) changeLimits() error {
 	now := a.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // It had the limits of all.
+			t = a.forgotten[""] // It had the common limits.
 		}
 		if !does {
 			t = Latest
@@ -75,8 +75,8 @@ func (a *Store) changeLimits() error {
 	return batch.Commit(engine.Sync)
 }
 
-// Trim forgets what is older than it has to be, and the oldest where there is more than there
-// may be, or the disk is nearly full.
+// Trim deletes expired versions. It also deletes the oldest ones if a size limit is exceeded, or the disk is
+// nearly full.
 func (a *Store) Trim(ctx context.Context) error {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
@@ -107,8 +107,8 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim forgets slots. It ends early, and returns the next, if that is to be cut. wholly has that one go as a
-// whole.
+// trim deletes slots. It stops at a slot that must be cut, and returns it. With wholly it deletes that slot
+// instead.
 func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
@@ -140,7 +140,7 @@ func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	return a.trimAll(ctx, slots, until, wholly)
 }
 
-// lookForSlots lets go the slots that are forgotten.
+// lookForSlots drops the deleted slots from present.
 func (a *Store) lookForSlots() error {
 	slots, err := a.slots()
 	if err != nil {
@@ -152,7 +152,7 @@ func (a *Store) lookForSlots() error {
 	return nil
 }
 
-// slots returns those that there are, in order.
+// slots returns the slots that have versions, in order.
 func (a *Store) slots() (all []slot, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
@@ -168,8 +168,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten has so little of a class stay that it takes no more than most bytes. It returns the slot of which
-// only a part may stay, if there is one.
+// shorten advances until so that a class takes at most most bytes. It returns the slot that must be cut, if
+// any.
 func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
 	left := most
 	for i := len(slots) - 1; i >= 0 && slots[i] >= until[class]; i-- {
@@ -207,13 +207,13 @@ func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget forgets, of each class, the slots before until.
+// forget deletes the slots before until, for each class.
 func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Neighbours that go are one span.
+		// Adjacent expired pieces are deleted as one span.
 		for from := 0; from < len(a.classes.pieces); from++ {
 			to := from
 			for to < len(a.classes.pieces) && s < until[a.classes.pieces[to].class] {
@@ -233,8 +233,8 @@ func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 	return nil
 }
 
-// excise deletes the versions in [lower, upper), which are of a slot, if there are any. First
-// it notes that they are not to be relied upon.
+// excise deletes a slot's versions in [lower, upper), if there are any. It first records that they may be
+// missing.
 func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper []byte) error {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -253,8 +253,8 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	return err
 }
 
-// note notes that what was current before until is not to be relied upon, of the classes that go, and forgets
-// the usage that a slot has of them up to a revision.
+// note records that versions from before until may be missing, for the classes that goes selects. It deletes
+// their usage in the slot up to a revision.
 // REQUIRES: writing is held.
 func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
@@ -262,7 +262,7 @@ func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int
 	noted := map[string]time.Time{}
 	a.mu.Lock()
 	for name, t := range a.forgotten {
-		// Those that have no limits of their own any more are 0, too.
+		// Resources that no longer have limits of their own are in class 0.
 		if goes(a.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -288,7 +288,7 @@ func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int
 	return nil
 }
 
-// forgetUsage deletes the usage, up to a revision, of what is forgotten of a slot.
+// forgetUsage deletes the usage rows of a slot's deleted classes, up to a revision.
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -316,8 +316,8 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bo
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll forgets the oldest slots of all classes until what is left may be there. It returns the slot of which
-// a part may stay, if there is one, unless that is to go wholly.
+// trimAll deletes the oldest slots of all classes until the history fits its limit. It returns the slot that
+// must be cut, if any. With wholly it deletes that slot instead.
 func (a *Store) trimAll(ctx context.Context, slots, until []slot, wholly bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {

@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Usage is what the history has of one resource.
+// Usage is the size of one resource's history.
 type Usage struct {
-	// Versions counts deletions, too. Bytes are of keys and values, before they are packed.
+	// Versions includes tombstones. Bytes counts keys and values before compression.
 	Versions, Bytes int64
 }
 
@@ -22,8 +22,7 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey names a row of usage, of which there is one for each time that a group has
-// written versions.
+// usageKey identifies a row of usage. A group writes such rows with each run.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -35,7 +34,7 @@ func (k usageKey) encode(to int64, g mvcc.GroupID) []byte {
 
 func (u Usage) encode() []byte {
 	row := binary.AppendUvarint(nil, uint64(u.Versions))
-	row = binary.AppendUvarint(row, 0) // Earlier builds have counted here what was the same as before.
+	row = binary.AppendUvarint(row, 0) // This counter is obsolete.
 	return binary.AppendUvarint(row, uint64(u.Bytes))
 }
 
@@ -56,8 +55,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds what a row has already: a scrub may come to the same revision again, with the rows of
-// another replica.
+// addWritten adds the counts of an existing row. After a snapshot a scrub may reach the same revision again.
 func (a *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := a.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -71,8 +69,8 @@ func (a *Store) addWritten(key []byte, u *Usage) error {
 	return errors.Join(err, closer.Close())
 }
 
-// Usage returns what there is of each resource, by its path below the prefix, and what all
-// of it takes on the disk. The resource "" is all that is none of Kubernetes'.
+// Usage returns the usage of each resource, by its path below the prefix, and the total size on disk. The
+// resource "" has the keys of no Kubernetes resource.
 func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
 	err = a.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
@@ -89,8 +87,8 @@ func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, e
 	return all, disk, nil
 }
 
-// UsageOverTime calls fn with what there is of each resource, by the time in which it was replaced: from
-// begin on for Step. The same may come in several parts.
+// UsageOverTime calls fn with the usage of each resource, for the versions that were replaced within Step
+// from begin. It may call fn several times for the same resource and time.
 func (a *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
 	return a.do(func() error {
 		return each(a.db, tableUsage, func(key, row []byte) error {
@@ -103,5 +101,5 @@ func (a *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, reso
 	})
 }
 
-// Step is how exactly UsageOverTime knows when something was made.
+// Step is the resolution of UsageOverTime.
 const Step = slotSpan

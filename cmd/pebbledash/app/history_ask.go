@@ -24,7 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// historyFlags are those of the commands that ask a member for its history.
+// historyFlags are the flags of the commands that read the history.
 type historyFlags struct {
 	client        clientFlags
 	kube          kubeFlags
@@ -46,10 +46,10 @@ func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
 	f.kube.add(fs)
 }
 
-// PluginEnv in the environment says that the program runs as a plugin of kubectl.
+// PluginEnv is in the environment if the program runs as a plugin of kubectl.
 const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
 
-// asksKube says whether kube-apiserver is asked for the history, and not a member.
+// asksKube reports whether the command reads the history through kube-apiserver.
 func (f *historyFlags) asksKube() bool {
 	isSet := func(e string) bool { return strings.HasPrefix(e, clientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=") }
 	if f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
@@ -58,30 +58,28 @@ func (f *historyFlags) asksKube() bool {
 	return f.kube.kubeconfig != "" || f.kube.context != "" || slices.Contains(f.environ, PluginEnv)
 }
 
-// target is a range of keys that a command is about.
+// target is a range of keys that a command reads.
 type target struct {
 	key, end string
-	// namespace has only its objects.
+	// namespace limits the range to one namespace and its objects.
 	namespace string
-	// otherwise is where to look if there is nothing.
+	// otherwise is read if the range is empty.
 	otherwise *target
 	// custom means that the resource is none of Kubernetes' own, so its name must be looked up. defined
 	// means that it has a definition, or that the user may not read definitions.
 	custom, defined bool
-	// named says that the resource was asked for by its name, shallow that keys with a further
-	// slash are none of it.
+	// named means that the user has named the resource. shallow excludes keys with a further slash.
 	named, shallow bool
 
-	// Of what kube-apiserver is asked for: the resource, the name of an object, and its namespace;
-	// "" for all.
+	// resource, object and in are the resource, name and namespace for kube-apiserver. "" selects all.
 	resource, object, in string
 }
 
 func exactly(key string) target { return target{key: key, named: true} }
 func below(path string) target  { return target{key: path, end: path[:len(path)-1] + "0", named: true} }
 
-// targets reads what a command is about: keys, and resources and objects as to kubectl. Without
-// arguments it is all of a namespace, or of all.
+// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments the
+// target is a namespace, or all namespaces.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -153,7 +151,7 @@ func keyOf(prefix route.Prefix, object string) string {
 	return key
 }
 
-// ofKey returns where a key is, and the object that it is of.
+// ofKey returns the target of a key, with its resource, namespace and name.
 func ofKey(prefix route.Prefix, key string) target {
 	t := exactly(key)
 	path := prefix.ResourcePath([]byte(key))
@@ -171,8 +169,8 @@ func ofKey(prefix route.Prefix, key string) target {
 	return t
 }
 
-// namesOf returns what stands behind a resource, if these are names of its objects, as kubectl has them. It
-// refuses what may be a resource as well: "apply deployment ingress" would change every deployment.
+// namesOf returns the arguments after a resource if they are names of objects, as in kubectl. It refuses a
+// name that is also a resource, because "apply deployment ingress" could change every deployment.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
@@ -187,7 +185,7 @@ func namesOf(args []string) ([]string, error) {
 	return names, nil
 }
 
-// objects returns where the objects of some resources are that have one of the names; "" is all of them.
+// objects returns a target for each resource and name. The name "" selects all objects.
 func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
 	for resource := range strings.SplitSeq(resources, ",") {
 		path, err := route.PathOf(objects.Resource(resource))
@@ -210,7 +208,7 @@ func (t *target) setResource(resource string) {
 	}
 }
 
-// String names what a command is about, for messages.
+// String describes the target for messages.
 func (t *target) String() string {
 	text := t.key
 	switch {
@@ -225,7 +223,7 @@ func (t *target) String() string {
 	return printable([]byte(text))
 }
 
-// selection reads what a command is about, and which labels that is to have.
+// selection parses a command's targets and its label selector.
 func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
 	targets, err := f.targets(args)
 	if err != nil {
@@ -235,7 +233,7 @@ func (f *historyFlags) selection(args []string, labelled string) ([]target, labe
 	return targets, selector, err
 }
 
-// target returns where an object is, or all objects of a resource if name is "".
+// target returns the target of an object, or of all objects of a resource if name is "".
 func (f *historyFlags) target(path string, scope objects.Scope, name string) target {
 	in := func(namespace string) target {
 		key := path + "/"
@@ -265,14 +263,14 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	return t
 }
 
-// askHistory is a connection to a member that has a history, or to a kube-apiserver that asks one.
+// askHistory is a connection to a member, directly or through kube-apiserver.
 type askHistory struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil with conn
 	// local, if not nil, reads a restored backup instead.
 	local func(target, func(*historypb.Version) error) error
-	// ctx is for its calls.
-	ctx          context.Context //nolint:containedctx // It has who asks.
+	// ctx is the context of the calls.
+	ctx          context.Context //nolint:containedctx // It carries the credentials.
 	serializable bool
 	// changed allows the server to leave out keys that have not changed since from.
 	changed bool
@@ -283,8 +281,8 @@ type askHistory struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, and finds the custom resources that the targets name. from and to are as
-// historyclient.ParseMoment takes them.
+// open connects to a member, resolves the custom resources in the targets, and checks their names. from and
+// to are for historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*askHistory, error) {
 	a, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -382,13 +380,13 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resources that somebody may call by a name, from the first moment on.
+// definitions returns the custom resources that have had a name since the first moment.
 func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.Custom, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *a // which goes on with its own moments
+	ask := *a // a copy, with moments of its own
 	ask.to, ask.changed = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
@@ -404,7 +402,7 @@ func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.
 			return nil
 		})
 	}
-	// A definition has the name of its resource. All of them may be large.
+	// A definition has the name of its resource. Reading all definitions may take long.
 	if strings.Contains(name, ".") {
 		err = look(strings.ToLower(name))
 	}
@@ -476,7 +474,7 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 	}
 }
 
-// settle has what is asked next be of the same moments.
+// settle pins the moments to the revisions of the first answer.
 func (a *askHistory) settle(h *historypb.Head) {
 	if a.head != nil {
 		h.Since, h.SinceTime = max(h.Since, a.head.Since), max(h.SinceTime, a.head.SinceTime)
@@ -488,8 +486,7 @@ func (a *askHistory) settle(h *historypb.Head) {
 	a.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
 }
 
-// lacks returns from when on there is a history, if that is later than what was asked for, and
-// else "".
+// lacks returns a note if the history begins after the first moment, and otherwise "".
 func (a *askHistory) lacks() string {
 	h := a.head
 	if h == nil || h.From >= h.Since {
@@ -502,7 +499,7 @@ func (a *askHistory) lacks() string {
 	return text + "; others may have more (--endpoints)"
 }
 
-// formatTime writes a time in milliseconds since 1970 as people read it.
+// formatTime formats milliseconds since 1970 as local time.
 func formatTime(ms int64) string {
 	if ms == 0 {
 		return "-"

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// shown is the summary as a terminal can show it. It must be in the last column of a table.
+// shown returns the summary, escaped for a terminal. It must be in the last column of a table.
 func shown(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
@@ -193,7 +193,7 @@ them.`
 	return cmd
 }
 
-// matches says whether an object has the labels, or had them before.
+// matches reports whether one of the versions has the labels.
 func matches(selector labels.Selector, versions ...*unstructured.Unstructured) bool {
 	return selector.Empty() || slices.ContainsFunc(versions, func(obj *unstructured.Unstructured) bool {
 		return obj != nil && selector.Matches(labels.Set(obj.GetLabels()))

@@ -15,7 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
-	_ "k8s.io/client-go/plugin/pkg/client/auth/oidc" // for kubeconfigs that say so
+	_ "k8s.io/client-go/plugin/pkg/client/auth/oidc" // for kubeconfigs that use OIDC
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
@@ -39,7 +39,7 @@ func (f *kubeFlags) load() clientcmd.ClientConfig {
 	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &clientcmd.ConfigOverrides{CurrentContext: f.context})
 }
 
-// namespace returns that of the context.
+// namespace returns the namespace of the kubeconfig's context.
 func (f *kubeFlags) namespace() (string, error) {
 	name, _, err := f.load().Namespace()
 	if err != nil {
@@ -48,7 +48,7 @@ func (f *kubeFlags) namespace() (string, error) {
 	return name, nil
 }
 
-// config returns how to reach kube-apiserver.
+// config returns the configuration of a client for kube-apiserver.
 func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	config, err := f.load().ClientConfig()
 	if clientcmd.IsEmptyConfig(err) {
@@ -138,7 +138,7 @@ func millisOf(t *metav1.MicroTime) int64 {
 	return t.UnixMilli()
 }
 
-// momentText writes a moment as the API takes it, "" for none.
+// momentText formats a moment for the API. It returns "" for nil.
 func momentText(m *historypb.Moment) string {
 	if m == nil {
 		return ""

@@ -51,7 +51,7 @@ differs.
 		return output(cmd, environ, func(out io.Writer) error {
 			d := differ{a: a, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
 			for _, t := range targets {
-				// Of each object the first version and the last count.
+				// Only the first and the last version of each object count.
 				var first, last *historypb.Version
 				show := func() error {
 					if last == nil || last.Revision <= a.head.From || !t.named && historyclient.IsHeartbeat(t.key, string(last.Key)) {
@@ -82,7 +82,7 @@ differs.
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: nothing had been written to the store by then")
 			}
 			if note := a.lacks(); note != "" {
-				return errors.New(note) // Nothing has changed as far as it goes back.
+				return errors.New(note) // An empty diff would be wrong.
 			}
 			return nil
 		})
@@ -97,8 +97,8 @@ type differ struct {
 	coloured bool
 }
 
-// show writes how an object differs. first is what it was at the first moment, or else what
-// was made of it first.
+// show writes the diff of an object. first is its version at the first moment, or its first version after
+// it.
 func (d *differ) show(first, last *historypb.Version, wanted func(...*unstructured.Unstructured) bool) error {
 	if first.Revision > d.a.head.From {
 		first = nil
@@ -139,7 +139,7 @@ func (d *differ) title(name string, v *historypb.Version, at int64) string {
 	return fmt.Sprintf("%s\trevision %d, %s", name, v.Revision, formatTime(v.Time))
 }
 
-// readable returns an object; note says why it can't be read.
+// readable returns the object of a version, or a note on why it cannot be read.
 func readable(v *historypb.Version) (obj *unstructured.Unstructured, note string) {
 	if v == nil || v.Deleted {
 		return nil, ""
@@ -151,9 +151,9 @@ func readable(v *historypb.Version) (obj *unstructured.Unstructured, note string
 	return obj, ""
 }
 
-// diffLine makes a line of a diff one that a terminal can show.
+// diffLine escapes and colours a line of a diff.
 func diffLine(line string, coloured bool) string {
-	// What users have stored is no command to a terminal.
+	// Stored text must not control the terminal.
 	if text := strings.TrimSuffix(line, "\n"); strings.ContainsFunc(text, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f || 0x80 <= r && r < 0xa0 }) {
 		line = text[:1] + printable([]byte(text[1:])) + "\n"
 	}
@@ -215,8 +215,8 @@ func leftOut(unreadable []string) error {
 	return fmt.Errorf("%d objects are left out:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// then returns the objects that there were at the moment that a is about, in an order in which
-// they can be applied, and says of others why they can't be read.
+// then returns the objects at a's moment, in an order in which they can be applied. It also returns a reason
+// for each object that it cannot read.
 func (a *askHistory) then(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string
@@ -234,7 +234,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.named && errors.Is(err, objects.ErrNoObject):
-				// Such as what kube-apiservers agree by.
+				// For example the keys by which kube-apiservers coordinate.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.prints(obj):
@@ -247,7 +247,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			return nil
 		})
 		if note := a.lacks(); err == nil && note != "" {
-			err = errors.New(note) // Nothing is known of it, which does not mean that it was not there.
+			err = errors.New(note) // The object may have existed.
 		}
 		if err != nil {
 			return nil, nil, err
@@ -270,7 +270,7 @@ func (t *target) prints(obj *unstructured.Unstructured) bool {
 	return t.naming() == undo.ByName || !objects.IsMade(obj) && !objects.IsDone(obj) && (!omit || t.naming() == undo.ByResource)
 }
 
-// nothing says that there were no such objects.
+// nothing returns the error for targets without objects.
 func (a *askHistory) nothing(targets []target) error {
 	var names []string
 	for i := range targets {
