@@ -50,7 +50,7 @@ func TestShow(t *testing.T) {
 		{name: "Secret elsewhere", value: value, want: "password: '*** (7 bytes)'", not: "aHVudGVyMg", covered: true},
 		{name: "revealed", value: value, isSecret: true, reveal: true, want: "password: aHVudGVyMg=="},
 		{name: "compressed", value: compressed(t, value), isSecret: true, want: "password: '*** (7 bytes)'", not: "aHVudGVyMg", covered: true},
-		{name: "damaged", value: compressed(t, value)[:30], isSecret: true, not: "k8s", note: "it is compressed, and damaged", covered: true},
+		{name: "damaged", value: compressed(t, value)[:30], isSecret: true, not: "k8s", note: "compressed value", covered: true},
 		{name: "encrypted", value: []byte("k8s:enc:aescbc:v1:key1:xyz"), isSecret: true, not: "xyz", note: "(aescbc:v1:key1)"},
 		{name: "no object below secrets", value: []byte("hunter2"), isSecret: true, not: "hunter2", covered: true},
 		{name: "another object below secrets", value: []byte(`{"kind":"Widget","spec":"hunter2"}`), isSecret: true, not: "hunter2", covered: true},

@@ -97,7 +97,7 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 			break
 		}
 		if before == nil || !known {
-			r.Note = "what it was before is not known"
+			r.Note = "the previous version is unknown"
 			break
 		}
 		r.By = objects.Managers(before, obj)

@@ -30,7 +30,7 @@ const maxInflated = 64 << 20
 
 var (
 	// ErrNoObject means that a value is not a Kubernetes object.
-	ErrNoObject = errors.New("this is no object of Kubernetes")
+	ErrNoObject = errors.New("not a Kubernetes object")
 	// ErrPartly means that only the metadata of an object can be read.
 	ErrPartly = errors.New("the object is of a kind that this binary does not know: only its metadata can be read")
 )
@@ -75,7 +75,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 func providerOf(rest []byte) string {
 	fields := bytes.SplitN(rest[:min(len(rest), 512)], []byte(":"), 4)
 	if len(fields) < 4 {
-		return "by whom can't be read"
+		return "unknown provider"
 	}
 	return string(bytes.Join(fields[:3], []byte(":")))
 }
@@ -93,30 +93,30 @@ func unframe(value []byte) ([]byte, error) {
 	}
 	const checksumAt, bodyAt = 5, 9
 	if len(value) < bodyAt {
-		return nil, errors.New("it is compressed, and cut off")
+		return nil, errors.New("the compressed value is truncated")
 	}
 	how, rest, table := value[checksumAt-1], value[bodyAt:], crc32.MakeTable(crc32.Castagnoli)
 	if crc32.Update(crc32.Checksum(value[:checksumAt], table), table, rest) != binary.LittleEndian.Uint32(value[checksumAt:]) {
-		return nil, errors.New("it is compressed, and damaged: its checksum is wrong")
+		return nil, errors.New("the compressed value has a wrong checksum")
 	}
 	switch how {
 	case 0:
 		return rest, nil
 	case 1:
 	default:
-		return nil, fmt.Errorf("it is compressed in a way that this binary does not know (%d)", how)
+		return nil, fmt.Errorf("the value has an unknown compression (%d)", how)
 	}
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {
-		return nil, errors.New("it is compressed, and does not say how long it is, or is too long")
+		return nil, errors.New("the length of the compressed value is invalid or too large")
 	}
 	r := flate.NewReader(bytes.NewReader(rest[n:]))
 	plain, err := io.ReadAll(io.LimitReader(r, int64(length)+1))
 	if err == nil && uint64(len(plain)) != length {
-		err = fmt.Errorf("there are not the %d bytes that it says", length)
+		err = fmt.Errorf("its length is not the stated %d bytes", length)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("it is compressed, and damaged: %w", err)
+		return nil, fmt.Errorf("the compressed value is damaged: %w", err)
 	}
 	return plain, nil
 }

@@ -96,7 +96,7 @@ func TestDecode(t *testing.T) {
 		deflated(t, value, 1<<40), deflated(t, value, len(value))[:40],
 	} {
 		_, err := objects.Decode(bad)
-		require.ErrorContains(t, err, "it is compressed", "%q", bad)
+		require.ErrorContains(t, err, "compress", "%q", bad)
 	}
 }
 

@@ -140,7 +140,7 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)
 		if bad != nil {
-			return nil, apierrors.NewBadRequest("the resource version is no number")
+			return nil, apierrors.NewBadRequest("the resource version is not a number")
 		}
 		first, w.version, err = s.collection.since(ctx, version)
 	}

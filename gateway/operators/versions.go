@@ -200,7 +200,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		}
 	}
 	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
-		return errors.New("objectName is the name of an object, and resource says of which resource")
+		return errors.New("objectName needs resource, and cannot contain a slash")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
 		return errors.New("the resource is in no namespace: ask for all namespaces")
@@ -213,7 +213,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		err = json.Unmarshal(text, &q.after)
 	}
 	if err != nil || q.after == nil || len(q.after.Key) == 0 || min(q.after.From, q.after.To, q.after.Revision) < 0 {
-		return errors.New("the token to continue with is none of this API")
+		return errors.New("the continue token is invalid")
 	}
 	q.from, q.to = member.Moment{Revision: q.after.From}, member.Moment{Revision: q.after.To}
 	return nil
@@ -241,7 +241,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 				err = errors.New("the namespace is in the request's path")
 			}
 		default:
-			err = errors.New("versions can't be selected by it")
+			err = errors.New("versions cannot be selected by this field")
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.Field, err)
@@ -318,7 +318,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	}
 	defer done()
 	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Authors: s.authors, Plain: func(_, value []byte) string {
-		return fmt.Sprintf("%d bytes that are no object", len(value))
+		return fmt.Sprintf("%d bytes that are not an object", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()

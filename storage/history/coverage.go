@@ -40,7 +40,7 @@ func (i Interval) encode() []byte {
 	return binary.BigEndian.AppendUint64(row, uint64(i.Since.UnixMilli()))
 }
 
-var errBadCoverage = errors.New("history: what says which changes there are is damaged")
+var errBadCoverage = errors.New("history: a coverage row is damaged")
 
 func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	if len(key) != 1+2+8+1 || len(row) != 16 {

@@ -138,7 +138,7 @@ func (k *keeper) Kept(to int64) {
 	a.drop(&k.run.run)
 }
 
-var errNoTimes = errors.New("history: it is not known when the changes were made: not all members are of this version yet, or they were not then")
+var errNoTimes = errors.New("history: the changes have no times, because a member of an older version is or was in the cluster")
 
 var errNoSpace = fmt.Errorf("history: less than %d MiB are left on the disk", leastSpace>>20)
 

@@ -91,7 +91,7 @@ type Store struct {
 }
 
 // ErrFailed means that the history cannot be used until the member restarts.
-var ErrFailed = errors.New("archive: the history can't be read or written until the member is started again")
+var ErrFailed = errors.New("history: unavailable until the member restarts")
 
 // Open opens a history, or creates an empty one. It renames a damaged one to its name with ".damaged", and
 // starts again.
@@ -102,7 +102,7 @@ func Open(cfg Config) (*Store, error) {
 		return a, err
 	}
 	aside := cfg.Dir + ".damaged"
-	cfg.Logger.Error("the history is damaged: it is put aside, and begins anew", "dir", cfg.Dir, "aside", aside, "error", err)
+	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", aside, "error", err)
 	if err := errors.Join(cfg.FS.RemoveAll(aside), cfg.FS.Rename(cfg.Dir, aside)); err != nil {
 		return nil, fmt.Errorf("history: put aside: %w", err)
 	}
@@ -114,7 +114,7 @@ func newStore(cfg Config) *Store {
 		cfg: cfg, classes: newClasses(cfg.Prefix, cfg.Limits, cfg.Resources),
 		forgotten: map[string]time.Time{},
 		fuse: engine.NewFuse(func(err error) error {
-			cfg.Logger.Error("the history has failed: nothing is added to it until the member starts again; everything else goes on", "error", err)
+			cfg.Logger.Error("the history has failed; the member continues without it until it restarts", "error", err)
 			return fmt.Errorf("%w: %w", ErrFailed, err)
 		}),
 	}
@@ -194,7 +194,7 @@ func (a *Store) Run(ctx context.Context) {
 }
 
 // errBehind means that the state is behind the history, and so lacks the times of its revisions.
-var errBehind = errors.New("history: the state is behind it")
+var errBehind = errors.New("history: the state is behind the history")
 
 // againBehind is the delay before the next attempt after errBehind.
 const againBehind = 100 * time.Millisecond
@@ -206,7 +206,7 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 		return false
 	}
 	if err != nil && ctx.Err() == nil && a.Err() == nil {
-		a.cfg.Logger.Warn("could not forget the oldest history", "error", err)
+		a.cfg.Logger.Warn("cannot delete the oldest history", "error", err)
 	}
 	return true
 }

@@ -44,7 +44,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	for _, field := range []*int64{&u.Versions, &same, &u.Bytes} {
 		v, n := binary.Uvarint(row)
 		if n <= 0 {
-			err = errors.New("it is cut short")
+			err = errors.New("it is truncated")
 			break
 		}
 		*field, row = int64(v), row[n:]

@@ -44,7 +44,7 @@ at all.`
 			return err
 		}
 		if *at == "" {
-			return usageError{errors.New("--at says which moment: " + historyclient.MomentHelp)}
+			return usageError{errors.New("set --at to a moment: " + historyclient.MomentHelp)}
 		}
 		kube, err := u.flags.kube.config(cmd.ErrOrStderr())
 		if err != nil {

@@ -39,9 +39,9 @@ type historyFlags struct {
 func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
 	fs := cmd.Flags()
 	f.environ, f.set = environ, fs
-	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace. Objects and resources need none for \"default\".")
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace. For named objects and resources the default is \"default\".")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.")
-	fs.StringVar(&f.consistency, "consistency", "l", "l (linearizable), or s (serializable): what the member has, also without a quorum.")
+	fs.StringVar(&f.consistency, "consistency", "l", "l (linearizable), or s (serializable) to read the member's own state, also without a quorum.")
 	f.client.add(fs)
 	f.kube.add(fs)
 }
@@ -86,14 +86,14 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		return nil, usageError{err}
 	}
 	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
-		return nil, usageError{errors.New("--namespace is the name of one; --all-namespaces is given without it")}
+		return nil, usageError{errors.New("--namespace takes one name, and cannot be combined with --all-namespaces")}
 	}
 	if f.consistency != "l" && f.consistency != "s" {
-		return nil, usageError{fmt.Errorf("--consistency is l or s, and not %q", f.consistency)}
+		return nil, usageError{fmt.Errorf("--consistency must be l or s, not %q", f.consistency)}
 	}
 	if len(args) == 0 {
 		if f.namespace == "" && !f.allNamespaces {
-			return nil, usageError{errors.New("say what it is about: resources or objects, as deployments/web, or --namespace, or --all-namespaces")}
+			return nil, usageError{errors.New("name a resource or an object, such as deployments/web, or set --namespace or --all-namespaces")}
 		}
 		t := below(strings.TrimSuffix(string(prefix), "/") + "/")
 		t.namespace, t.in, t.named = f.namespace, f.namespace, false
@@ -115,7 +115,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		}
 		resources, name, isObject := strings.Cut(arg, "/")
 		if isObject && (strings.HasSuffix(arg, "/") || strings.Contains(arg, "//")) {
-			return nil, usageError{fmt.Errorf("%q is no object: write it as deployments/web, or as its key, which begins with a slash", arg)}
+			return nil, usageError{fmt.Errorf("%q does not name an object: write deployments/web, or a key that begins with a slash", arg)}
 		}
 		if strings.Contains(name, "/") { // as "history changes" prints it
 			all = append(all, ofKey(prefix, keyOf(prefix, arg)))
@@ -355,7 +355,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 		t.defined = true // The name may be right as it is.
 		return nil
 	case isForbidden(err):
-		return fmt.Errorf("%q is none of Kubernetes' own resources, and you may not read the definitions of others: name it in the plural, with its group, as widgets.example.com: %w", t.resource, err)
+		return fmt.Errorf("%q is not a built-in resource, and you may not read custom resource definitions: use the plural and the group, as in widgets.example.com: %w", t.resource, err)
 	case err != nil || len(all) == 0:
 		return err
 	case len(all) > 1:
@@ -459,7 +459,7 @@ func (a *askHistory) versionsOf(t target, fn func(*historypb.Version) error) (fo
 		case errors.Is(err, io.EOF):
 			return found, nil
 		case status.Code(err) == codes.Unimplemented:
-			return found, fmt.Errorf("this is no Pebbledash that tells its history: %w", err)
+			return found, fmt.Errorf("the server has no history; it is not Pebbledash, or too old: %w", err)
 		case err != nil:
 			return found, memberError{err}
 		}
@@ -492,7 +492,7 @@ func (a *askHistory) lacks() string {
 	if h == nil || h.From >= h.Since {
 		return ""
 	}
-	text := fmt.Sprintf("the history that this member has begins at revision %d", h.Since)
+	text := fmt.Sprintf("this member's history begins at revision %d", h.Since)
 	if h.SinceTime > 0 {
 		text += ", " + formatTime(h.SinceTime)
 	}

@@ -132,7 +132,7 @@ func newHistoryChanges(environ []string) *cobra.Command {
     pebbledash history changes -n shop --from="10 minutes ago"
     pebbledash history changes deployments,configmaps --all-namespaces --from=14:05 --to=14:10
 
-It leaves out changes of nothing but a status (--status), and events and leases unless you name
+It leaves out status-only changes (--status), and events and leases unless you name
 them.`
 	var f historyFlags
 	f.add(cmd, environ)
@@ -140,7 +140,7 @@ them.`
 	from := cmd.Flags().String("from", "1h", "Start: "+historyclient.MomentHelp+".")
 	to := cmd.Flags().String("to", "", "End; empty for now.")
 	wide := wideFlag(cmd)
-	withStatus := cmd.Flags().Bool("status", false, "Include changes of nothing but a status, and writes that changed nothing.")
+	withStatus := cmd.Flags().Bool("status", false, "Include status-only changes, and writes that changed nothing.")
 	labelled := selectorFlag(cmd)
 	writeOut(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, selector, err := f.selection(args, *labelled)
@@ -181,7 +181,7 @@ them.`
 		}
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
 		if left > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d changes of nothing but a status are not shown (--status)\n", left)
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown (--status)\n", left)
 		}
 		if note := a.lacks(); note != "" {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)

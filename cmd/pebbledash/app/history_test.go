@@ -103,7 +103,7 @@ func TestHistoryForgotten(t *testing.T) {
 	for _, args := range [][]string{{"manifests", "cm/settings", then}, {"manifests", then}, {"versions", "cm/settings"}} {
 		var out, errs bytes.Buffer
 		require.Equal(t, 1, Main(t.Context(), append([]string{"history", "-n", "shop", "--endpoints=http://" + at[0]}, args...), nil, &out, &errs))
-		require.Contains(t, errs.String(), fmt.Sprintf("the history that this member has begins at revision %d", last.Header.Revision), args)
+		require.Contains(t, errs.String(), fmt.Sprintf("this member's history begins at revision %d", last.Header.Revision), args)
 	}
 }
 

@@ -67,7 +67,7 @@ func TestObjectVersions(t *testing.T) {
 		"a namespace":     {"namespaces/one/", nil, one},
 		"everything":      {"", nil, append(append(append([]string{}, one[:4]...), "two/configmaps:a:5 created", "/widgets.example.com:w:6 created"), one[4], "/ranges:serviceips:8 created")},
 		"a custom object": {"", url.Values{"fieldSelector": {"resource=widgets.example.com,objectName=w"}}, []string{"/widgets.example.com:w:6 created"}},
-		"moments":         {"namespaces/one/", url.Values{"fieldSelector": {"resource=configmaps,from=3,to=4"}}, []string{"one/configmaps:a:3 changed: what it was before is not known", one[3]}},
+		"moments":         {"namespaces/one/", url.Values{"fieldSelector": {"resource=configmaps,from=3,to=4"}}, []string{"one/configmaps:a:3 changed: the previous version is unknown", one[3]}},
 		"labels":          {"namespaces/one/", url.Values{"labelSelector": {"is=green"}}, one[1:3]},
 	} {
 		for _, limit := range []string{"0", "1", "2"} {

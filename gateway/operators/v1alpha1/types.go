@@ -11,7 +11,7 @@ type ClusterMember struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status is what the member that answers knows of this one.
+	// Status describes the member as the answering member sees it.
 	Status ClusterMemberStatus `json:"status"`
 }
 
@@ -21,7 +21,7 @@ type ClusterMemberStatus struct {
 	MemberName string `json:"memberName"`
 	// Role is Leader, Voter or Learner, in the group core.
 	Role MemberRole `json:"role"`
-	// Connected says whether the member that answers is connected to this one, or is it.
+	// Connected is true for the answering member, and for the members that it is connected to.
 	Connected bool `json:"connected"`
 	// PeerURLs are where the other members reach it.
 	// +listType=atomic
@@ -31,7 +31,7 @@ type ClusterMemberStatus struct {
 	ClientURLs []string `json:"clientURLs,omitempty"`
 }
 
-// MemberRole is what a member is in the cluster.
+// MemberRole is the role of a member in the cluster.
 type MemberRole string
 
 // The roles. The leader of the group core evaluates all writes.
@@ -109,7 +109,7 @@ type StoredResource struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status has the counts. The store is counted when somebody asks, and not again for
+	// Status has the counts. The store is counted on request, and then not again for
 	// some time: see countedAt.
 	Status StoredResourceStatus `json:"status"`
 }
@@ -128,7 +128,7 @@ type StoredResourceStatus struct {
 	Writes int64 `json:"writes"`
 	// NoOpWrites is the number of those changes that wrote the value that was there before.
 	NoOpWrites int64 `json:"noOpWrites"`
-	// HistorySince is the revision from which on changes are counted: the last compaction.
+	// HistorySince is the first revision whose changes are counted: the last compaction.
 	HistorySince int64 `json:"historySince"`
 	// CountedAt is when the store was counted.
 	CountedAt metav1.Time `json:"countedAt"`
@@ -142,7 +142,7 @@ type StoredResourceStatus struct {
 	FieldManagers []Share `json:"fieldManagers,omitempty"`
 }
 
-// Share is what one namespace, or field manager, has of a resource.
+// Share is the part of a resource that belongs to one namespace or field manager.
 type Share struct {
 	// Name is the namespace's or the field manager's.
 	Name string `json:"name"`

@@ -191,7 +191,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMember(ref common.Refer
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status is what the member that answers knows of this one.",
+							Description: "Status describes the member as the answering member sees it.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(ClusterMemberStatus{}.OpenAPIModelName()),
 						},
@@ -279,7 +279,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref common
 					},
 					"connected": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Connected says whether the member that answers is connected to this one, or is it.",
+							Description: "Connected is true for the answering member, and for the members that it is connected to.",
 							Default:     false,
 							Type:        []string{"boolean"},
 							Format:      "",
@@ -764,7 +764,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Share(ref common.ReferenceCall
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Share is what one namespace, or field manager, has of a resource.",
+				Description: "Share is the part of a resource that belongs to one namespace or field manager.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"name": {
@@ -835,7 +835,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResource(ref common.Refe
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status has the counts. The store is counted when somebody asks, and not again for some time: see countedAt.",
+							Description: "Status has the counts. The store is counted on request, and then not again for some time: see countedAt.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(StoredResourceStatus{}.OpenAPIModelName()),
 						},
@@ -955,7 +955,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"historySince": {
 						SchemaProps: spec.SchemaProps{
-							Description: "HistorySince is the revision from which on changes are counted: the last compaction.",
+							Description: "HistorySince is the first revision whose changes are counted: the last compaction.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
