@@ -14,15 +14,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any version of a target, or the user may not know.
-func (a *askHistory) mayExist(t target) (bool, error) {
+// mayExist reports whether the history has any version of a target, or the user may not know. If it has
+// none, hint tells where this member's history begins, because another member may know more.
+func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.changed, ask.authors = nil, nil, false, false
-	err := ask.versions(t, func(*historypb.Version) error { return errFound })
+	err = ask.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
-		return true, nil
+		return true, "", nil
 	}
-	return false, err
+	if note := ask.lacks(); note != "" {
+		hint = "\nnote: " + note
+	}
+	return false, hint, err
 }
 
 // checkNames refuses resources and namespaces that the history does not know. So a typing error does
@@ -56,18 +60,19 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 // checkObjects writes a note for each named object that the history does not know. It fails if no target is left.
 func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
+	var lastHint string
 	for _, t := range targets {
 		if t.end != "" {
 			continue
 		}
-		if ok, err := a.mayExist(t); err != nil {
+		if ok, hint, err := a.mayExist(t); err != nil {
 			return err
 		} else if !ok {
-			missing = append(missing, t.String())
+			missing, lastHint = append(missing, t.String()), hint
 		}
 	}
 	if len(missing) == len(targets) {
-		return fmt.Errorf("no such object: %s", strings.Join(missing, ", "))
+		return fmt.Errorf("no such object: %s%s", strings.Join(missing, ", "), lastHint)
 	}
 	for _, name := range missing {
 		fmt.Fprintln(notes, "note: no such object: "+name)
@@ -77,10 +82,11 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 
 // require returns missing if a target does not exist.
 func (a *askHistory) require(t target, missing error) error {
-	if ok, err := a.mayExist(t); ok || err != nil {
+	ok, hint, err := a.mayExist(t)
+	if ok || err != nil {
 		return err
 	}
-	return missing
+	return fmt.Errorf("%w%s", missing, hint)
 }
 
 // memberError is an error of the History service without gRPC's preamble.
