@@ -4,6 +4,7 @@ import (
 	"html"
 	"io"
 	"net/http"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -71,6 +72,14 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	_, err = io.Copy(io.Discard, snapshot.Snapshot)
 	require.NoError(t, err)
 	await(" ago</span>")
+
+	follow := exec.Command(target.Path, "backup", "follow", "--endpoints="+last.Endpoint(), "--repository="+filepath.Join(t.TempDir(), "backups"), "--interval=200ms")
+	require.NoError(t, follow.Start())
+	t.Cleanup(func() {
+		require.NoError(t, follow.Process.Kill())
+		_ = follow.Wait() // It was killed.
+	})
+	await(">continuous<")
 
 	require.NoError(t, last.Kill())
 	require.NotContains(t, await("m3: The member is down"), "All is well")
