@@ -59,22 +59,24 @@ func (s *store) Scan(ctx context.Context, key, end []byte, _ bool, fn func(mvcc.
 	return 7, nil
 }
 
-func encode(t testing.TB, obj runtime.Object) string { //nolint:thelper // The fuzz tests call it too.
+func encode(tb testing.TB, obj runtime.Object) string {
+	tb.Helper()
 	var b bytes.Buffer
-	require.NoError(t, protobuf.NewSerializer(nil, nil).Encode(obj, &b))
+	require.NoError(tb, protobuf.NewSerializer(nil, nil).Encode(obj, &b))
 	return b.String()
 }
 
-func newStore(t testing.TB) *store { //nolint:thelper // The fuzz tests call it too.
+func newStore(tb testing.TB) *store {
+	tb.Helper()
 	meta := func(app string) metav1.ObjectMeta {
 		return metav1.ObjectMeta{Labels: map[string]string{"app": app, "tier": "front"}, CreationTimestamp: metav1.Unix(1e9, 0)}
 	}
 	pod := func(app, image string) string {
-		return encode(t, &corev1.Pod{
+		return encode(tb, &corev1.Pod{
 			TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"}, ObjectMeta: meta(app), Spec: corev1.PodSpec{Containers: []corev1.Container{{Image: image}}},
 		})
 	}
-	secret := encode(t, &corev1.Secret{
+	secret := encode(tb, &corev1.Secret{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Secret"}, ObjectMeta: meta("web"), Data: map[string][]byte{"p": []byte("hunter2")},
 	})
 	return &store{values: map[string]string{
