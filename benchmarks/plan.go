@@ -27,7 +27,7 @@ type peer struct {
 	overrides bool
 }
 
-// plan is what to measure, and how often.
+// plan lists the measurements and their repetitions.
 type plan struct {
 	peers  []peer
 	loads  []workload.Load

@@ -6,8 +6,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// A Class has seats and queues of its own, so that none can starve another. It is
-// what kube-apiserver calls a priority level.
+// A Class has seats and queues of its own, so that none can starve another. kube-apiserver calls
+// this a priority level.
 type Class uint8
 
 // The classes. The package comment explains them.

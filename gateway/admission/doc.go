@@ -6,8 +6,8 @@
 //
 // A running request occupies one seat. A list occupies one for each quarter of a megabyte that it
 // is expected to return, judged by earlier lists of the same kind (width.go). A request that finds
-// no free seat waits in a fair queue (fair.go), as in kube-apiserver. A flow is what one client
-// asks of one resource (flow.go). Shuffle sharding gives each flow a few of the many queues, so
+// no free seat waits in a fair queue (fair.go), as in kube-apiserver. A flow is the requests of one
+// client for one resource (flow.go). Shuffle sharding gives each flow a few of the many queues, so
 // that a flood fills its own queues and not those of others. Queues are bounded in length, bytes
 // and time. Beyond that the answer is etcd's "too many requests".
 //
@@ -28,7 +28,7 @@
 //
 // Leases are separate because Kubernetes gives up a node whose lease is late. Lists are separate
 // because one takes as long as thousands of single reads. Exempt requests show whether the member
-// lives, or are what an operator needs in an emergency. At the quota, requests that free space are
+// lives, or are needed by an operator in an emergency. At the quota, requests that free space are
 // exempt too. Watches, keep-alives of leases and snapshots last long; they are bounded by number
 // where they are served, and are exempt here. Traffic between members uses other listeners.
 //

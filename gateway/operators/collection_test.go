@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// looked is what there is to see, by name.
+// looked is a fake source: the terms of the groups, by name.
 type looked map[string]int64
 
 func (l looked) look(context.Context) ([]object, error) {
@@ -33,7 +33,7 @@ func names(events []watch.Event) (all []string) {
 	return all
 }
 
-// Whoever watches is told each change since the last look once, in order.
+// A watcher gets each change since the last poll once, in order.
 func TestCollection(t *testing.T) {
 	ctx := t.Context()
 	there := looked{"a": 1, "b": 1}
@@ -62,7 +62,7 @@ func TestCollection(t *testing.T) {
 	require.Empty(t, events)
 }
 
-// Who has missed too much, or comes from another member, must begin anew.
+// A watcher that has missed too much, or comes from another member, must list again.
 func TestExpired(t *testing.T) {
 	ctx := t.Context()
 	there := looked{"a": 1}

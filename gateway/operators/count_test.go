@@ -22,7 +22,7 @@ type storedVersions struct {
 
 func (s *storedVersions) Compacted() int64 { return s.compacted }
 
-// EachVersion implements Source. What fn is given is overwritten behind it.
+// EachVersion implements Source. It overwrites each version after fn returns.
 func (s *storedVersions) EachVersion(_ context.Context, fn func(*mvcc.Version) error) error {
 	for _, v := range s.all {
 		v.Key, v.Value = append([]byte(nil), v.Key...), append([]byte(nil), v.Value...)

@@ -25,7 +25,7 @@ var errStop = errors.New("search: stop")
 // Visible reports whether the caller may read a key. It must not keep the key.
 type Visible = func(key []byte) (bool, error)
 
-// Place is what a key says about its object.
+// Place is the identity of an object, as parsed from its key.
 type Place struct {
 	// Path is that of the resource below kube-apiserver's --etcd-prefix. It is empty if the key is not that
 	// of an object, and Name is then the key.

@@ -60,7 +60,8 @@ func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
 	return c, g, ok
 }
 
-// TestTheOldestSilentOneGoes: who says nothing makes room, and who speaks has some time.
+// TestTheOldestSilentOneGoes: a silent connection is closed to make room, and one that has sent
+// something gets some time.
 func TestTheOldestSilentOneGoes(t *testing.T) {
 	h := newHouse(t, 100, 4)
 	speaking, _, ok := h.enter("10.0.0.1", true)
@@ -97,7 +98,7 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.True(t, speaking.closed, "it has had its time")
 }
 
-// TestNoAddressTakesAll: who has many connections makes room for its own, or gets no more.
+// TestNoAddressTakesAll: an address with many connections evicts its own, or is refused.
 func TestNoAddressTakesAll(t *testing.T) {
 	h := newHouse(t, 8, 4)
 	const greedy, other = "2001:db8::1", "10.0.0.1"
@@ -137,7 +138,7 @@ func TestNoAddressTakesAll(t *testing.T) {
 	require.Len(t, h.hosts, 2)
 }
 
-// TestClose: who is pending is closed, and nobody comes in any more.
+// TestClose: pending connections are closed, and new ones are refused.
 func TestClose(t *testing.T) {
 	h := newHouse(t, 8, 4)
 	pending, g, ok := h.enter("10.0.0.1", true)

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// table is what a store has of users and roles.
+// table holds a store's rows of users and roles.
 type table struct {
 	version int64
 	rows    map[string][]byte
@@ -303,7 +303,7 @@ func TestChanges(t *testing.T) {
 	require.Empty(t, writes, "alice has it")
 }
 
-// rowsOf is what a State was loaded from.
+// rowsOf returns the rows that a State was loaded from.
 func (st *State) rowsOf(t *testing.T) map[string][]byte {
 	t.Helper()
 	tb := new(table)

@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, ahead{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups: who reads the table's secret in a backup cannot make tokens, once all
-// members have keys of their own; and nobody notices when they get them.
+// TestSimpleTokensOfBackups: once all members have their own keys, the table's secret from a backup
+// cannot be used to forge tokens. Clients do not notice the switch.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -242,8 +242,8 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }
 
-// TestSimpleTokensOfOldKeys: who has come to know a key cannot use it for long; whose token was
-// made with it notices nothing while it is used.
+// TestSimpleTokensOfOldKeys: a leaked key is soon useless, but a token that was made with it stays
+// valid while it is in use.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
 	clk := clock.NewManual(begin)
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})

@@ -42,7 +42,8 @@ type Manifest struct {
 	Routes string `json:"routes"`
 	// Alarms are the active alarms, for people to read. A restore takes them from the files.
 	Alarms []string `json:"alarms,omitempty"`
-	// BasedOn is the previous backup in the repository, or "". NewBytes is what this one has added.
+	// BasedOn is the previous backup in the repository, or "". NewBytes counts the bytes that this
+	// one has added.
 	BasedOn  string `json:"based_on,omitempty"`
 	NewBytes int64  `json:"new_bytes"`
 	// Files are those of a Pebble checkpoint, sorted by name.

@@ -242,7 +242,7 @@ func TestBulk(t *testing.T) {
 			db := open(t, writePlanned(t, layout, fillWith(buckets)), false)
 			checkFile(t, db)
 			same(t, db, buckets)
-			// What is left over becomes free with the page that it continues.
+			// Spare pages are freed together with the page that they continue.
 			last := buckets[len(buckets)-1]
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				return tx.Bucket([]byte(last.name)).Put([]byte("zz"), []byte("1"))

@@ -42,8 +42,8 @@ var (
 	NoSync = pebble.NoSync
 )
 
-// formatVersion is what every database is written with. Raising it is a change
-// of the data format: an older binary will refuse the files.
+// formatVersion is the Pebble format of every database. Raising it changes the data format: an
+// older binary will refuse the files.
 const formatVersion = pebble.FormatValueSeparation
 
 // separation stores values apart from their keys, so that LSM compactions do not rewrite them (L.

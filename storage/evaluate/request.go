@@ -145,8 +145,8 @@ func (*Mirror) isOp()          {}
 
 // Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
 type Result struct {
-	// Revision is the store's revision when the op was evaluated: the op's own
-	// if it changed something. It is what the response header shows.
+	// Revision is the store's revision when the op was evaluated: the op's own if it changed
+	// something. The response header shows it.
 	Revision int64
 
 	// KVs, More and Count answer a Range. The KeyValues belong to the caller;

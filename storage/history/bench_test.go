@@ -26,9 +26,8 @@ func cpu(tb testing.TB) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// BenchmarkVersions applies changes of many keys, and scrubs what they have replaced, with an
-// history and without: the difference is what the history costs for each version. A full one forgets as much
-// as it gets, of a single slot.
+// BenchmarkVersions changes many keys and scrubs the replaced versions, with and without a history. The difference is
+// the history's cost per version. A full history drops as much as it gets, from a single slot.
 func BenchmarkVersions(b *testing.B) {
 	const keys = 20_000
 	for _, size := range []int{256, 1 << 10, 4 << 10} {

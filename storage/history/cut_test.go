@@ -157,7 +157,7 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.left, TotalBytes: 1 << 40}, nil
 }
 
-// TestNoCut has a slot that can't be cut go as a whole: there is no room for what would stay, or it can't be read.
+// TestNoCut: a slot that cannot be cut is dropped whole, because its remainder does not fit or it cannot be read.
 func TestNoCut(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {

@@ -122,7 +122,7 @@ func TestClocksDiffer(t *testing.T) {
 		m.apply()
 		m.scrub(1000, nil)
 		require.Zero(t, m.checkCovered())
-		// What was replaced later is found from there on.
+		// Each version is found by a read that starts just before it was replaced.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
 			require.NoError(t, m.history.ReadSince(t.Context(), all, v.gone.Add(-time.Second), func(r *mvcc.Version) error {

@@ -24,7 +24,7 @@ import (
 
 const day = 24 * time.Hour
 
-// version is what is known of a version without a history.
+// version is the test's own record of a version.
 type version struct {
 	rev   mvcc.Revision
 	at    time.Time
@@ -476,7 +476,7 @@ func TestRetention(t *testing.T) {
 	require.NoError(t, m.history.Trim(t.Context()))
 	check()
 
-	// What is not to be kept any more goes.
+	// Versions that the new limits do not keep are dropped.
 	require.NoError(t, m.history.Close())
 	m.cfg.Resources = map[string]history.Limits{"nodes": {}}
 	var err error

@@ -156,7 +156,7 @@ func TestHistory(t *testing.T) {
 	require.NoError(t, d.History(t.Context(), []byte("cor"), func(*mvcc.Version) error { return os.ErrClosed }))
 }
 
-// What a crash has kept from the state is told.
+// Entries that a crash left unapplied are reported.
 func TestUnapplied(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	m := openMember(t, fs, "data")

@@ -171,7 +171,7 @@ func (p *pair) write(op evaluate.Op) {
 	}
 }
 
-// A reader is what both sides can do.
+// A reader has the methods that both sides share.
 type reader interface {
 	evaluate.Reader
 	Revision() int64
@@ -353,7 +353,7 @@ func filled(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store
 	return space, stores
 }
 
-// Whoever reads is told when it has taken long enough, and what it said itself.
+// A read ends with the error of its context or of its callback.
 func TestReadsEnd(t *testing.T) {
 	space, _ := filled(t, 1000)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -493,7 +493,7 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 	}
 }
 
-// What a page has counted is not told of a revision that is compacted since.
+// A count that a page has cached is not returned once its revision is compacted.
 func TestCountsAreCompacted(t *testing.T) {
 	space, _ := filled(t, 10)
 	page := &evaluate.Range{Key: []byte("/"), End: []byte("0"), Limit: 5, Revision: 30}
@@ -513,8 +513,7 @@ func TestCountsAreCompacted(t *testing.T) {
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
 
-// A compaction takes effect everywhere at once: who has been refused by one group
-// is refused by every other from then on.
+// A compaction takes effect in all groups at once: after one group has refused a revision, all do.
 func TestCompactionIsOne(t *testing.T) {
 	const revisions = 4000
 	space, stores := filled(t, revisions/4)

@@ -36,8 +36,8 @@ const (
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond spreads the checkpoints that a promotion plans.
 	maxCheckpointsPerSecond = 1000
-	// checkpointGrain is what checkpoint times are rounded up to, so that leases
-	// of nearly the same age share a log entry.
+	// Checkpoint times are rounded up to checkpointGrain, so that leases of nearly the same age
+	// share a log entry.
 	checkpointGrain = time.Second
 )
 

@@ -281,7 +281,7 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.LessOrEqual(t, m.leases[id].promised, m.now, "lease %d was promised more", id)
 			}
 
-		case op < 82: // What became of a revocation.
+		case op < 82: // A revocation succeeds or fails.
 			if l != nil && l.lost {
 				if rng.IntN(3) > 0 {
 					le.Revoked(id)
@@ -305,7 +305,7 @@ func runModel(t *testing.T, seed uint64) bool {
 			settle(failed, !failed || rng.IntN(2) == 0)
 
 		case op < 97:
-			// What is in the log is applied before a new primary begins.
+			// The log is applied before a new primary begins.
 			settle(true, rng.IntN(2) == 0)
 			le.Demote()
 			m.demote()

@@ -32,7 +32,7 @@ type script struct {
 	lessor *Lessor
 	// waits has what a renewal was told to wait for.
 	waits map[int64]<-chan struct{}
-	// batch is what DueCheckpoints handed out last.
+	// batch is the last result of DueCheckpoints.
 	batch []Remaining
 }
 

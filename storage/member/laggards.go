@@ -16,7 +16,7 @@ import (
 // leader keeps the log from the snapshot's index until the replica has fetched the rest.
 
 const (
-	// defaultHeldLogBytes is what a busy cluster writes in ten minutes.
+	// defaultHeldLogBytes is about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
 	// laggardPatience is the number of election timeouts for which a laggard may be silent.
 	laggardPatience = 10

@@ -15,8 +15,9 @@ type Status struct {
 	Term   uint64
 	// Index is the last committed index, and AppliedIndex the last applied one.
 	Index, AppliedIndex uint64
-	// DBSize is what the quota counts: Bytes, plus the size of an empty store. All of it is in use. The
-	// size on disk is smaller through compression, and larger until Pebble has compacted.
+	// DBSize is the size that the quota counts: Bytes, plus the size of an empty store. All of it
+	// is in use. The size on disk is smaller through compression, and larger until Pebble has
+	// compacted.
 	DBSize    int64
 	IsLearner bool
 }

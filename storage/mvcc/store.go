@@ -13,8 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Store is one group's state. See the package's doc for what may be called
-// concurrently.
+// Store is one group's state. The package's doc lists the methods that may be called concurrently.
 type Store struct {
 	db    *engine.DB
 	group GroupID

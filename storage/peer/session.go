@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// stream is what the two sides of a gRPC stream have in common.
+// stream has the methods that both sides of a gRPC stream share.
 type stream interface {
 	Context() context.Context
 	SendMsg(m any) error

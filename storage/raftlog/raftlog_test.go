@@ -63,7 +63,7 @@ func render(t *testing.T, f *Files) string {
 	return out.String()
 }
 
-// model is what the logs should be.
+// model is the expected content of the logs.
 type model map[mvcc.GroupID]*modelLog
 
 type modelLog struct {
@@ -160,7 +160,7 @@ func TestAtRandom(t *testing.T) {
 					require.NoError(t, f.Write([]Change{want[g].truncate(rng, g)}, rng.IntN(3) == 0))
 				case n < 19:
 					before := want.String()
-					// What is written and not synced may be there or not after it, but not in part.
+					// An unsynced write survives whole or not at all.
 					after := model{}
 					for g, l := range want {
 						after[g] = &modelLog{l.begins, l.hard, slices.Clone(l.entries)}
@@ -225,7 +225,7 @@ func TestCrashAnywhere(t *testing.T) {
 		i := slices.Index(may, render(t, f))
 		require.GreaterOrEqual(t, i, 0, "%s: %q is none of %q", what, render(t, f), may)
 		written[i]++
-		// What was found is there after another crash.
+		// The recovered state survives another crash.
 		fs = fs.CrashClone(engine.CrashCloneCfg{})
 		again := openFiles(t, fs, segmentBytes)
 		for g, l := range want {
@@ -256,7 +256,7 @@ func TestCrashAnywhere(t *testing.T) {
 	for i := range 120 {
 		g := mvcc.GroupID(1 + i%2)
 		if f.w.offset >= segmentBytes && len(may) == 1 && i%2 == 0 {
-			// The next write begins a segment. What is not needed by now the disk does not know yet.
+			// The next write starts a segment. The truncations are not on disk yet.
 			for g, l := range want {
 				l.begins, l.entries = Position{l.last(), 1}, nil
 				upTo := l.begins
@@ -306,7 +306,7 @@ func TestKilledThenPowerLost(t *testing.T) {
 type cachedFS struct {
 	*engine.MemFS
 	failing bool
-	// disk is what the disk has of the only file, dirty what a sync is to write.
+	// disk is the durable content of the only file, and dirty the ranges that the next sync writes.
 	disk  []byte
 	dirty [][2]int64
 }
@@ -469,8 +469,8 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost: the last record of a segment has put another entry in the place of one. It is
-// damaged later, and could be taken for one that was cut off, but for what the next segment says.
+// TestLastReplacementLost: the last record of a segment replaced an entry, and is damaged later. Only the next segment
+// shows that it is not a torn write.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -526,8 +526,8 @@ func TestShortLogIsCarriedAlong(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestReadWhileOthersWrite: writers don't wait for who reads an old entry from a slow disk, and what
-// is being read is not overwritten, though nobody needs it any more.
+// TestReadWhileOthersWrite: writers do not wait for a reader of an old entry on a slow disk, and do not overwrite its
+// segment, even if it is no longer needed.
 func TestReadWhileOthersWrite(t *testing.T) {
 	reading, goOn := make(chan struct{}), make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {

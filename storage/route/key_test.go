@@ -38,7 +38,7 @@ func TestResourcePath(t *testing.T) {
 			continue
 		}
 		require.Equal(t, c.name, table.ResourceName(string(path)), c.key)
-		// What an operator writes leads to the same keys.
+		// The names that an operator writes lead to the same keys.
 		below, err := PathOf(c.name)
 		require.NoError(t, err)
 		require.Equal(t, c.path, "/registry/"+below+"/")

@@ -257,7 +257,7 @@ func randomKey(rng *rand.Rand) []byte {
 	return key
 }
 
-// Who appends to a key of a segment does not change the table.
+// Appending to a key of a segment does not change the table.
 func TestSegmentsAreSafe(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, s := range table.Segments(mvcc.Span{}, nil) {

@@ -198,8 +198,8 @@ func TestCompacted(t *testing.T) {
 	require.Len(t, all, 3)
 }
 
-// TestBatches has rows of all sizes, put in no order, of which no batch has room for
-// many: what a file has is what was written, in its order, at any revision.
+// TestBatches puts rows of all sizes in random order, so that a batch holds only a few. At any
+// revision the file has exactly the written versions, in order.
 func TestBatches(t *testing.T) {
 	s := newStores(t)
 	seed := seeds.First()
@@ -252,7 +252,7 @@ func TestBatches(t *testing.T) {
 		require.Equal(t, at, i)
 	}
 
-	// Whoever stops early has it stop.
+	// An error of the callback, or a canceled context, ends the iteration.
 	view, err := s.view(1199)
 	require.NoError(t, err)
 	defer view.Close()

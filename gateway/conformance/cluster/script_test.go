@@ -17,8 +17,8 @@ import (
 // the id of a member, $m1.peer its peer URL, $m1.client its client URL; $leader
 // and $follower are those that the last command `leader` has found. The commands:
 //
-//	cluster    n=3 [tls] [without=m3]: m1 to mn form a new cluster; who is left out
-//	           is one of them, but not started. The input are further flags, also
+//	cluster    n=3 [tls] [without=m3]: m1 to mn form a new cluster. A member in without
+//	           belongs to it, but is not started. The input has further flags, also
 //	           for members that are started later
 //	start      m4...: starts members that were added, or that have ended. The
 //	           input are further flags. says=text: the member is to fail, or at

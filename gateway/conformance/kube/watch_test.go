@@ -200,7 +200,7 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 		}
 		c.report.verified.Add(1)
 	}
-	// It would watch for ever; its end by a signal is what we want.
+	// It would watch forever, so it is ended by a signal.
 	cancel()
 	_ = cmd.Wait()
 }

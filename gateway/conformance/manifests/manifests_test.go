@@ -17,8 +17,8 @@ type kind struct {
 	// match is a pattern of names below manifests/.
 	match string
 	check func(t *testing.T, content string) error
-	// mutations are what is broken in turn in each such file that has it: what, and by
-	// what it is replaced.
+	// mutations are pairs of a text and its replacement. Each is applied in turn to every such file
+	// that contains the text.
 	mutations []string
 }
 

@@ -18,7 +18,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// objects are what a file declares.
+// objects holds the objects that a file declares.
 type objects struct {
 	pods         []podOf
 	services     []*corev1.Service

@@ -22,7 +22,7 @@ import (
 const (
 	// writers write at the same time.
 	writers = 4
-	// callTimeout is what kube-apiserver's users may wait, and half of it.
+	// callTimeout is half of kube-apiserver's request timeout.
 	callTimeout = 30 * time.Second
 )
 

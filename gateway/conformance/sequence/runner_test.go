@@ -96,7 +96,7 @@ func startRunner(ctx context.Context, kinds []kind, folder string) (*runner, err
 
 func (r *runner) close() {
 	for _, s := range r.systems {
-		_ = s.close() // What could fail is over.
+		_ = s.close() // The checks are done.
 	}
 	r.systems = nil
 }

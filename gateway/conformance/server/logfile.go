@@ -5,8 +5,8 @@ import (
 	"os"
 )
 
-// readyLine is what etcd logs once its client port answers. Pebbledash logs
-// the same words.
+// readyLine is the line that etcd logs once its client port answers. Pebbledash logs the same
+// words.
 const readyLine = "ready to serve client requests"
 
 // logFile writes a process's stdout and stderr to a file, and watches for readyLine.

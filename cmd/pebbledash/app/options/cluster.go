@@ -16,8 +16,7 @@ const (
 	clusterStateNew      = "new"
 	clusterStateExisting = "existing"
 
-	// maxMembers is what etcd recommends at most: each write waits for more than
-	// half of them.
+	// maxMembers is the largest cluster that etcd recommends: each write waits for a majority.
 	maxMembers = 7
 )
 
