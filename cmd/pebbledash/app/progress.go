@@ -95,6 +95,9 @@ func (p *progress) show(now time.Time) {
 	seconds := max(now.Sub(p.began).Seconds(), 0.001)
 	text := fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.what, 100*share,
 		humanBytes(p.done), humanBytes(p.total), humanBytes(int64(float64(p.done)/seconds)))
+	if p.total == 0 {
+		share, text = -1, fmt.Sprintf("%s: %s/s", p.what, humanBytes(int64(float64(p.done)/seconds)))
+	}
 	if p.note != "" {
 		text += ", " + p.note
 	}

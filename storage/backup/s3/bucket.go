@@ -6,9 +6,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -86,7 +88,7 @@ func New(cfg Config) (*Bucket, error) {
 		}
 		transport.TLSClientConfig.RootCAs = cfg.RootCAs
 	}
-	options := &minio.Options{Creds: newCredentials(cfg.Getenv), Secure: secure, Transport: transport, Region: cfg.Region, MaxRetries: maxAttempts}
+	options := &minio.Options{Creds: newCredentials(cfg.Getenv), Secure: secure, Transport: regionRetries{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
 	if cfg.PathStyle {
 		options.BucketLookup = minio.BucketLookupPath
 	}
@@ -113,20 +115,46 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 	if dir != "" {
 		prefix += dir + "/"
 	}
-	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
-		alive.Reset(requestLimit)
-		if o.Err != nil {
-			return o.Err
-		}
-		// Consoles make objects that stand for folders.
-		if !strings.HasSuffix(o.Key, "/") {
-			if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
-				return err
+	options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true}
+	for attempt := 1; ; attempt++ {
+		var err error
+		for o := range b.client.ListObjectsIter(ctx, b.name, options) {
+			if err = o.Err; err != nil {
+				break
+			}
+			alive.Reset(requestLimit)
+			options.StartAfter, attempt = o.Key, 1
+			// Consoles make objects that stand for folders.
+			if !strings.HasSuffix(o.Key, "/") {
+				if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
+					return err
+				}
 			}
 		}
+		if !isBrokenOff(err) || attempt == maxAttempts {
+			// The library ends the list without an error if the context ends.
+			return cmp.Or(context.Cause(ctx), err)
+		}
 	}
-	// The library ends the list without an error if the context ends.
-	return context.Cause(ctx)
+}
+
+// isBrokenOff reports whether the body of an answer has broken off, which the library does not retry.
+func isBrokenOff(err error) bool {
+	_, ofRequest := errors.AsType[*url.Error](err)
+	return !ofRequest && (errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET))
+}
+
+// regionRetries repeats the request for the bucket's region if its connection fails. The library does not.
+type regionRetries struct{ http.RoundTripper }
+
+func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
+	for attempt := 1; ; attempt++ {
+		answer, err := t.RoundTripper.RoundTrip(r)
+		broken := errors.Is(err, io.EOF) || isBrokenOff(err)
+		if !broken || attempt == maxAttempts || !r.URL.Query().Has("location") {
+			return answer, err
+		}
+	}
 }
 
 var errSilent = errors.New("the bucket has stopped answering")
