@@ -32,6 +32,8 @@ CHORES ?=
 # Further arguments for the servers that `make run` and `make cluster` start.
 ARGS ?=
 KILLS ?= 50
+# How long make kube-backup follows the cluster.
+FOLLOW ?= 10m
 # The size of the etcd that make kube-move moves, in MB.
 MOVE_MB ?= 8000
 # The number of clusters that make outages kills, and their programs (today, released, upgraded).
@@ -88,6 +90,7 @@ help:
 	@echo 'make kube-move    an etcd of MOVE_MB (8000) below kube-apiserver, moved over with two interruptions, and back'
 	@echo 'make kube-storm   200,000 events that end together, and 5,000 pods created and deleted at once, below kube-apiserver (a quarter of an hour)'
 	@echo 'make kube-undo    ten accidents undone in a cluster with applications, and ten changes among 100,000 objects (needs helm or micromamba)'
+	@echo 'make kube-backup  a cluster followed into a bucket for $(FOLLOW) with faults, 20 moments restored, and all members lost (FOLLOW=...)'
 	@echo 'make kubemark     $(NODES) hollow nodes, $(PODS) pods and clients that load them, beside etcd'
 	@echo '                  (NODES=... PODS=... MEMBERS=1|3 STORE=pebbledash|etcd|both NAME=... ARGS=...; as root)'
 	@echo 'make kill         kill -9 under load, also amid compactions, snapshots, backups and stops, $(KILLS) times (KILLS=...);'
@@ -273,6 +276,11 @@ kube-move: build
 kube-undo: build
 	helm=$$(gateway/conformance/kube/install.sh); PATH=$$PATH:$$helm PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_UNDO=1 \
 		go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoAmongMany'
+
+.PHONY: kube-backup
+kube-backup: build
+	gateway/conformance/backups/install.sh
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_FOLLOW=$(FOLLOW) go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run TestBackups
 
 .PHONY: kubemark
 kubemark:

@@ -1,0 +1,126 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/storage/backup/s3"
+)
+
+// The bucket of a Bucket, and its credentials.
+const (
+	BucketName = "backups"
+	AccessKey  = "test-access-key"
+	SecretKey  = "test-secret-key"
+)
+
+// patience bounds what only a hang exceeds.
+const patience = 3 * time.Minute
+
+// Bucket is a running S3 server with an empty bucket.
+type Bucket struct {
+	// URL is the server's endpoint.
+	URL string
+}
+
+// Env returns the variables that give a command the credentials, and keep it from looking for others.
+func Env() []string {
+	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey, "AWS_EC2_METADATA_DISABLED=true"}
+}
+
+// Config returns the configuration of a prefix in the bucket, at an endpoint.
+func Config(endpoint, prefix string) s3.Config {
+	env := map[string]string{"AWS_ACCESS_KEY_ID": AccessKey, "AWS_SECRET_ACCESS_KEY": SecretKey}
+	return s3.Config{
+		Location: s3.Scheme + BucketName + "/" + prefix, Endpoint: endpoint, PathStyle: true,
+		Getenv: func(name string) string { return env[name] }, Clock: clock.Real{},
+	}
+}
+
+func findWeed() (string, error) {
+	if path, err := exec.LookPath("weed"); err == nil {
+		return path, nil
+	}
+	cache := cmp.Or(os.Getenv("PEBBLEDASH_CACHE"), filepath.Join(os.Getenv("HOME"), ".cache/pebbledash"))
+	return exec.LookPath(filepath.Join(cache, "tools/seaweedfs-4/bin/weed"))
+}
+
+// RunBucket starts SeaweedFS until the test ends. It skips the test if SeaweedFS is not installed.
+func RunBucket(tb testing.TB) *Bucket {
+	tb.Helper()
+	weed, err := findWeed()
+	if err != nil {
+		tb.Skip("needs SeaweedFS: run gateway/conformance/backups/install.sh")
+	}
+	dir := tb.TempDir()
+	identities := filepath.Join(dir, "s3.json")
+	require.NoError(tb, os.WriteFile(identities, fmt.Appendf(nil,
+		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`,
+		AccessKey, SecretKey), 0o600))
+	args := []string{
+		"-logtostderr", "server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.peers=none",
+		"-master.volumeSizeLimitMB=1024", "-volume.max=100", "-volume.minFreeSpace=100MiB",
+		"-filer", "-filer.localSocket=" + filepath.Join(dir, "f"), "-s3", "-s3.localSocket=" + filepath.Join(dir, "s"),
+		"-s3.config=" + identities, "-s3.port.iceberg=0",
+	}
+	addresses, err := ports.Free(8)
+	require.NoError(tb, err)
+	for i, address := range addresses {
+		_, port, err := net.SplitHostPort(address)
+		require.NoError(tb, err)
+		args = append(args, "-"+[]string{"s3", "filer", "master", "volume"}[i%4]+".port"+strings.Repeat(".grpc", i/4)+"="+port)
+	}
+	cmd := exec.Command(weed, args...)
+	cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir}
+	server.RunProgram(tb, cmd, filepath.Join(dir, "weed.log"))
+
+	b := &Bucket{URL: "http://" + addresses[0]}
+	store, err := s3.New(Config(b.URL, "probe"))
+	require.NoError(tb, err)
+	Eventually(tb, "SeaweedFS stores an object", func(ctx context.Context) error {
+		// A bucket is a directory of the filer.
+		request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addresses[1]+"/buckets/"+BucketName+"/", nil)
+		require.NoError(tb, err)
+		answer, err := http.DefaultClient.Do(request)
+		if err != nil {
+			return err
+		}
+		require.NoError(tb, answer.Body.Close())
+		upload, err := store.Put(ctx, "object")
+		require.NoError(tb, err)
+		_, err = upload.Write([]byte("content"))
+		require.NoError(tb, err)
+		return upload.Commit()
+	})
+	return b
+}
+
+// Eventually calls try until it succeeds. It is for states of other processes that no event announces.
+func Eventually(tb testing.TB, what string, try func(context.Context) error) {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(tb.Context(), patience)
+	defer cancel()
+	ticker := clock.Real{}.NewTicker(50 * time.Millisecond)
+	defer ticker.Stop()
+	for err := try(ctx); err != nil; err = try(ctx) {
+		select {
+		case <-ctx.Done():
+			tb.Fatalf("waited in vain until %s: %v", what, err)
+		case <-ticker.C():
+		}
+	}
+}

@@ -1,0 +1,301 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+func program(t *testing.T) string {
+	t.Helper()
+	b, err := server.Resolve(t.Context())
+	require.NoError(t, err)
+	if b.Target != server.Pebbledash {
+		t.Skip("is about Pebbledash alone")
+	}
+	t.Cleanup(func() { require.NoError(t, b.Close()) })
+	return b.Path
+}
+
+func connect(t *testing.T, cfg clientv3.Config, members ...*server.Server) *clientv3.Client {
+	t.Helper()
+	cfg.Logger = zap.NewNop()
+	for _, m := range members {
+		cfg.Endpoints = append(cfg.Endpoints, m.Endpoint())
+	}
+	c, err := clientv3.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+func mustPut(t *testing.T, c *clientv3.Client, key, value string) int64 {
+	t.Helper()
+	r, err := c.Put(t.Context(), key, value)
+	require.NoError(t, err)
+	return r.Header.Revision
+}
+
+// load writes to all groups, with leases, deletions and compactions, until ctx ends. It ignores failures.
+func load(ctx context.Context, c *clientv3.Client) {
+	families := []string{"/registry/pods/default/", "/registry/events/default/", "/registry/leases/kube-node-lease/", "/registry/configmaps/default/"}
+	ticker := clock.Real{}.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for i := 0; ctx.Err() == nil; i++ {
+		<-ticker.C()
+		key := fmt.Sprint(families[i%4], i%23)
+		switch {
+		case i%7 == 0:
+			_, _ = c.Delete(ctx, key)
+		case i%11 == 0:
+			if lease, err := c.Grant(ctx, 2); err == nil {
+				_, _ = c.Txn(ctx).Then(clientv3.OpPut(key, "leased", clientv3.WithLease(lease.ID)), clientv3.OpPut("other", key)).Commit()
+			}
+		default:
+			if r, err := c.Put(ctx, key, fmt.Sprint("value ", i)); err == nil && i%100 == 99 {
+				_, _ = c.Compact(ctx, max(r.Header.Revision-60, 1))
+			}
+		}
+	}
+}
+
+// testFollow follows three members under load, with faults, and compares random moments with the history.
+// Then all members are lost, and restored to the newest moment.
+func testFollow(t *testing.T, b *Bucket) {
+	t.Helper()
+	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)
+	witness := connect(t, clientv3.Config{}, members[2])
+	proxy := b.NewProxy(t)
+	proxy.Start()
+	r := NewRepository(t, program(t), b.URL)
+	follow := func(more ...string) *Follower {
+		return r.At(proxy.URL).Follow(t, append(more, "--interval=200ms", "--incremental-every=3s", "--full-every=9s",
+			"--endpoints="+members[0].Endpoint()+","+members[1].Endpoint()+","+members[2].Endpoint())...)
+	}
+	// goesOn waits until the repository has a write that is made now.
+	goesOn := func() []Span {
+		var revision int64
+		Eventually(t, "a write succeeds", func(ctx context.Context) error {
+			r, err := witness.Put(ctx, "now", "")
+			if err == nil {
+				revision = r.Header.Revision
+			}
+			return err
+		})
+		return r.WaitFor(t, revision+30)
+	}
+	ctx, stopLoad := context.WithCancel(t.Context())
+	var loading sync.WaitGroup
+	defer loading.Wait()
+	defer stopLoad()
+	loading.Go(func() { load(ctx, witness) })
+
+	// The lock of a killed prune would hold up backups for minutes.
+	noPrune := []string{"--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0"}
+	first, second := follow(noPrune...), follow(noPrune...)
+	goesOn()
+	first.End(t, os.Kill)
+	require.NoError(t, members[0].Kill())
+	goesOn()
+	require.NoError(t, members[0].Restart(t.Context()))
+	proxy.Fail(0.5)
+	for proxy.Failed() < 15 {
+		goesOn()
+	}
+	second.End(t, os.Kill)
+	proxy.Fail(0)
+	third := follow()
+	spans := goesOn()
+	require.Equal(t, spans[0].Line, spans[len(spans)-1].Line, "all followers continue one line")
+	r.CompareMoments(t, witness, spans, 6)
+	stopLoad()
+	loading.Wait()
+	last := mustPut(t, witness, "last", "words")
+	r.WaitFor(t, last)
+	require.Contains(t, r.Run(t, "verify", "--against-cluster", "--endpoints="+members[2].Endpoint()), ": ok")
+	third.End(t, syscall.SIGTERM)
+	verified := r.Run(t, "verify")
+	require.Contains(t, verified, "equal to the member")
+	t.Log("\n" + r.Run(t, "list") + verified)
+
+	var peers []string
+	for _, m := range members {
+		require.NoError(t, m.Kill())
+		require.NoError(t, os.RemoveAll(m.DataDir()))
+		peers = append(peers, m.PeerURL())
+	}
+	for i, m := range members {
+		r.Run(t, "restore", fmt.Sprint("--at=", last), "--data-dir="+m.DataDir(), "--name="+server.MemberName(i),
+			"--initial-cluster="+server.InitialCluster(peers), "--initial-advertise-peer-urls="+peers[i])
+		require.NoError(t, m.Begin())
+	}
+	hashes := map[uint32]bool{}
+	for _, m := range members {
+		<-m.Serving()
+		c := connect(t, clientv3.Config{}, m)
+		got, err := c.Get(t.Context(), "last")
+		require.NoError(t, err)
+		require.Equal(t, last, got.Kvs[0].ModRevision)
+		hash, err := c.HashKV(t.Context(), m.Endpoint(), last)
+		require.NoError(t, err)
+		hashes[hash.Hash] = true
+	}
+	require.Len(t, hashes, 1)
+}
+
+// TestGapsAndLines follows a member with users into a directory. The follower falls behind a compaction,
+// and then the member is restored to an earlier moment.
+func TestGapsAndLines(t *testing.T) {
+	member := server.Run(t, server.Config{Binary: program(t), Args: []string{"--bcrypt-cost=4"}})
+	c := connect(t, clientv3.Config{}, member)
+	_, err := c.UserAdd(t.Context(), "root", SecretKey)
+	require.NoError(t, err)
+	_, err = c.UserGrantRole(t.Context(), "root", "root")
+	require.NoError(t, err)
+	_, err = c.AuthEnable(t.Context())
+	require.NoError(t, err)
+	root := clientv3.Config{Username: "root", Password: SecretKey}
+	c = connect(t, root, member)
+	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
+	addresses, err := ports.Free(1)
+	require.NoError(t, err)
+	follow := func() *Follower {
+		return r.Follow(t, "--endpoints="+member.Endpoint(), "--user=root:"+SecretKey, "--interval=50ms", "--listen-metrics="+addresses[0])
+	}
+	object := func(namespace, colour string) int64 {
+		return mustPut(t, c, "/registry/configmaps/"+namespace+"/settings",
+			fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"settings","namespace":%q,"uid":"u"},"data":{"colour":%q}}`, namespace, colour))
+	}
+
+	f := follow()
+	r.WaitFor(t, 1)
+	object("shopping", "other")
+	red := object("shop", "red")
+	r.WaitFor(t, red)
+	green := object("shop", "green")
+	f.End(t, syscall.SIGTERM) // It stores the last changes.
+	lost := object("shop", "blue")
+	object("shop", "black")
+	compacted := object("shop", "white")
+	_, err = c.Compact(t.Context(), compacted)
+	require.NoError(t, err)
+	f = follow()
+	spans := r.WaitFor(t, compacted)
+	require.Len(t, spans, 3)
+	require.Equal(t, Span{spans[0].Line, false, spans[0].To, spans[2].From}, spans[1])
+	require.Equal(t, green, spans[1].From.Revision)
+	require.Contains(t, r.Run(t, "list"), backup.KindIncremental)
+	_, err = r.Try(t.Context(), "restore", fmt.Sprint("--at=", lost), "-n", "shop")
+	require.ErrorContains(t, err, fmt.Sprintf("the nearest before it is revision %d ", green))
+	require.Equal(t, "---\napiVersion: v1\ndata:\n  colour: red\nkind: ConfigMap\nmetadata:\n  name: settings\n  namespace: shop\n",
+		r.Run(t, "restore", fmt.Sprint("--at=", red), "-n", "shop"))
+
+	require.NoError(t, member.Kill())
+	require.NoError(t, os.RemoveAll(member.DataDir()))
+	r.Run(t, "restore", fmt.Sprint("--at=", red), "--data-dir="+member.DataDir(),
+		"--initial-cluster=default="+member.PeerURL(), "--initial-advertise-peer-urls="+member.PeerURL())
+	require.NoError(t, member.Restart(t.Context()))
+	c = connect(t, root, member)
+	var last int64
+	for last <= compacted {
+		last = object("shop", "yellow")
+	}
+	spans = r.WaitFor(t, last)
+	require.NotEqual(t, spans[0].Line, spans[len(spans)-1].Line)
+	require.Contains(t, r.Run(t, "restore", "--at=now", "-n", "shop"), "yellow")
+	require.Contains(t, r.Run(t, "restore", "--at=now", "--line="+spans[0].Line, "-n", "shop"), "white")
+	r.Run(t, "verify")
+	for path, want := range map[string]string{"/metrics": "pebbledash_backup_gaps_total 2\n", "/readyz": "ok"} {
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addresses[0]+path, nil)
+		require.NoError(t, err)
+		answer, err := http.DefaultClient.Do(request)
+		require.NoError(t, err)
+		body, err := io.ReadAll(answer.Body)
+		require.NoError(t, errors.Join(err, answer.Body.Close()))
+		require.Contains(t, string(body), want)
+	}
+	log := f.End(t, syscall.SIGTERM)
+	require.Contains(t, log, "changes were compacted")
+	require.Contains(t, log, "was restored or replaced")
+	require.NotContains(t, log, "yellow")
+}
+
+// TestFullDisk: the lag grows while the disk is full, and the follower then catches up without a gap.
+func TestFullDisk(t *testing.T) {
+	member := server.Run(t, server.Config{Binary: program(t)})
+	c, dir, registry := connect(t, clientv3.Config{}, member), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
+	var full atomic.Bool
+	disk := engine.WrapFaulty(engine.OSFS(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if full.Load() && op.Kind == errorfs.OpFileWrite {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	follower := backupclient.NewFollower(backupclient.FollowConfig{
+		Dial: func() (dial.Config, error) {
+			return dial.Config{Endpoints: []string{member.Endpoint()}, DialTimeout: patience}, nil
+		},
+		Repository: backup.Config{Dir: dir, FS: disk}, Retention: backup.Retention{Within: time.Hour},
+		Interval: 50 * time.Millisecond, IncrementalEvery: 500 * time.Millisecond, FullEvery: time.Hour,
+		Clock: clock.Real{}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Registerer: registry,
+	})
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	done := make(chan error, 1)
+	go func() { done <- follower.Run(ctx) }()
+	r := Repository{program(t), []string{"--repository=" + dir}}
+	r.WaitFor(t, mustPut(t, c, "before", ""))
+
+	full.Store(true)
+	during := mustPut(t, c, "during", "")
+	Eventually(t, "both tasks fail, and the lag shows it", func(context.Context) error {
+		families, err := registry.Gather()
+		require.NoError(t, err)
+		seen := 0
+		for _, f := range families {
+			for _, m := range f.Metric {
+				if strings.HasSuffix(f.GetName(), "failures_total") && m.Counter.GetValue() > 1 || strings.HasSuffix(f.GetName(), "lag_seconds") && m.Gauge.GetValue() > 1 {
+					seen++
+				}
+			}
+		}
+		if seen < 3 {
+			return fmt.Errorf("the metrics are %v", families)
+		}
+		return nil
+	})
+	full.Store(false)
+	r.WaitFor(t, during)
+	stop()
+	require.NoError(t, <-done)
+	require.Len(t, r.WaitFor(t, during), 1)
+	r.Run(t, "verify")
+	left, err := os.ReadDir(filepath.Join(dir, "tmp"))
+	require.NoError(t, err)
+	require.Empty(t, left)
+}

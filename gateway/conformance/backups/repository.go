@@ -1,0 +1,205 @@
+package backups
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/seeds"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// Repository runs "pebbledash backup" on one repository.
+type Repository struct {
+	Program string
+	// Flags name the repository.
+	Flags []string
+}
+
+// NewRepository returns an encrypted repository in the bucket, reached at an endpoint.
+func NewRepository(tb testing.TB, program, endpoint string) Repository {
+	tb.Helper()
+	key := filepath.Join(tb.TempDir(), "key")
+	Repository{Program: program}.Run(tb, "keygen", key)
+	return Repository{program, []string{"--repository=s3://" + BucketName + "/cluster", "--encryption-key-file=" + key}}.At(endpoint)
+}
+
+// At returns the repository as it is reached at another endpoint.
+func (r Repository) At(endpoint string) Repository {
+	return Repository{r.Program, append(slices.Clone(r.Flags), "--s3-endpoint="+endpoint)}
+}
+
+// Command returns a subcommand of "backup". It sees no variables but those of Env.
+func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, r.Program, slices.Concat([]string{"backup"}, args, r.Flags)...)
+	cmd.Env = Env()
+	return cmd
+}
+
+// Try runs a subcommand, and returns its output. An error has its messages.
+func (r Repository) Try(ctx context.Context, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	out, err := r.Command(ctx, args...).Output()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		err = fmt.Errorf("backup %v: %w: %s%s", args, err, out, exit.Stderr)
+	}
+	return string(out), err
+}
+
+// Run runs a subcommand that must succeed.
+func (r Repository) Run(tb testing.TB, args ...string) string {
+	tb.Helper()
+	out, err := r.Try(tb.Context(), args...)
+	require.NoError(tb, err)
+	return out
+}
+
+// Follower is a running "backup follow".
+type Follower struct {
+	cmd    *exec.Cmd
+	exited <-chan struct{}
+	log    string
+}
+
+// Follow starts a follower, until the test ends.
+func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
+	tb.Helper()
+	f := &Follower{cmd: r.Command(context.Background(), append([]string{"follow"}, args...)...), log: filepath.Join(tb.TempDir(), "follower.log")}
+	f.exited = server.RunProgram(tb, f.cmd, f.log)
+	return f
+}
+
+// End sends a signal, and waits for the follower's end. It checks that the follower was running, and that
+// its log has no secret. It returns the log.
+func (f *Follower) End(tb testing.TB, signal os.Signal) string {
+	tb.Helper()
+	require.NoError(tb, f.cmd.Process.Signal(signal))
+	<-f.exited
+	require.True(tb, signal == os.Kill || f.cmd.ProcessState.Success(), f.cmd.ProcessState)
+	log, err := os.ReadFile(f.log)
+	require.NoError(tb, err)
+	require.NotRegexp(tb, SecretKey+"|AGE-SECRET-KEY", string(log))
+	return string(log)
+}
+
+// Span is a row of "backup list --coverage".
+type Span struct {
+	Line     string
+	Covered  bool
+	From, To backup.Point
+}
+
+// WaitFor waits until the newest line covers a revision, and returns the coverage.
+func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
+	tb.Helper()
+	Eventually(tb, fmt.Sprint("the repository reaches revision ", revision), func(ctx context.Context) error {
+		out, err := r.Try(ctx, "list", "--coverage", "-w", "json")
+		if err != nil {
+			return err
+		}
+		if require.NoError(tb, json.Unmarshal([]byte(out), &spans)); len(spans) == 0 || spans[len(spans)-1].To.Revision < revision {
+			return fmt.Errorf("it covers %s", out)
+		}
+		return nil
+	})
+	return spans
+}
+
+// WholeHistory is the flag with which a member keeps the history of all resources, as CompareMoments needs.
+const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
+
+// CompareMoments restores n random covered moments, every other one by its time. Each must equal what the
+// history of the source says of that moment.
+func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
+	tb.Helper()
+	random := rand.New(rand.NewPCG(seeds.First(), 1))
+	spans = slices.DeleteFunc(slices.Clone(spans), func(s Span) bool { return !s.Covered || s.From.Revision == s.To.Revision })
+	require.NotEmpty(tb, spans)
+	for i := range n {
+		s := spans[random.IntN(len(spans))]
+		revision := s.From.Revision + random.Int64N(s.To.Revision-s.From.Revision+1)
+		at, when := fmt.Sprint(revision), s.From.Time.Add(time.Duration(random.Int64N(int64(s.To.Time.Sub(s.From.Time))))).Truncate(time.Millisecond)
+		if i%2 == 1 {
+			at = when.UTC().Format(time.RFC3339Nano)
+		}
+		dir := filepath.Join(tb.TempDir(), "data")
+		urls, err := server.FreeURLs(1)
+		require.NoError(tb, err)
+		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
+		// Leases may end once the member runs, so the moment is read at its revision.
+		var restoredAt int64
+		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
+		require.NoError(tb, err, said)
+		if i%2 == 1 {
+			// Times are known to a second.
+			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.Add(-2 * time.Second).UnixMilli()}})
+			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.UnixMilli()}})
+			require.LessOrEqual(tb, earliest, restoredAt, at)
+			require.LessOrEqual(tb, restoredAt, latest, at)
+			revision = restoredAt
+		}
+		require.Equal(tb, revision, restoredAt)
+		restored := server.Run(tb, server.Config{Binary: r.Program, DataDir: dir, PeerURL: urls[0]})
+		_, want := history(tb, source, &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}})
+		require.Equal(tb, want, keysAt(tb, restored.Endpoint(), revision), "at %s", at)
+		require.NoError(tb, restored.Kill())
+		tb.Logf("--at=%s is revision %d, with %d keys as in the history", at, revision, len(want))
+	}
+}
+
+func describe(key []byte, create, mod, version, lease int64, value []byte) string {
+	return fmt.Sprintf("%q %d %d %d %d %x", key, create, mod, version, lease, sha256.Sum256(value))
+}
+
+// history returns the revision of a moment, and its keys according to the history.
+func history(tb testing.TB, source *clientv3.Client, at *historypb.Moment) (revision int64, keys []string) {
+	tb.Helper()
+	stream, err := historypb.NewHistoryClient(source.ActiveConnection()).Versions(tb.Context(),
+		&historypb.VersionsRequest{Key: []byte{0}, RangeEnd: []byte{0}, From: at, To: at})
+	require.NoError(tb, err)
+	for {
+		msg, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return revision, keys
+		}
+		require.NoError(tb, err)
+		if head := msg.Head; head != nil {
+			revision = head.To
+			require.LessOrEqual(tb, head.Since, max(revision, 1), "the member's history begins later")
+		}
+		for _, v := range msg.Versions {
+			keys = append(keys, describe(v.Key, v.CreateRevision, v.Revision, v.Version, v.Lease, v.Value))
+		}
+	}
+}
+
+func keysAt(tb testing.TB, endpoint string, revision int64) (keys []string) {
+	tb.Helper()
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+	require.NoError(tb, err)
+	defer func() { _ = client.Close() }()
+	r, err := client.Get(tb.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithRev(revision))
+	require.NoError(tb, err)
+	for _, kv := range r.Kvs {
+		keys = append(keys, describe(kv.Key, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease, kv.Value))
+	}
+	return keys
+}

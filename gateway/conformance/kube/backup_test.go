@@ -1,0 +1,163 @@
+//go:build linux
+
+package kube
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/backups"
+)
+
+// envFollow is how long TestBackups follows the cluster.
+const envFollow = "PEBBLEDASH_KUBE_FOLLOW"
+
+// maxLoss is how much of the last writes a disaster may take.
+const maxLoss = 10 * time.Second
+
+// backedUp is a cluster with a follower.
+type backedUp struct {
+	*cluster
+	repository backups.Repository
+	proxy      *backups.Proxy
+	follower   *backups.Follower
+}
+
+// TestBackups follows a cluster under load into a bucket, with faults, and compares 20 restored moments
+// with the history. Then all members and their disks are lost.
+func TestBackups(t *testing.T) {
+	if os.Getenv(envRun) != "1" || os.Getenv(envFollow) == "" || targetIsEtcd() {
+		t.Skip("follows a cluster for ten minutes: use `make kube-backup`")
+	}
+	length, err := time.ParseDuration(os.Getenv(envFollow))
+	require.NoError(t, err)
+	b, err := decodeBinaries(os.Getenv(envInside))
+	require.NoError(t, err)
+	bucket := backups.RunBucket(t)
+	c := backedUp{
+		cluster:    startCluster(t, layout{members: 3, flags: []string{backups.WholeHistory}}, workFolder(t), b, &report{}),
+		repository: backups.NewRepository(t, b.store, bucket.URL), proxy: bucket.NewProxy(t),
+	}
+	c.proxy.Start()
+	c.follow(t)
+	c.kubectl(t, "create", "namespace", nsShop)
+	c.kubectl(t, "-n", nsShop, "create", "deployment", "web", "--image="+image+":1", "--replicas=2")
+	ctx, stopLoad := context.WithCancel(t.Context())
+	var loading sync.WaitGroup
+	defer loading.Wait()
+	defer stopLoad()
+	loading.Go(func() { c.churn(ctx) })
+
+	// The last member is never killed, so its history is whole.
+	witness := c.storeClient(t, c.endpoints(clientPort)[2])
+	c.repository.WaitFor(t, c.revisionNow(t))
+	c.withFaults(t, length)
+	spans := c.repository.WaitFor(t, c.revisionNow(t))
+	t.Logf("%d requests to the bucket have failed\n%s", c.proxy.Failed(), c.repository.Run(t, "list"))
+	c.repository.CompareMoments(t, witness, spans, 20)
+	c.disaster(t)
+	stopLoad()
+	c.follower.End(t, syscall.SIGTERM)
+	t.Log("\n" + c.repository.Run(t, "verify"))
+	c.stop(t)
+}
+
+func (c *backedUp) follow(t *testing.T) {
+	t.Helper()
+	c.follower = c.repository.At(c.proxy.URL).Follow(t, "--endpoints="+strings.Join(c.endpoints(clientPort), ","), "--incremental-every=30s", "--full-every=3m")
+}
+
+// churn creates and deletes config maps, and scales a deployment, until ctx ends. It ignores failures.
+func (c *cluster) churn(ctx context.Context) {
+	for i := 0; ctx.Err() == nil; i++ {
+		step, cancel := context.WithTimeout(ctx, 5*time.Second)
+		_, _ = c.api.create(step, configMaps(nsShop), newConfigMap(fmt.Sprint("churn-", i), dict{"text": strings.Repeat("stone ", 200)}))
+		_, _ = c.api.delete(step, fmt.Sprint(configMaps(nsShop), "/churn-", i-200), nil)
+		if i%100 == 0 {
+			_, _ = c.api.patch(step, "/apis/apps/v1/namespaces/"+nsShop+"/deployments/web", fmt.Sprintf(`{"spec":{"replicas":%d}}`, 2+i/100%4))
+		}
+		cancel()
+		pauseFor(ctx, 20*time.Millisecond)
+	}
+}
+
+// withFaults causes one fault after the other for a time, and each at least once.
+func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
+	t.Helper()
+	failing := func(share float64, d time.Duration) {
+		c.proxy.Fail(share)
+		pauseFor(t.Context(), d)
+		c.proxy.Fail(0)
+	}
+	for began, round := now(), 0; round == 0 || now().Sub(began) < length; round++ {
+		for _, fault := range []func(){
+			func() { failing(0.5, 15*time.Second) },
+			func() {
+				m := c.store[round%2]
+				m.process.kill(t)
+				pauseFor(t.Context(), 3*time.Second)
+				c.startStore(t, m)
+			},
+			func() {
+				c.follower.End(t, os.Kill)
+				c.follow(t)
+			},
+			// Longer than kube-apiserver keeps changes, so there is a gap.
+			func() { failing(1, 2*compactionInterval+5*time.Second) },
+		} {
+			fault()
+			c.waitReady(t, slow)
+			c.repository.WaitFor(t, c.revisionNow(t))
+			pauseFor(t.Context(), length/40)
+		}
+	}
+}
+
+// disaster loses all members with their disks, and restores them as docs/operations/backup.md says.
+func (c *backedUp) disaster(t *testing.T) {
+	t.Helper()
+	c.kubectl(t, "-n", nsShop, "create", "configmap", "before-the-disaster")
+	pauseFor(t.Context(), maxLoss)
+	lost := now()
+	c.follower.End(t, os.Kill)
+	for _, m := range c.store {
+		m.process.kill(t)
+		require.NoError(t, os.RemoveAll(filepath.Join(c.dir, m.name+".data")))
+	}
+	c.apiserver.kill(t)
+
+	spans := c.repository.WaitFor(t, 1)
+	newest := spans[len(spans)-1]
+	t.Logf("the repository ends %v before the disaster", lost.Sub(newest.To.Time))
+	for _, m := range c.store {
+		args := []string{"restore", "--line=" + newest.Line, "--at=" + format(newest.To.Revision), "--bump-revision=1000000000", "--mark-compacted"}
+		for _, arg := range m.args {
+			if strings.HasPrefix(arg, "--name=") || strings.HasPrefix(arg, "--data-dir=") || strings.HasPrefix(arg, "--initial-") {
+				args = append(args, arg)
+			}
+		}
+		c.repository.Run(t, args...)
+	}
+	c.startStore(t, c.store...)
+	c.follow(t)
+	c.apiserver = startProcess(t, c.dir, "kube-apiserver", c.bin.apiserver, c.apiserverArgs()...)
+	c.waitReady(t, slow)
+	t.Logf("kube-apiserver is ready %v after the disaster", now().Sub(lost))
+
+	// Controllers, scheduler and nodes were not restarted.
+	c.kubectl(t, "-n", nsShop, "get", "configmap", "before-the-disaster")
+	c.kubectl(t, "-n", nsShop, "create", "deployment", "after", "--image="+image+":1", "--replicas=2")
+	c.kubectl(t, "-n", nsShop, "rollout", "status", "deployment/after", "--timeout=3m")
+	c.check(t)
+	spans = c.repository.WaitFor(t, c.revisionNow(t))
+	require.NotEqual(t, newest.Line, spans[len(spans)-1].Line)
+}
