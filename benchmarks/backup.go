@@ -3,12 +3,19 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
@@ -17,13 +24,18 @@ import (
 // families and namespaces, so all of them are affected.
 const backupEvery = 101
 
-// The columns of backups, of which each kind is a row.
+// followEvery is backupEvery for the writes beside which a follower is measured, some 10%.
+const followEvery = 11
+
+// The columns of backups. Each step is a row.
 var (
 	tookSeconds = &metric{"took s"}
 	theirCPU    = &metric{"server CPU s"}
+	commandCPU  = &metric{"command CPU s"}
+	commandMiB  = &metric{"command MiB"}
 	writtenMiB  = &metric{"written MiB"}
 
-	backupColumns = []*metric{tookSeconds, theirCPU, beforeMiB, aboveMiB, writtenMiB}
+	backupColumns = []*metric{tookSeconds, theirCPU, beforeMiB, aboveMiB, commandCPU, commandMiB, writtenMiB}
 )
 
 // backupSheet is the table of backups.
@@ -31,84 +43,165 @@ func backupSheet(p *plan) sheet {
 	return sheet{"backup", "backups of " + p.filling(), "what", backupColumns}
 }
 
-// runBackups fills a server and measures backups into a repository, a snapshot in etcd's format that is
-// discarded, and a restore.
+// backupRun is one turn of the mode backup.
+type backupRun struct {
+	*turn
+	server process.Cluster
+	kv     pb.KVClient
+	// out holds everything that the commands write.
+	out string
+}
+
+// runBackups fills a server. It measures etcd's snapshots of it and, for Pebbledash, backups into a
+// directory and a follower.
 func runBackups(ctx context.Context, t *turn) (err error) {
 	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // none
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop(), os.RemoveAll(t.dir)) }()
+	conn, err := process.Dial(server[0].Address)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	r := backupRun{turn: t, server: server, kv: pb.NewKVClient(conn), out: filepath.Join(t.dir, "out")}
 	if err := t.fillStore(ctx, server, 1); err != nil {
 		return err
 	}
-	address, binary := server[0].Address, t.peer().binary
-	repository := filepath.Join(t.dir, "repository")
-	create := func() (int64, error) {
-		before, err := bytesIn(repository)
-		if err != nil {
-			return 0, err
-		}
-		err = runProgram(ctx, binary, "backup", "create", "--endpoints=http://"+address, "--repository="+repository)
-		after, serr := bytesIn(repository)
-		return after - before, errors.Join(err, serr)
-	}
-	snapshot := func() (int64, error) {
-		n, _, _, err := take(ctx, address)
-		return n, err
-	}
-	restore := func() (int64, error) {
-		data := filepath.Join(t.dir, "restored")
-		err := runProgram(ctx, binary, "backup", "restore", "latest", "--repository="+repository, "--data-dir="+data)
-		n, serr := bytesIn(data)
-		return n, errors.Join(err, serr, os.RemoveAll(data))
-	}
-	if err := t.backup(server, "first backup", create); err != nil {
+	if err := r.snapshots(ctx); err != nil || process.IsEtcd(t.peer().binary) {
 		return err
 	}
-	if err := t.fillStore(ctx, server, backupEvery); err != nil {
+	if err := r.backups(ctx); err != nil {
 		return err
 	}
-	for _, b := range []struct {
-		name string
-		do   func() (int64, error)
-	}{
-		{"after 1% was written again", create},
-		{"right after that", create},
-		{"etcd's snapshot", snapshot},
-		{"restore of the last", restore},
-	} {
-		if err := t.backup(server, b.name, b.do); err != nil {
-			return err
-		}
-	}
-	return nil
+	return r.following(ctx)
 }
 
-// backup measures the cost of do on an otherwise idle server. do returns the bytes that it has written.
-func (t *turn) backup(server process.Cluster, name string, do func() (int64, error)) error {
-	var wrote int64
-	c, err := atRest(server, func() (err error) {
-		wrote, err = do()
+// snapshots measures "etcdctl snapshot save" and the peer's restore.
+func (r backupRun) snapshots(ctx context.Context) error {
+	i := slices.IndexFunc(r.peers, func(p peer) bool { return process.IsEtcd(p.binary) })
+	if i < 0 {
+		return nil
+	}
+	// etcd's tools lie beside it.
+	dir, name := filepath.Split(r.peers[i].binary)
+	etcdctl, restorer := dir+strings.Replace(name, "etcd", "etcdctl", 1), r.peer().binary
+	if process.IsEtcd(restorer) {
+		restorer = dir + strings.Replace(name, "etcd", "etcdutl", 1)
+	}
+	file := filepath.Join(r.out, "snapshot.db")
+	err := os.MkdirAll(r.out, 0o700)
+	if err == nil {
+		err = r.command("snapshot save", exec.CommandContext(ctx, etcdctl, "--endpoints="+r.server[0].Address, "snapshot", "save", file))
+	}
+	if err == nil {
+		err = r.command("snapshot restore", exec.CommandContext(ctx, restorer, "snapshot", "restore", file, "--data-dir="+filepath.Join(r.out, "data")))
+	}
+	return errors.Join(err, os.RemoveAll(r.out))
+}
+
+// backup returns a subcommand of "pebbledash backup".
+func (r backupRun) backup(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, r.peer().binary, slices.Concat([]string{"backup"}, args, []string{"--repository=" + filepath.Join(r.out, "repository")})...)
+	cmd.Env = append(process.Environ(), "ETCDCTL_ENDPOINTS="+r.server[0].Address)
+	return cmd
+}
+
+func (r backupRun) revision(ctx context.Context) (int64, error) {
+	answer, err := r.kv.Range(ctx, &pb.RangeRequest{Key: []byte("none")})
+	return answer.GetHeader().GetRevision(), err
+}
+
+func (r backupRun) backups(ctx context.Context) error {
+	if err := r.command("full backup", r.backup(ctx, "create")); err != nil {
 		return err
+	}
+	if err := r.fillStore(ctx, r.server, backupEvery); err != nil {
+		return err
+	}
+	// As kube-apiserver does between two backups.
+	revision, err := r.revision(ctx)
+	if err == nil {
+		_, err = r.kv.Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})
+	}
+	if err == nil {
+		err = r.command("increment of 1%", r.backup(ctx, "create"))
+	}
+	data := filepath.Join(r.out, "data")
+	if err == nil {
+		err = r.command("restore of both", r.backup(ctx, "restore", "latest", "--data-dir="+data))
+	}
+	return errors.Join(err, os.RemoveAll(data))
+}
+
+// following measures the same writes with a follower, and without one.
+func (r backupRun) following(ctx context.Context) error {
+	write := func() error { return r.fillStore(ctx, r.server, followEvery) }
+	follower := r.backup(ctx, "follow")
+	err := r.addRow("writes of 10%, followed", follower, func() (err error) {
+		exited, err := process.Launch(follower)
+		if err != nil {
+			return err
+		}
+		defer func() {
+			err = errors.Join(err, follower.Process.Signal(syscall.SIGTERM))
+			<-exited
+		}()
+		if err := write(); err != nil {
+			return err
+		}
+		return r.awaitFollower(ctx)
 	})
+	if err != nil {
+		return err
+	}
+	return r.addRow("writes of 10%, alone", nil, write)
+}
+
+// awaitFollower waits until the repository has the newest revision.
+func (r backupRun) awaitFollower(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, storeSettle)
+	defer cancel()
+	revision, err := r.revision(ctx)
+	for out := []byte(nil); err == nil && !bytes.HasSuffix(out, fmt.Appendf(nil, ", %d\n", revision)); {
+		time.Sleep(250 * time.Millisecond)
+		out, err = r.backup(ctx, "list", "--coverage", "-w", "simple").Output()
+	}
+	return err
+}
+
+// command measures a command.
+func (r backupRun) command(name string, cmd *exec.Cmd) error {
+	return r.addRow(name, cmd, func() error {
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("%v: %w: %s", cmd.Args, err, out)
+		}
+		return nil
+	})
+}
+
+// addRow adds the row of do, which runs cmd to its end. cmd may be nil.
+func (r backupRun) addRow(name string, cmd *exec.Cmd, do func() error) error {
+	before, err := bytesIn(r.out)
+	if err != nil {
+		return err
+	}
+	c, err := atRest(r.server, do)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	t.add(backupSheet(t.plan), name, sample{
-		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(),
-		beforeMiB: mib(c.before), aboveMiB: mib(c.above), writtenMiB: mib(wrote),
-	})
-	return nil
-}
-
-// runProgram runs a program to its end.
-func runProgram(ctx context.Context, name string, args ...string) error {
-	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("%s %v: %w: %s", name, args, err, out)
+	after, err := bytesIn(r.out)
+	row := sample{
+		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(), beforeMiB: mib(c.before), aboveMiB: mib(c.above),
+		commandCPU: 0, commandMiB: 0, writtenMiB: mib(after - before),
 	}
-	return nil
+	if cmd != nil {
+		row[commandCPU] = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds()
+		row[commandMiB] = mib(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss << 10)
+	}
+	r.add(backupSheet(r.plan), name, row)
+	return err
 }
 
 // bytesIn returns the size of a directory, which need not exist.

@@ -21,7 +21,7 @@
 //	console.go     the pages of the console on a large cluster
 //	store.go       a store filled for a snapshot or backups
 //	snapshot.go    a snapshot of it
-//	backup.go      our own backups of it, whole and incremental, and a restore
+//	backup.go      snapshots, backups and restores of it, and a follower
 //	lists.go       lists, whole, in pages, and as streams
 //	leases.go      leases granted and kept alive
 //	large.go       a large store: load, memory, disk, restart

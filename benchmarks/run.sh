@@ -59,8 +59,11 @@ main() {
 		if [[ $mode == proxies ]]; then
 			args+=("-server=released=$("$here/peers/build.sh" pebbledash-released-2)")
 		fi
-		# These measure what only pebbledash has.
-		if [[ $mode != backup && $mode != console ]]; then
+		if [[ $mode == backup ]]; then
+			"$here/peers/build.sh" etcd-all >/dev/null
+		fi
+		# etcd has no console.
+		if [[ $mode != console ]]; then
 			args+=("-server=etcd=$etcd")
 		fi
 	fi

@@ -71,7 +71,7 @@ var sections = []section{
 	{"Bytes written in the long run", "", []string{"steady"}, []string{"written B/B", "CPU µs/op", "ops/s"}},
 	{"The leader's end", "", []string{"failover"}, []string{"next write ms", "worst ms", "member back ms"}},
 	{"A snapshot of a large store", "", []string{"snapshot"}, []string{"snapshot s", "first byte s", "above idle MiB", "CPU s"}},
-	{"Our own backups of one", "", []string{"backup"}, []string{"took s", "server CPU s", "above idle MiB", "written MiB"}},
+	{"Backups and restores of one", "", []string{"backup"}, []string{"took s", "server CPU s", "above idle MiB", "written MiB"}},
 	{"Pages of the console", "", []string{"console"}, []string{"first answer ms", "worst ms", "above idle MiB"}},
 	{"Puts beside pages of the console", "", []string{"pages"}, []string{"p50 ms", "p99 ms", "worst ms"}},
 	{"Growth: keys", "Level is good.", []string{"growth-keys"}, growthMetrics},
