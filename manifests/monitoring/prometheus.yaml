@@ -1,4 +1,4 @@
-# Scrape targets. Take one of the two jobs; rules.yaml and the dashboard go by the label
+# Scrape targets. Take one of the first two jobs; rules.yaml and the dashboard go by the label
 # job="pebbledash".
 rule_files:
   - rules.yaml
@@ -22,3 +22,9 @@ scrape_configs:
         target_label: instance
       - target_label: job
         replacement: pebbledash
+
+  # "pebbledash backup follow": --listen-metrics. In Kubernetes, copy the job above with pebbledash-backup in
+  # its regex and its replacement.
+  - job_name: pebbledash-backup
+    static_configs:
+      - targets: ["10.0.0.1:2384"]

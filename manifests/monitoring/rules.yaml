@@ -158,3 +158,37 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has too many client connections."
+
+  # For "pebbledash backup follow", with the label job="pebbledash-backup". One healthy follower is enough.
+  - name: pebbledash.backup
+    rules:
+      - alert: PebbledashBackupDown
+        expr: max by (job) (up{job="pebbledash-backup"}) == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: No follower can be scraped, so changes may not be backed up.
+      - alert: PebbledashBackupLags
+        expr: min by (job) (pebbledash_backup_lag_seconds{job="pebbledash-backup"}) > 60
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The repository is {{ $value | humanizeDuration }} behind the cluster."
+          description: The follower's log says why. Changes that are compacted meanwhile become a gap.
+      - alert: PebbledashBackupLate
+        expr: min by (job) (pebbledash_backup_last_backup_age_seconds{job="pebbledash-backup"} / pebbledash_backup_schedule_seconds{job="pebbledash-backup"}) > 3
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Three scheduled backups are missing. A restore takes longer, and nothing is pruned.
+      - alert: PebbledashBackupGap
+        expr: increase(pebbledash_backup_gaps_total{job="pebbledash-backup"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has missed changes, or the cluster was replaced."
+          description: '"pebbledash backup list" shows the moments that cannot be restored.'
+      - alert: PebbledashBackupPruneFails
+        expr: increase(pebbledash_backup_failures_total{job="pebbledash-backup",task="prune"}[6h]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot prune, so the repository grows."

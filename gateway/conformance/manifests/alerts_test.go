@@ -43,6 +43,8 @@ const healthy = `load 1m
 	pebbledash_flowcontrol_request_wait_duration_seconds_bucket{job="pebbledash",instance="m1",priority_level="lists",le="0.1"} 0+60x60
 	pebbledash_flowcontrol_request_wait_duration_seconds_bucket{job="pebbledash",instance="m1",priority_level="lists",le="+Inf"} 0+60x60
 	pebbledash_gateway_refused_connections_total{job="pebbledash",instance="m1"} 0+0x60
+	pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f1"} 1+0x60
+	pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="segment"} 0+1x60
 `
 
 // ill has, for each alert, series on which it must fire.
@@ -74,6 +76,13 @@ var ill = map[string]string{
 	"PebbledashRequestsWait": "pebbledash_flowcontrol_request_wait_duration_seconds_bucket{job=\"pebbledash\",instance=\"m2\",priority_level=\"lists\",le=\"2\"} 0+0x60\n" +
 		"\tpebbledash_flowcontrol_request_wait_duration_seconds_bucket{job=\"pebbledash\",instance=\"m2\",priority_level=\"lists\",le=\"+Inf\"} 0+60x60",
 	"PebbledashConnectionsRefused": `pebbledash_gateway_refused_connections_total{job="pebbledash",instance="m2"} 0+1x60`,
+
+	"PebbledashBackupDown": `up{job="pebbledash-backup",instance="f1"} 0+0x60`,
+	"PebbledashBackupLags": `pebbledash_backup_lag_seconds{job="pebbledash-backup",instance="f1"} 0+60x60`,
+	"PebbledashBackupLate": "pebbledash_backup_last_backup_age_seconds{job=\"pebbledash-backup\",instance=\"f1\"} 9000+60x60\n" +
+		"\tpebbledash_backup_schedule_seconds{job=\"pebbledash-backup\",instance=\"f1\"} 3600+0x60",
+	"PebbledashBackupGap":        `pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} 0+1x60`,
+	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
 // TestAlerts checks that each alert fires on its series, without unrelated alerts, and that none fires on

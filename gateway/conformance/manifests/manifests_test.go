@@ -47,6 +47,9 @@ var kinds = []kind{
 	}},
 	{"systemd/*.env", checkEnv, []string{"ETCD_PEER_KEY_FILE", "ETCD_PEER_KEYFILE", "ETCD_CLIENT_CERT_AUTH=true", "ETCD_CLIENT_CERT_AUTH=yes", "InitialCorruptCheck", "InitialCorruptChecks", "m3=https", "m4=https"}},
 	{"systemd/*.service", checkUnit, []string{"ProtectHome=", "ProtectHomes=", "Type=notify", "Type=notified", "[Install]", "[Instal]", "SystemCallFilter=@system-service", "SystemCallFilter=@system-services", "MemoryDenyWriteExecute=yes", "MemoryDenyWriteExecute=maybe"}},
+	{"backup/*.service", checkUnit, []string{"ReadWritePaths=", "ReadWritePath=", "backup follow", "backup follows"}},
+	{"backup/*.yaml", checkFollower, []string{"--s3-endpoint=", "--s3-endpoints=", "secretKeyRef:", "secretRef:", "containerPort: 2384", "containerPort: 2385", "/client, readOnly", "/clients, readOnly"}},
+	{"backup/*.env", checkFollowerEnv, []string{"PEBBLEDASH_REPOSITORY=", "PEBBLEDASH_REPO=", "--listen-metrics=", "--listen-metric="}},
 	{"systemd/*.sysusers", checkSysusers, []string{"u pebbledash", "v pebbledash"}},
 	{"monitoring/prometheus.yaml", checkScrape, []string{"scrape_configs:", "scrape_config:", "source_labels:", "source_label:", "role: pod", "role: pods", "__meta_kubernetes_pod_name", "__meta_kubernetes_pods_name"}},
 	{"monitoring/rules.yaml", checkRules, []string{

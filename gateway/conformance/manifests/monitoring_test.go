@@ -28,7 +28,7 @@ func checkScrape(_ *testing.T, content string) error {
 	if err != nil {
 		return err
 	}
-	if len(c.ScrapeConfigs) != 2 || !slices.Equal(c.RuleFiles, []string{"rules.yaml"}) {
+	if len(c.ScrapeConfigs) != 3 || !slices.Equal(c.RuleFiles, []string{"rules.yaml"}) {
 		return errors.New("it scrapes nothing, or has no rules")
 	}
 	for _, label := range regexp.MustCompile(`__meta_\w+`).FindAllString(content, -1) {

@@ -22,6 +22,9 @@ func checkUnit(t *testing.T, content string) error {
 	if err := checkKeys(content); err != nil {
 		return err
 	}
+	if !regexp.MustCompile(`\nExecStart=(/usr/local/bin/pebbledash|pebbledash backup follow \$FOLLOW_FLAGS)\n`).MatchString(content) {
+		return fmt.Errorf("the unit does not start pebbledash")
+	}
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
 		t.Log("there is no systemd-analyze")
@@ -29,9 +32,6 @@ func checkUnit(t *testing.T, content string) error {
 	}
 	// It looks for the program too.
 	program := regexp.MustCompile(`(?m)^ExecStart=\S+`)
-	if !strings.Contains(content, "\nExecStart=/usr/local/bin/pebbledash\n") {
-		return fmt.Errorf("the unit does not start pebbledash")
-	}
 	file := filepath.Join(t.TempDir(), "pebbledash@m1.service")
 	require.NoError(t, os.WriteFile(file, program.ReplaceAll([]byte(content), []byte("ExecStart=/bin/true")), 0o600))
 	for _, args := range [][]string{{"verify", file}, {"security", "--offline=yes", "--threshold=" + maxExposure, file}} {
@@ -51,7 +51,7 @@ var known = map[string]string{
 		"ProtectSystem ProtectHome ProtectProc ProtectClock ProtectHostname ProtectControlGroups ProtectKernelLogs ProtectKernelModules " +
 		"ProtectKernelTunables PrivateTmp PrivateDevices PrivateUsers DevicePolicy RestrictAddressFamilies RestrictNamespaces " +
 		"RestrictRealtime RestrictSUIDSGID LockPersonality MemoryDenyWriteExecute RemoveIPC KeyringMode SystemCallArchitectures " +
-		"SystemCallFilter SystemCallErrorNumber",
+		"SystemCallFilter SystemCallErrorNumber ReadWritePaths",
 	"[Install]": "WantedBy",
 }
 

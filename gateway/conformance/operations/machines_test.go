@@ -21,6 +21,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/backups"
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -40,6 +41,8 @@ type machines struct {
 	// network replaces the pages' 10.0.0. with a part of the loopback network that no other test uses, so
 	// the ports need not change.
 	network string
+	// bucket stands for exampleBucket. It is nil unless the page needs it.
+	bucket *backups.Bucket
 
 	mu      sync.Mutex
 	units   map[string]*unit
@@ -59,6 +62,9 @@ type unit struct {
 func (m *machines) here(text string) string {
 	for _, folder := range []string{"/etc/", "/var/", "/usr/local/"} {
 		text = strings.ReplaceAll(text, folder, m.root+folder)
+	}
+	if m.bucket != nil {
+		text = strings.NewReplacer(exampleBucket, m.bucket.URL, "change-this-id", backups.AccessKey, "change-this-secret", backups.SecretKey).Replace(text)
 	}
 	return strings.ReplaceAll(text, "10.0.0.", m.network)
 }
@@ -96,7 +102,7 @@ func newMachines(t *testing.T, program string, certificates bool) *machines {
 		m.command(t, name, `exec curl -s --fail-with-body --unix-socket `+socket+` --data-binary "$*" http://here/`+name)
 	}
 	// A login shell's options are not those of the page.
-	m.command(t, "ssh", `shift; exec bash -c "$*"`)
+	m.command(t, "ssh", `shift; unset ${!AWS_*} ${!PEBBLEDASH_*}; AWS_EC2_METADATA_DISABLED=true exec bash -c "$*"`)
 	return m
 }
 
@@ -158,6 +164,7 @@ func (m *machines) systemctl(ctx context.Context, words []string) error {
 	}
 	for _, name := range words[1:] {
 		instance, ok := strings.CutPrefix(name, "pebbledash@")
+		ok = ok || name == followerUnit
 		if !ok {
 			return fmt.Errorf("no unit %q", name)
 		}
@@ -184,7 +191,11 @@ func (m *machines) systemctl(ctx context.Context, words []string) error {
 
 // unitLines returns the values of a key of the unit.
 func (m *machines) unitLines(key, instance string) ([]string, error) {
-	content, err := os.ReadFile(filepath.Join(m.root, "etc/systemd/system/pebbledash@.service"))
+	unit := "pebbledash@"
+	if instance == followerUnit {
+		unit = followerUnit
+	}
+	content, err := os.ReadFile(filepath.Join(m.root, "etc/systemd/system", unit+".service"))
 	if err != nil {
 		return nil, err
 	}
@@ -235,6 +246,9 @@ func (m *machines) start(ctx context.Context, instance string, wait bool) error 
 		return err // StateDirectory
 	}
 	words := strings.Fields(commands[0])
+	if instance == followerUnit {
+		words, wait = m.followerCommand(commands[0], env), false // Type=exec
+	}
 	u, err := m.launch(instance, exec.Command(words[0], words[1:]...), env)
 	if err != nil || !wait {
 		return err

@@ -68,6 +68,9 @@ func runPage(t *testing.T, program, file string, known bool) {
 	// The page about systemd makes its certificates.
 	m := newMachines(t, program, filepath.Dir(file) != systemd)
 	m.allKnown = known
+	if filepath.Base(file) == "backup.md" {
+		m.addBucket(t)
+	}
 	blocks := readPage(t, file)
 	if filepath.Dir(file) != systemd {
 		blocks = append(readPage(t, filepath.Join(pages, "README.md")), blocks...)
