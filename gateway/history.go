@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -67,7 +68,7 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 				v.Authors, last = s.cfg.Authors(last, v), v
 			}
 			chunk.Versions = append(chunk.Versions, v)
-			if bytes += len(v.Key) + len(v.Value); bytes < s.cfg.StreamChunkBytes {
+			if bytes += proto.Size(v); bytes < s.cfg.StreamChunkBytes {
 				return nil
 			}
 			full := chunk

@@ -131,7 +131,7 @@ func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...s
 			records = append(records, r)
 			got = append(got, strings.ReplaceAll(r.Byline(), " [dev] from 127.0.0.1", ""))
 		}
-		if slices.Equal(got, want) || now().Sub(began) > slow {
+		if slices.Equal(got, want) || now().Sub(began) > 2*slow {
 			assert.Equal(t, want, got, c.versionsAt(t, member, object))
 			return records
 		}
