@@ -269,5 +269,5 @@ svg{display:block}svg text{font-family:system-ui,"DejaVu Sans",sans-serif;fill:#
 .curve{stroke-width:2}.band{fill:#f7f8fa}.good{fill:#eef6ee}
 </style></head><body><main>
 <h1>Pebbledash beside etcd</h1>
-<p>Made by <code>make bench-report</code> of what <code>benchmarks/run.sh -save</code> has kept. What the columns mean is in benchmarks/README.md.</p>
+<p>Made by <code>make bench-report</code> from the results that <code>benchmarks/run.sh -save</code> has kept. benchmarks/README.md explains the columns.</p>
 `

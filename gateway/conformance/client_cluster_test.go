@@ -100,7 +100,7 @@ func TestHash(t *testing.T) {
 		{"before it", at(6), compacted},
 		{"after it", at(8), "rev=13 hash at 8 compacted 7"},
 	})
-	t.Run("says whether two histories are the same", func(t *testing.T) {
+	t.Run("reports whether two histories are the same", func(t *testing.T) {
 		once(t)
 		maintenance := pb.NewMaintenanceClient(m.conn)
 		hash := func(revision int64) uint32 {

@@ -275,7 +275,7 @@ func TestChanges(t *testing.T) {
 			require.Equal(t, st.Revision(), st.users["alice"].Since)
 			require.Equal(t, []string{"reader"}, st.users["alice"].Roles)
 		}},
-		"a password for who can have none": {password("cert", "new"), func(t *testing.T, st *State) {
+		"a password for a user without one": {password("cert", "new"), func(t *testing.T, st *State) {
 			t.Helper()
 			require.Empty(t, st.users["cert"].Password)
 			require.True(t, st.users["cert"].NoPassword)

@@ -16,7 +16,7 @@ func newHistoryMetrics() historyMetrics {
 		bytes:    desc("bytes_total", "Bytes of the keys and values of these versions, before they are packed."),
 		lost:     desc("failures_total", "How often versions that a compaction has freed could not be kept."),
 		slots:    desc("forgotten_slots_total", "Times of ten minutes of which the history was forgotten, for good or for one resource."),
-		disk:     desc("disk_bytes", "What the history takes on the disk."),
+		disk:     desc("disk_bytes", "Size of the history on disk."),
 		limit:    desc("disk_limit_bytes", "Limit of disk_bytes."),
 	}
 }

@@ -224,7 +224,7 @@ func TestIdleLogKeepsLittle(t *testing.T) {
 		logs.upTo = upTo
 		require.Equal(t, max(20, upTo), cfg.CatchUpBehind(log, 100))
 		if upTo > 20 {
-			require.EqualValues(t, member.MaxCatchUpBytes+1, member.HeldBytes(log, upTo-1), "what is kept for who gets a snapshot")
+			require.EqualValues(t, member.MaxCatchUpBytes+1, member.HeldBytes(log, upTo-1), "the log that is kept for the receiver of a snapshot")
 		}
 		require.NoError(t, log.Truncate(max(20, upTo)))
 		logs.first = max(20, upTo) + 1

@@ -41,7 +41,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, done f
 	done = func() { _ = os.Remove(out.Name()) }
 	n, err := io.Copy(out, &untilDone{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
-		err = fmt.Errorf("it has more than %d bytes unpacked: unpack it yourself if it is what you expect", limit)
+		err = fmt.Errorf("it has more than %d bytes unpacked: if you expect that, unpack it yourself", limit)
 	}
 	if err = errors.Join(err, out.Close()); err != nil {
 		done()
