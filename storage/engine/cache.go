@@ -13,6 +13,8 @@ import (
 const (
 	// heldGrowth is the growth that Hold allows, so that an empty cache is of some use.
 	heldGrowth = 16 << 20
+	// evictionStep is the least step by which the end of a Hold lowers the limit.
+	evictionStep = 1 << 20
 	// A full cache doubles above busyMisses a second, which cost about a hundredth of a processor.
 	// It shrinks by a quarter after calmTime below calmMisses a second.
 	busyMisses, calmMisses = 2000, 200
@@ -28,6 +30,8 @@ type Cache struct {
 	mu sync.Mutex
 	// budget is the size that Fit allows, in bytes. Pebble charges memtables to it too.
 	budget int64
+	// memTables is what Pebble usually charges for memtables, in bytes.
+	memTables int64
 	// holders counts the calls of Hold that are not released, and before is the size at the first.
 	holders int
 	before  int64
@@ -46,7 +50,16 @@ func NewCache(bytes int64) *Cache {
 // Unref drops the creator's reference.
 func (c *Cache) Unref() { c.blocks.Unref() }
 
-// limitLocked evicts blocks above the given size, and keeps the cache from growing beyond it.
+// addDatabase notes a database that uses the cache. It has one memtable in use, and one that is being flushed
+// or kept for reuse.
+func (c *Cache) addDatabase(memTableBytes uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.memTables += 2 * int64(memTableBytes)
+}
+
+// limitLocked evicts blocks until they fit into the given size together with the memtables, and keeps the cache
+// from growing beyond it.
 func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve()
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
@@ -59,18 +72,27 @@ func (c *Cache) Hold() (release func()) {
 	defer c.mu.Unlock()
 	if c.holders++; c.holders == 1 {
 		c.before = c.blocks.Size()
-		c.limitLocked(min(c.budget, c.before+heldGrowth))
+		c.limitLocked(min(c.budget, c.before+heldGrowth+c.memTables))
 	}
 	return sync.OnceFunc(func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			// Otherwise successive walks would fill it.
-			c.limitLocked(c.before)
-			c.limitLocked(c.budget)
+			c.shrinkLocked(c.before) // Otherwise successive walks would fill it.
 			c.misses = c.blocks.Metrics().Misses
 		}
 	})
+}
+
+// shrinkLocked evicts the blocks above the given size, and restores the budget as the limit. Pebble does not
+// report what it charges for memtables at the moment, so the limit is lowered in steps.
+func (c *Cache) shrinkLocked(size int64) {
+	limit := c.blocks.Size() + c.memTables
+	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
+		limit = max(limit-max(excess, evictionStep), size)
+		c.limitLocked(min(limit, c.budget))
+	}
+	c.limitLocked(c.budget)
 }
 
 // Fit sets the cache's size by the misses since the last call, which was elapsed ago. The size is

@@ -56,3 +56,49 @@ func TestCacheFollowsMisses(t *testing.T) {
 	}
 	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
 }
+
+// TestHoldAllowsForMemTables uses memtables that are larger than the growth that Hold allows. Pebble charges
+// them to the cache.
+func TestHoldAllowsForMemTables(t *testing.T) {
+	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
+	cache := engine.NewCache(128 << 20)
+	defer cache.Unref()
+	db, err := engine.Open(engine.Config{
+		Dir: "db", FS: engine.NewMem(), Cache: cache, MemTableBytes: memTableBytes,
+		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
+	})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, db.Close()) }()
+	for i := 0; i < rows; i += 10 {
+		set(t, db, 'a', i, 10, fmt.Sprintf("%0*d", rowBytes, i))
+	}
+	require.NoError(t, db.Flush())
+	require.EqualValues(t, memTableBytes, db.Metrics().MemTable.Size)
+	cached := func() int64 { return db.Metrics().BlockCache.Size }
+	read := func(n int) {
+		it, err := db.NewIter(nil)
+		require.NoError(t, err)
+		for it.First(); it.Valid() && n > 0; it.Next() {
+			require.Len(t, it.Value(), rowBytes)
+			n--
+		}
+		require.NoError(t, it.Close())
+	}
+
+	release := cache.Hold()
+	read(rows / 4)
+	require.Greater(t, cached(), int64(rows/4*rowBytes), "an empty cache is of use during a walk")
+	release()
+
+	read(rows / 4)
+	before := cached()
+	cache.Hold()()
+	require.Equal(t, before, cached(), "a walk that reads nothing evicts nothing")
+
+	release = cache.Hold()
+	read(rows)
+	require.Greater(t, cached(), 2*before)
+	release()
+	require.LessOrEqual(t, cached(), before)
+	require.Greater(t, cached(), before*3/4)
+}

@@ -144,6 +144,7 @@ func Open(cfg Config) (*DB, error) {
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks
+		cfg.Cache.addDatabase(cfg.MemTableBytes)
 	}
 	setTableOptions(opts)
 	if cfg.Packed {
