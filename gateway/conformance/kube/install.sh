@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 #
-# install.sh prints the folder of Helm, which TestAccidents needs. If PATH has no helm, it installs
-# conda-forge's with micromamba.
+# install.sh prints the folder of Helm, which TestAccidents and the tests of the chart need. If PATH
+# has no helm, it installs conda-forge's with micromamba.
 
 set -euo pipefail
 

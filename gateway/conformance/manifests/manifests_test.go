@@ -99,6 +99,9 @@ func TestManifests(t *testing.T) {
 		if path == root+"/packages" {
 			return filepath.SkipDir // it is a module with tests of its own
 		}
+		if path == chart {
+			return filepath.SkipDir // see helm_test.go
+		}
 		if err == nil && !d.IsDir() && unchecked[filepath.Ext(path)] == "" {
 			require.True(t, checked[path], "nothing checks %s", path)
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	certmanager "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
+	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -24,6 +25,10 @@ type objects struct {
 	services     []*corev1.Service
 	issuers      map[string]*certmanager.Issuer
 	certificates []*certmanager.Certificate
+	budgets      []*policyv1.PodDisruptionBudget
+	configMaps   []*corev1.ConfigMap
+	monitors     []*monitoringv1.PodMonitor
+	rules        []*monitoringv1.PrometheusRule
 }
 
 // podOf is a pod, with the volumes that its StatefulSet claims.
@@ -63,8 +68,18 @@ func decode(content string) (*objects, error) {
 			s := new(appsv1.StatefulSet)
 			into(s)
 			all.pods = append(all.pods, podOf{&s.Spec.Template.Spec, s.Spec.Template.Labels, s.Spec.VolumeClaimTemplates, s.Spec.ServiceName})
+		case "apps/v1 Deployment":
+			d := new(appsv1.Deployment)
+			into(d)
+			all.pods = append(all.pods, podOf{spec: &d.Spec.Template.Spec, labels: d.Spec.Template.Labels})
 		case "policy/v1 PodDisruptionBudget":
-			into(new(policyv1.PodDisruptionBudget))
+			into(appendNew(&all.budgets))
+		case "v1 ConfigMap":
+			into(appendNew(&all.configMaps))
+		case "monitoring.coreos.com/v1 PodMonitor":
+			into(appendNew(&all.monitors))
+		case "monitoring.coreos.com/v1 PrometheusRule":
+			into(appendNew(&all.rules))
 		case "cert-manager.io/v1 Issuer":
 			issuer := new(certmanager.Issuer)
 			into(issuer)
@@ -91,6 +106,13 @@ func decode(content string) (*objects, error) {
 		}
 	}
 	return all, nil
+}
+
+// appendNew appends a new object to a list, and returns it.
+func appendNew[T any](list *[]*T) *T {
+	object := new(T)
+	*list = append(*list, object)
+	return object
 }
 
 func checkObjects(t *testing.T, content string) error {
@@ -140,6 +162,10 @@ func checkPod(t *testing.T, pod podOf) error {
 
 	env := map[string]string{}
 	for _, e := range c.Env {
+		if e.ValueFrom == nil {
+			env[e.Name] = e.Value
+			continue
+		}
 		env[e.Name] = map[string]string{"metadata.name": "pebbledash-0", "metadata.namespace": "pebbledash"}[e.ValueFrom.FieldRef.FieldPath]
 	}
 	if len(c.Command) == 0 || c.Command[0] != "pebbledash" {

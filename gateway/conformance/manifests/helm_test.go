@@ -1,0 +1,190 @@
+package manifests
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	"sigs.k8s.io/yaml"
+)
+
+const chart = root + "/helm/pebbledash"
+
+// helm runs the helm of PATH, or the one that gateway/conformance/kube/install.sh has installed.
+// Without either it skips the test.
+func helm(t *testing.T, stdin string, args ...string) (string, error) {
+	t.Helper()
+	program, err := exec.LookPath("helm")
+	if err != nil {
+		cache := cmp.Or(os.Getenv("PEBBLEDASH_CACHE"), filepath.Join(os.Getenv("HOME"), ".cache", "pebbledash"))
+		if program, err = exec.LookPath(filepath.Join(cache, "tools/helm-4/bin/helm")); err != nil {
+			t.Skip("there is no helm; gateway/conformance/kube/install.sh installs it")
+		}
+	}
+	var stdout, stderr bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	if err := cmd.Run(); err != nil {
+		return "", fmt.Errorf("%w: %s%s", err, &stdout, &stderr)
+	}
+	return stdout.String(), nil
+}
+
+// render returns the objects of a release in the namespace pebbledash.
+func render(t *testing.T, release, values string) *objects {
+	t.Helper()
+	out, err := helm(t, values, "template", release, chart, "--namespace=pebbledash", "--values=-")
+	require.NoError(t, err)
+	all, err := decode(strings.TrimPrefix(out, "---\n"))
+	require.NoError(t, err)
+	return all
+}
+
+// argsOf returns the arguments of a container in the pod of that name.
+func argsOf(c corev1.Container, pod string) []string {
+	expand := strings.NewReplacer("$(POD_NAME)", pod, "$(NAMESPACE)", "pebbledash")
+	var args []string
+	for _, arg := range c.Args {
+		args = append(args, expand.Replace(arg))
+	}
+	return args
+}
+
+// With its defaults the chart makes the pods of manifests/statefulset.
+func TestChartEqualsStatefulSet(t *testing.T) {
+	plain, err := decode(read(t, root+"/statefulset/pebbledash.yaml"))
+	require.NoError(t, err)
+	all := render(t, "pebbledash", "")
+	require.NoError(t, checkPod(t, all.pods[0]))
+	require.NoError(t, checkServices(all.pods[0], all.services))
+	require.NoError(t, checkCertificates(all))
+	require.Len(t, all.budgets, 1)
+
+	want, got := plain.pods[0], all.pods[0]
+	for _, spec := range []*corev1.PodSpec{want.spec, got.spec} {
+		c := &spec.Containers[0]
+		isToken := func(arg string) bool { return strings.HasPrefix(arg, "--initial-cluster-token=") }
+		c.Args, c.Env = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), isToken))), nil
+		// The chart has more labels.
+		apart := spec.Affinity.PodAntiAffinity
+		apart.RequiredDuringSchedulingIgnoredDuringExecution[0].LabelSelector = nil
+		apart.PreferredDuringSchedulingIgnoredDuringExecution[0].PodAffinityTerm.LabelSelector = nil
+	}
+	require.Equal(t, want.spec, got.spec)
+	require.Equal(t, want.claims, got.claims)
+}
+
+func TestChartOfOneMember(t *testing.T) {
+	all := render(t, "pebbledash", "{members: 1, tls: {source: secrets, secrets: {server: ours, peer: theirs}}}")
+	require.NoError(t, checkPod(t, all.pods[0]))
+	require.Empty(t, all.certificates)
+	require.Empty(t, all.budgets, "it would block every drain")
+	spec := all.pods[0].spec
+	require.Equal(t, "ours", spec.Volumes[0].Secret.SecretName)
+	require.Equal(t, "theirs", spec.Volumes[1].Secret.SecretName)
+	require.Contains(t, spec.Containers[0].Args, "--initial-cluster=pebbledash-0=https://pebbledash-0.pebbledash.pebbledash.svc:2380")
+}
+
+// TestChartWithEverything sets every value that can be combined with the others.
+func TestChartWithEverything(t *testing.T) {
+	all := render(t, "other", read(t, "testdata/everything.yaml"))
+	require.Len(t, all.pods, 2)
+	follow, members := all.pods[0], all.pods[1]
+	require.NoError(t, checkPod(t, members))
+	require.NoError(t, checkServices(members, all.services))
+	require.NoError(t, checkCertificates(all))
+	require.Error(t, checkServices(follow, all.services), "clients would be sent to the backup's pod")
+	require.Contains(t, members.spec.Containers[0].Args, "--quota-backend-bytes=68719476736")
+
+	restore := members.spec.InitContainers[0]
+	require.Contains(t, restore.Args, "--at=12345678901")
+	binary := program(t)
+	for spec, c := range map[*corev1.PodSpec]corev1.Container{members.spec: restore, follow.spec: follow.spec.Containers[0]} {
+		require.Equal(t, members.spec.Containers[0].SecurityContext, c.SecurityContext)
+		require.Equal(t, "credentials", c.EnvFrom[0].SecretRef.Name)
+		require.Equal(t, "bucket-writer", spec.ServiceAccountName)
+		for _, m := range c.VolumeMounts {
+			require.True(t, m.Name == "data" || slices.ContainsFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == m.Name }), m.Name)
+		}
+		for _, arg := range c.Args {
+			require.False(t, strings.HasPrefix(flagValue(arg), "/") && !mounted(c, flagValue(arg)), "%s is in no volume", arg)
+		}
+		// The command parses all flags before it shows its help.
+		out, err := exec.CommandContext(t.Context(), binary, append(argsOf(c, "pebbledash-0"), "--help")...).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), "pebbledash backup "+c.Args[1])
+	}
+
+	require.Len(t, all.monitors, 2)
+	var jobs []string
+	for i, monitor := range all.monitors {
+		require.Equal(t, all.pods[i].labels, monitor.Spec.Selector.MatchLabels)
+		require.Equal(t, "main", monitor.Labels["prometheus"])
+		endpoint := monitor.Spec.PodMetricsEndpoints[0]
+		require.Contains(t, portNames(all.pods[i].spec.Containers[0]), *endpoint.Port)
+		jobs = append(jobs, *endpoint.RelabelConfigs[0].Replacement)
+	}
+	require.Equal(t, []string{"store-backup", "store"}, jobs)
+	rules, err := yaml.Marshal(all.rules[0].Spec)
+	require.NoError(t, err)
+	require.NoError(t, checkRules(t, string(rules)))
+	selected := regexp.MustCompile(`job="([^"]*)"`).FindAllStringSubmatch(string(rules), -1)
+	require.NotEmpty(t, selected)
+	for _, job := range selected {
+		require.Contains(t, jobs, job[1])
+	}
+	require.Equal(t, read(t, root+"/monitoring/dashboard.json"), all.configMaps[0].Data["pebbledash.json"])
+}
+
+func TestChartRefuses(t *testing.T) {
+	for values, want := range map[string]string{
+		"{member: 1}":                                          "member",
+		"{members: 0}":                                         "members",
+		"{storage: {quotaBytes: 8Gi}}":                         "quotaBytes",
+		"{backup: {repository: /backups}}":                     "repository",
+		"{tls: {source: secrets}}":                             "needs tls.secrets.",
+		"{backup: {follow: {enabled: true}}}":                  "need backup.repository",
+		"{restore: {at: 5}}":                                   "need backup.repository",
+		"{restore: {at: now}, backup: {repository: 's3://b'}}": "so that all members restore the same moment",
+		"{restore: {at: 5}, backup: {repository: 's3://b'}, clusterState: existing}": "set only one of them",
+	} {
+		_, err := helm(t, values, "template", chart, "--values=-")
+		require.ErrorContains(t, err, want, values)
+	}
+}
+
+// Every value has a comment and a schema, and the schema has no other values.
+func TestChartValues(t *testing.T) {
+	_, err := helm(t, "", "lint", "--strict", chart)
+	require.NoError(t, err) // Helm has checked values.yaml against the schema.
+
+	type schema struct{ Properties map[string]schema }
+	var whole schema
+	require.NoError(t, json.Unmarshal([]byte(read(t, chart+"/values.schema.json")), &whole))
+	delete(whole.Properties, "global") // Helm sets it in a subchart.
+	text := read(t, chart+"/values.yaml")
+	var values map[string]any
+	require.NoError(t, yaml.Unmarshal([]byte(text), &values))
+	var walk func(s schema, values map[string]any, indent string)
+	walk = func(s schema, values map[string]any, indent string) {
+		for name, inner := range s.Properties {
+			require.Contains(t, values, name)
+			if inner.Properties != nil {
+				walk(inner, values[name].(map[string]any), indent+"  ")
+				continue
+			}
+			require.Regexp(t, "\n"+indent+"# .*\n"+indent+name+":", text, "%s has no comment", name)
+		}
+	}
+	walk(whole, values, "")
+}

@@ -1,0 +1,8 @@
+apiVersion: v2
+name: pebbledash
+description: A storage gateway that kube-apiserver uses in place of etcd
+type: application
+version: 0.1.0
+appVersion: v0.1.0
+home: https://github.com/pebbledash/pebbledash
+keywords: [etcd, kubernetes, storage]

@@ -1,0 +1,155 @@
+{{/* The name of the objects. The limit leaves room for suffixes within a DNS label. */}}
+{{- define "pebbledash.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-pebbledash" .Release.Name) (contains "pebbledash" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 45 | trimSuffix "-" -}}
+{{- end }}
+
+{{/* Takes a list of the context and a component. */}}
+{{- define "pebbledash.selector" -}}
+app.kubernetes.io/name: pebbledash
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* Takes a list of the context, a suffix of the name, and optionally more labels. */}}
+{{- define "pebbledash.metadata" -}}
+{{- $root := first . -}}
+name: {{ include "pebbledash.name" $root }}{{ index . 1 }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  app.kubernetes.io/name: pebbledash
+  app.kubernetes.io/instance: {{ $root.Release.Name | quote }}
+  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+  helm.sh/chart: {{ $root.Chart.Name }}-{{ $root.Chart.Version }}
+  {{- range slice . 2 }}{{ with . }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}{{ end }}
+{{- end }}
+
+{{/* The domain below which each member has its name. */}}
+{{- define "pebbledash.domain" -}}
+{{ include "pebbledash.name" . }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The members' host names, separated by spaces. */}}
+{{- define "pebbledash.hosts" -}}
+{{- range $i := until (int .Values.members) -}}
+{{ if $i }} {{ end }}{{ include "pebbledash.name" $ }}-{{ $i }}.{{ include "pebbledash.domain" $ }}
+{{- end -}}
+{{- end }}
+
+{{- define "pebbledash.endpoints" -}}
+{{- range $i, $host := splitList " " (include "pebbledash.hosts" .) -}}
+{{ if $i }},{{ end }}https://{{ $host }}:2379
+{{- end -}}
+{{- end }}
+
+{{/* The flags that say who a member is. A restore needs the same ones. */}}
+{{- define "pebbledash.identity" -}}
+- --name=$(POD_NAME)
+- --data-dir=/var/lib/pebbledash/data
+- --initial-advertise-peer-urls=https://$(POD_NAME).{{ include "pebbledash.domain" . }}:2380
+- --initial-cluster={{ range $i, $host := splitList " " (include "pebbledash.hosts" .) }}{{ if $i }},{{ end }}{{ splitList "." $host | first }}=https://{{ $host }}:2380{{ end }}
+- --initial-cluster-token={{ include "pebbledash.domain" . }}
+{{- end }}
+
+{{/* The Secret of a certificate. Takes a list of the context and server, peer or backup. */}}
+{{- define "pebbledash.secret" -}}
+{{- $root := first . -}}
+{{- if eq $root.Values.tls.source "secrets" -}}
+{{ required (printf "tls.source=secrets needs tls.secrets.%s" (last .)) (get $root.Values.tls.secrets (last .)) | quote }}
+{{- else -}}
+{{ include "pebbledash.name" $root }}-{{ last . }}
+{{- end -}}
+{{- end }}
+
+{{/* What all pods have in common. */}}
+{{- define "pebbledash.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+terminationGracePeriodSeconds: 60
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.scheduling.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.scheduling.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.scheduling.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* What all containers have in common. */}}
+{{- define "pebbledash.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [pebbledash]
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* The flags, variables, mounts and volumes with which follow and restore reach the repository. */}}
+{{- define "pebbledash.repository.args" -}}
+{{- with .Values.backup -}}
+- {{ printf "--repository=%s" (required "backup.follow.enabled and restore.at need backup.repository" .repository) | quote }}
+{{- with .s3.endpoint }}
+- {{ printf "--s3-endpoint=%s" . | quote }}
+{{- end }}
+{{- with .s3.region }}
+- {{ printf "--s3-region=%s" . | quote }}
+{{- end }}
+{{- if .s3.pathStyle }}
+- --s3-path-style
+{{- end }}
+{{- if .s3.caSecret }}
+- --s3-cacert=/etc/pebbledash/s3/ca.crt
+{{- end }}
+{{- if .encryptionKeySecret }}
+- --encryption-key-file=/etc/pebbledash/encryption/key
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "pebbledash.repository.env" -}}
+{{- with .Values.backup.s3.credentialsSecret }}
+envFrom:
+  - secretRef: {name: {{ quote . }}}
+{{- end }}
+{{- end }}
+
+{{- define "pebbledash.repository.mounts" -}}
+{{- if .Values.backup.s3.caSecret }}
+- {name: s3, mountPath: /etc/pebbledash/s3, readOnly: true}
+{{- end }}
+{{- if .Values.backup.encryptionKeySecret }}
+- {name: encryption, mountPath: /etc/pebbledash/encryption, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "pebbledash.repository.volumes" -}}
+{{- with .Values.backup.s3.caSecret }}
+- name: s3
+  secret: {secretName: {{ quote . }}, defaultMode: 0440}
+{{- end }}
+{{- with .Values.backup.encryptionKeySecret }}
+- name: encryption
+  secret: {secretName: {{ quote . }}, defaultMode: 0440}
+{{- end }}
+{{- end }}

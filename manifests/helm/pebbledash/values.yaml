@@ -1,0 +1,128 @@
+# Every value is documented here, and checked by values.schema.json.
+
+# Number of members: 1 to try things out, 3 to survive the loss of one. README.md says how to change it.
+members: 3
+# "new" forms the cluster. "existing" makes a member with an empty volume join it.
+clusterState: new
+# Name of the objects. Default: the release's name, with "-pebbledash" unless it contains that.
+fullnameOverride: ""
+
+image:
+  # An image built from manifests/Containerfile, or by make dist.
+  repository: registry.example.com/pebbledash
+  # Default: the chart's appVersion.
+  tag: ""
+  # Always, IfNotPresent or Never.
+  pullPolicy: IfNotPresent
+  # Names of Secrets for the registry.
+  pullSecrets: []
+
+storage:
+  # Size of each member's volume. Kubernetes does not let an upgrade change it, or the class.
+  size: 20Gi
+  # Default: the cluster's default class. The disk must keep what it has synced.
+  className: ""
+  # Writes are refused above this size of the data (--quota-backend-bytes). Keep it well below size.
+  quotaBytes: 8589934592
+
+# Resources of each member. It needs the sum of --watch-cache-max-mib, --block-cache-mib, twice
+# --memtable-mib and twice the largest list. These flags have lower defaults below a limit of 2 GiB.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 4Gi}
+
+# More flags for each member, such as --history-retention=24h. They override the chart's.
+extraArgs: []
+# More variables for each member, as in a container's env.
+extraEnv: []
+# More volumes for the members' pods, as in a pod's volumes.
+extraVolumes: []
+# Their mounts, as in a container's volumeMounts.
+extraVolumeMounts: []
+
+tls:
+  # "certManager" has cert-manager make the authorities and certificates. "secrets" uses those below.
+  source: certManager
+  certManager:
+    # Lifetime of the certificates. Members load renewed ones without a restart.
+    duration: 2160h
+    # How long before their end they are renewed.
+    renewBefore: 720h
+    # More names for the certificate that clients see.
+    extraDNSNames: []
+  # Each of these Secrets has the keys tls.crt, tls.key and ca.crt.
+  secrets:
+    # The certificate that clients see, for NAME-client.NAMESPACE.svc and NAME-N.NAME.NAMESPACE.svc.
+    # Its ca.crt verifies clients.
+    server: ""
+    # The certificate between members, for each NAME-N.NAME.NAMESPACE.svc, as server and as client.
+    # Use another authority than for clients, or every client can pose as a member.
+    peer: ""
+    # The client certificate of backup.follow. Its ca.crt verifies the members.
+    backup: ""
+
+podDisruptionBudget:
+  # Evict one member at a time. Fewer than three members have no budget: it would block every drain.
+  enabled: true
+
+scheduling:
+  # "required" keeps members on different nodes, "preferred" only tries to. Both try different zones.
+  antiAffinity: required
+  # The nodeSelector of all pods.
+  nodeSelector: {}
+  # The tolerations of all pods.
+  tolerations: []
+  # The priority class of all pods.
+  priorityClassName: ""
+
+# More annotations for all pods.
+podAnnotations: {}
+
+monitoring:
+  # Make PodMonitors for the Prometheus operator.
+  podMonitor: false
+  # Make a PrometheusRule with the alerts of manifests/monitoring.
+  rules: false
+  # Make a ConfigMap with the dashboard, labelled for Grafana's sidecar.
+  dashboard: false
+  # Labels for these objects, by which your Prometheus selects them.
+  labels: {}
+  # The label "job". It must differ between clusters that one Prometheus scrapes. Default: the objects' name.
+  job: ""
+
+backup:
+  # The repository for follow and restore, as s3://bucket/prefix.
+  repository: ""
+  s3:
+    # URL of the service. Default: AWS.
+    endpoint: ""
+    # Region of the bucket.
+    region: ""
+    # Put the bucket's name into the path, not the host name. Most services other than AWS need it.
+    pathStyle: false
+    # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    credentialsSecret: ""
+    # A Secret whose key ca.crt verifies the service.
+    caSecret: ""
+  # An existing ServiceAccount with access to the bucket, instead of s3.credentialsSecret.
+  serviceAccountName: ""
+  # A Secret whose key "key" is an age identity. It encrypts the repository: keep a copy elsewhere.
+  encryptionKeySecret: ""
+  follow:
+    # Run "pebbledash backup follow", which keeps the repository seconds behind the cluster.
+    enabled: false
+    # More flags, such as --full-every=12h or --keep-daily=30.
+    extraArgs: []
+    # Resources of its pod.
+    resources:
+      requests: {cpu: 100m, memory: 256Mi}
+      limits: {memory: 1Gi}
+
+restore:
+  # Restore members with empty volumes from backup.repository, to this time (2026-12-01T14:05:00Z) or
+  # revision. Volumes that hold a member are never changed. Unset it when the cluster runs.
+  at: ""
+  # The line to restore from, as "pebbledash backup list" shows it, if several cover that moment.
+  line: ""
+  # Added to the revision, so that clients that keep running do not see it go back.
+  bumpRevision: 1000000000
