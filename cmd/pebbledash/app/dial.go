@@ -113,17 +113,7 @@ func (f *clientFlags) tls() (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("--cert and --key: %w", err)
 		}
-		// A command that runs for months, as backup follow does, outlives its certificate.
-		cfg.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			current, err := pemfile.Pair(f.cert, f.key)
-			if err != nil {
-				current = pair // The files are being replaced, or were pipes.
-			}
-			if request.SupportsCertificate(&current) != nil {
-				current = tls.Certificate{} // as crypto/tls does with Certificates
-			}
-			return &current, nil
-		}
+		cfg.Certificates = []tls.Certificate{pair}
 	}
 	return cfg, nil
 }
