@@ -41,6 +41,7 @@ var notShown = map[string]string{
 	"peer.ErrVersionMismatch":    "a connection ends with it, before any call",
 	"peer.ErrProtocol":           "another member's fault, for which there is only its text",
 	"backup.ErrInUse":            "only commands use repositories, without a server",
+	"auditlog.ErrTooMany":        "Config.Authors returns no error",
 	"codec.ErrMalformed":         "another member's fault, for which there is only its text",
 	"history.ErrFailed":          "its text needs no code",
 	"history.ErrNextSlot":        "only readers of the history see it",
