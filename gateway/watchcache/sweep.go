@@ -10,8 +10,12 @@ func (h *Hub) Sweep() {
 	rs := &h.resources
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	kept := map[string]*resource{}
-	for path, r := range *rs.byPath.Load() {
+	all, kept := *rs.byPath.Load(), map[string]*resource{}
+	if len(all) >= maxResources {
+		// The events of the resources that had no place were not kept, and they may get one now.
+		rs.origin = max(rs.origin, rs.published.Load())
+	}
+	for path, r := range all {
 		if now := r.activity(); now != r.swept {
 			r.swept, kept[path] = now, r
 			continue

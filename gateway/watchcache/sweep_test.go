@@ -66,3 +66,27 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprintf("p/@%d: 2:p/a=1 3:p/a=2", r.store.Revision())}, r.drain(s))
 	require.Positive(t, r.hub.caughtUpStore.Load())
 }
+
+// A resource that gets its place through a sweep lacks the events from before it.
+func TestSweepFreesAPlace(t *testing.T) {
+	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: route.Prefix("/registry")})
+	full := map[string]*resource{}
+	for i := range maxResources {
+		path := fmt.Sprintf("/registry/r%d/", i)
+		full[path] = r.hub.resources.at([]byte(path))
+		r.hub.resources.byPath.Store(&map[string]*resource{}) // Otherwise each addition copies all.
+	}
+	r.hub.resources.byPath.Store(&full)
+	r.put("/registry/late/a=1")
+	require.Nil(t, r.hub.resources.get([]byte("/registry/late/")))
+	r.hub.Sweep()
+	r.hub.Sweep()
+	r.put("/registry/late/a=2")
+	require.NotNil(t, r.hub.resources.get([]byte("/registry/late/")))
+	for range 2 * segmentBatches {
+		r.put("x=0")
+	}
+	s := r.hub.NewStream()
+	r.add(s, "/registry/late/", "/registry/late0", 2)
+	require.Equal(t, []string{fmt.Sprintf("/registry/late/@%d: 2:/registry/late/a=1 3:/registry/late/a=2", r.store.Revision())}, r.drain(s))
+}
