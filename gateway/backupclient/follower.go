@@ -15,8 +15,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// maxBackoff bounds the pause after a failed backup.
-const maxBackoff = time.Minute
+const (
+	// maxBackoff bounds the pause after a failed backup.
+	maxBackoff = time.Minute
+	// minSpacing is how many intervals a backup that ends a gap waits after the previous one. A client
+	// that compacts the newest revision all the time would otherwise cause a backup in each.
+	minSpacing = 5
+)
 
 // FollowConfig configures a Follower.
 type FollowConfig struct {
@@ -110,6 +115,10 @@ func (f *Follower) Run(ctx context.Context) error {
 		// The files of a failed backup shorten the next attempt, unless they fill the disk.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
+		}
+		if err == nil {
+			f.sleep(ctx, min(due, minSpacing*f.cfg.Interval-f.cfg.Clock.Since(began)), nil)
+			due = f.cfg.IncrementalEvery - f.cfg.Clock.Since(began)
 		}
 	}
 	return nil
