@@ -28,8 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience bounds what only a hang exceeds.
-const patience = 3 * time.Minute
+// patience bounds what only a hang exceeds. It is longer than the life of a killed writer's lock.
+const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.
 type Bucket struct {

@@ -159,11 +159,14 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		require.Equal(tb, revision, restoredAt)
 		restored := server.Run(tb, server.Config{Binary: r.Program, DataDir: dir, PeerURL: urls[0]})
 		_, want := history(tb, source, &historypb.Moment{At: &historypb.Moment_Revision{Revision: revision}})
-		require.Equal(tb, want, keysAt(tb, restored.Endpoint(), revision), "at %s", at)
+		require.Equal(tb, slices.DeleteFunc(want, lacksHistory), slices.DeleteFunc(keysAt(tb, restored.Endpoint(), revision), lacksHistory), "at %s", at)
 		require.NoError(tb, restored.Kill())
 		tb.Logf("--at=%s is revision %d, with %d keys as in the history", at, revision, len(want))
 	}
 }
+
+// lacksHistory reports whether a description is that of the one key that the history never keeps.
+func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {
 	return fmt.Sprintf("%q %d %d %d %d %x", key, create, mod, version, lease, sha256.Sum256(value))
