@@ -20,7 +20,9 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		runtime.LockOSThread() // See dieWithParent.
+		// See dieWithParent. A thread that stayed locked would end, and with it other children that it has started.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
 		err := cmd.Start()
 		if started <- err; err == nil {
 			_ = cmd.Wait()
