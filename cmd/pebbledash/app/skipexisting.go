@@ -35,6 +35,15 @@ func addSkipExisting(cmd *cobra.Command) {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s holds a member: nothing is restored\n", dir)
 			return err
 		}
+		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
+			_ = flags.Set("wal-dir", "") // It has no effect, and would not be below the staging directory.
+		}
+		// The rename must replace the target of a link, which may be on another disk, and not the link.
+		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			if dir, err = filepath.EvalSymlinks(dir); err != nil {
+				return fmt.Errorf("--data-dir is a broken link: %w", err)
+			}
+		}
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("--skip-existing needs a --data-dir that is missing or empty, and not a mount point: %w", err)
 		}

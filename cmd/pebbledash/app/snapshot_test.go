@@ -124,3 +124,21 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	require.Zero(t, code, stderr)
 	require.Equal(t, dir+" holds a member: nothing is restored\n", stdout)
 }
+
+// A data directory that links to another disk stays a link, also while that disk is not mounted.
+func TestRestoreSkipsExistingThroughLink(t *testing.T) {
+	path, link, target := snapshotOf36(t), filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "data")
+	args := []string{"snapshot", "restore", path, "--data-dir=" + link, "--wal-dir=" + link + "/member/wal", "--skip-existing"}
+	require.NoError(t, os.Symlink(target, link))
+	code, _, stderr := runMain(t, nil, args...)
+	require.Equal(t, exitFailed, code, stderr)
+
+	require.NoError(t, os.Mkdir(target, 0o700))
+	code, _, stderr = runMain(t, nil, args...)
+	require.Zero(t, code, stderr)
+	for _, dir := range []string{link, target} {
+		holds, err := member.HoldsMember(dir)
+		require.NoError(t, err)
+		require.True(t, holds, dir)
+	}
+}
