@@ -149,6 +149,7 @@ func TestChartWithEverything(t *testing.T) {
 func TestChartRefuses(t *testing.T) {
 	for values, want := range map[string]string{
 		"{member: 1}":                                          "member",
+		"{members: null}":                                      "members",
 		"{members: 0}":                                         "members",
 		"{storage: {quotaBytes: 8Gi}}":                         "quotaBytes",
 		"{backup: {repository: /backups}}":                     "repository",
@@ -160,6 +161,37 @@ func TestChartRefuses(t *testing.T) {
 	} {
 		_, err := helm(t, values, "template", chart, "--values=-")
 		require.ErrorContains(t, err, want, values)
+	}
+}
+
+// Helm's way to unset a value is null.
+func TestChartWithoutRestore(t *testing.T) {
+	all := render(t, "pebbledash", "{restore: {at: null}, backup: {repository: 's3://b'}}")
+	require.Empty(t, all.pods[0].spec.InitContainers)
+}
+
+// TestChartScales renders a copy of the chart whose lookup finds a StatefulSet of three members.
+func TestChartScales(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))
+	require.NoError(t, os.RemoveAll(dir+"/files")) // Its links are relative.
+	file := dir + "/templates/statefulset.yaml"
+	text := strings.Replace(read(t, file), `lookup "apps/v1" "StatefulSet" .Release.Namespace $name`,
+		`dict "metadata" (dict "annotations" (dict "pebbledash.github.io/members" "3"))`, 1)
+	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+	for values, want := range map[string]string{
+		"{members: 3}":                         "",
+		"{members: 2}":                         "set clusterState=existing",
+		"{members: 2, clusterState: existing}": "",
+		"{members: 4, clusterState: existing}": "",
+		"{members: 1, clusterState: existing}": "one member at a time",
+		"{members: 5, clusterState: existing}": "one member at a time",
+	} {
+		if _, err := helm(t, values, "template", dir, "--values=-"); want == "" {
+			require.NoError(t, err, values)
+		} else {
+			require.ErrorContains(t, err, want, values)
+		}
 	}
 }
 

@@ -2,7 +2,7 @@
 {{- $selector := include "pebbledash.selector" (list . "member") }}
 
 {{- /* Helm reads numbers in files as floats, and would print a revision with an exponent. */}}
-{{- $at := .Values.restore.at }}
+{{- $at := .Values.restore.at | default "" }}
 {{- $at = ternary $at (int64 $at | toString) (kindIs "string" $at) }}
 {{- if and $at (not (regexMatch `^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9:]+))$` $at)) }}
 {{- fail "restore.at must be a revision or a time such as 2026-12-01T14:05:00Z, so that all members restore the same moment; pebbledash backup list shows what is covered" }}
@@ -11,16 +11,21 @@
 {{- fail "restore.at makes a new cluster, and clusterState=existing joins one: set only one of them" }}
 {{- end }}
 
+{{- /* Stopping two of three members would lose the quorum. */}}
+{{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "pebbledash.github.io/members" "0" | int }}
+{{- if and $before (gt (max (sub $before .Values.members) (sub .Values.members $before)) 1) }}
+{{- fail (printf "members was %d: add or remove one member at a time; see the chart's README.md" $before) }}
+{{- end }}
+
 {{- /* Two new members would form a second, empty cluster behind the same Service. */}}
 {{- if eq .Values.clusterState "new" }}
-{{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "pebbledash.github.io/members" "0" | int }}
 {{- if and $before (ne $before (int .Values.members)) }}
 {{- fail (printf "members was %d: add or remove one member with etcdctl first, and set clusterState=existing; see the chart's README.md" $before) }}
 {{- end }}
 {{- $first := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
 {{- $last := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-%d" $name (sub .Values.members 1)) }}
 {{- if and (not $before) $first (not $last) }}
-{{- fail (printf "the claim data-%s-0 is left from a cluster with fewer members: install with that number, or delete the claims" $name) }}
+{{- fail (printf "the claim data-%s-0 exists, and that of the last member does not: if the cluster had fewer members, install with that number. If a member has lost its claim, set clusterState=existing and replace that member. Delete the claims only to give up their data" $name) }}
 {{- end }}
 {{- end }}
 apiVersion: apps/v1
