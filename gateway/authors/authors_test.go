@@ -72,7 +72,7 @@ func (c call) String() string {
 	if c.unnamed {
 		name = ""
 	}
-	text := fmt.Sprintf(`{"stage":"ResponseComplete","auditID":"id","verb":%q,"requestURI":"/x?%s","user":{"username":%q},"userAgent":"%s/1",
+	text := fmt.Sprintf(`{"stage":"ResponseComplete","auditID":"id","verb":%q,"requestURI":"/api/v1/namespaces/sh%%6fp/pods?%s","user":{"username":%q},"userAgent":"%s/1",
 		"objectRef":{"resource":"pods","namespace":"shop","name":%q,"subresource":%q,"resourceVersion":%q},
 		"responseStatus":{"code":%d,"details":{"uid":%q}},"requestReceivedTimestamp":%[10]q,"stageTimestamp":%[10]q`,
 		c.verb, c.query, c.user, cmp.Or(c.agent, "tool"), name, c.sub, c.requestVersion, cmp.Or(c.code, http.StatusOK), c.removed, at)
@@ -110,6 +110,9 @@ func TestAuthors(t *testing.T) {
 		encrypted     = "k8s:enc:aescbc:v1:key:x"
 		status        = `{"kind":"Status"}`
 	)
+	replicas := func(n int) string {
+		return fmt.Sprintf(`%s,"spec":{"replicas":%d}}`, strings.TrimSuffix(pod(), "}"), n)
+	}
 	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
 	for _, c := range []struct {
 		// An empty before is a creation, and an empty after a deletion.
@@ -120,7 +123,14 @@ func TestAuthors(t *testing.T) {
 		{"no event", pod(), pod(labelled), nil, ""},
 		{"twice", pod(), pod(labelled), []call{alice, alice}, "probably alice"},
 		{"two without bodies", pod(), pod(labelled), []call{alice, bob}, "probably alice or bob"},
-		{"two with bodies", pod(), pod(labelled), []call{{user: "alice", verb: "patch", response: pod(v20)}, {user: "bob", verb: "patch", response: pod(v21)}}, "alice"},
+		{"two with bodies", pod(), pod(labelled), []call{{user: "alice", verb: "patch", response: pod(v20)}, {user: "bob", verb: "patch", response: pod(v21)}}, "probably alice"},
+		{"two of one tool", pod(), pod(managed), []call{{user: "alice", verb: "patch", agent: "edit", response: pod(v20)}, {user: "bob", verb: "patch", agent: "edit", response: pod(v21)}}, "alice"},
+		{"conditional update", pod(), pod(labelled), []call{{user: "alice", verb: "update", requestVersion: "19", response: pod(v20)}, {user: "bob", verb: "patch", response: pod(v20)}}, "alice"},
+		{"scaled to zero", replicas(1), replicas(0), []call{{user: "alice", verb: "patch", sub: "scale", response: pod(v20)}}, "alice"},
+		{"only a scale without effect", pod(), pod(labelled), []call{{user: "bob", verb: "patch", sub: "scale", response: pod(v20)}}, "probably bob"},
+		{"only a patch without effect", pod(labelled), pod(), []call{{user: "bob", verb: "patch", response: pod(v20)}}, "probably bob"},
+		{"only a later patch of the tool", pod(), pod(managed), []call{{user: "bob", verb: "patch", agent: "edit", after: time.Second, response: pod(v20)}}, "probably bob"},
+		{"only a repeated delete", encrypted, encrypted, []call{{user: "bob", verb: "delete", response: pod(graceful, v20)}}, "probably bob"},
 		{"only the other's event", pod(), pod(labelled), []call{{user: "bob", verb: "patch", response: pod(v21)}}, ""},
 		{"two tools", pod(), pod(managed), []call{{user: "alice", verb: "patch", query: "fieldManager=edit"}, bob}, "probably alice"},
 		{"manager of the agent", pod(), pod(managed), []call{alice, {user: "bob", verb: "patch", agent: "edit"}}, "probably bob"},
@@ -130,7 +140,7 @@ func TestAuthors(t *testing.T) {
 		{"dry run", pod(), pod(labelled), []call{{user: "bob", verb: "patch", query: "dryRun=All"}}, ""},
 		{"no write", pod(), pod(labelled), []call{{user: "bob", verb: "get"}, {user: "bob", verb: "create", sub: "exec"}, {user: "bob", verb: "patch", sub: "proxy"}}, ""},
 		{"update without effect", pod(), pod(labelled), []call{{user: "bob", verb: "update", requestVersion: "20", response: pod(v20)}}, ""},
-		{"patch without effect", pod(), pod(labelled), []call{alice, {user: "bob", verb: "patch", response: pod(v20)}}, "alice or bob"},
+		{"patch without effect", pod(), pod(labelled), []call{alice, {user: "bob", verb: "patch", response: pod(v20)}}, "probably alice or bob"},
 		{"delete beside an update", pod(), pod(labelled), []call{alice, {user: "bob", verb: "delete"}}, "probably alice"},
 		{"encrypted", encrypted, encrypted, []call{alice, {user: "bob", verb: "delete", removed: "u"}}, "probably alice"},
 
@@ -154,6 +164,7 @@ func TestAuthors(t *testing.T) {
 		{"marked and removed at once", pod(), pod(immediate), []call{{user: "alice", verb: "delete", response: pod(immediate, v21)}}, "probably alice"},
 		{"evicted", pod(), pod(graceful), []call{{user: "alice", verb: "create", sub: "eviction"}, {user: "bob", verb: "create", sub: "eviction", request: `{"deleteOptions":{"dryRun":["All"]}}`}}, "probably alice"},
 		{"finalized", pod(marked, finalizer), "", []call{{user: "alice", verb: "delete"}, {user: "bob", verb: "patch", response: pod(marked, v19)}}, "bob"},
+		{"patched during the removal", pod(immediate), "", []call{{user: "node", verb: "delete"}, {user: "bob", verb: "patch", response: pod(immediate, v19)}}, "probably node or bob"},
 		{"finalized without bodies", pod(marked, finalizer), "", []call{{user: "alice", verb: "delete"}, bob}, "probably bob"},
 		{"before the finalizer went", pod(marked, finalizer), pod(marked, finalizer, labelled), []call{{user: "bob", verb: "patch", response: pod(marked, v20)}}, ""},
 	} {
@@ -166,6 +177,38 @@ func TestAuthors(t *testing.T) {
 			before, after.Version = nil, 1
 		}
 		require.Equal(t, c.want, historyclient.Byline(Finder{&log}.Authors(before, after), nil), c.name)
+	}
+}
+
+// TestGapInHistory lacks the version in which a delete request marked the pod.
+func TestGapInHistory(t *testing.T) {
+	marked := pod(`"deletionTimestamp":"2026-01-01T12:00:00Z","deletionGracePeriodSeconds":30,"resourceVersion":"20"`)
+	var log memoryLog
+	log.post("apiserver", list(call{user: "alice", verb: "patch", response: marked}, call{user: "bob", verb: "delete", response: marked}))
+	key := []byte("/registry/pods/shop/web")
+	before := &historypb.Version{Key: key, Revision: 10, Version: 1, Value: []byte(pod())}
+	after := &historypb.Version{Key: key, Revision: 20, Version: 3, Value: []byte(marked), Time: noon}
+	require.Equal(t, "probably alice or bob", historyclient.Byline(Finder{&log}.Authors(before, after), nil))
+}
+
+func TestClusterScopedEvents(t *testing.T) {
+	const terminating = `"metadata":{"deletionTimestamp":"2026-01-01T12:00:00Z"}`
+	for _, c := range []struct {
+		resource, response string
+		want               auditlog.Verb
+	}{
+		{"persistentvolumes", `{}`, auditlog.Update},
+		{"namespaces", `{"kind":"Namespace",` + terminating + `}`, auditlog.Finalize},
+		{"namespaces", `{"kind":"Namespace",` + terminating + `,"spec":{"finalizers":["kubernetes"]}}`, auditlog.Update},
+		{"namespaces", `{"kind":"PartialObjectMetadata",` + terminating + `}`, auditlog.Update},
+	} {
+		// The event's namespace is from the request's body.
+		scoped := strings.NewReplacer("namespaces/sh%6fp/pods", c.resource+"/web", "pods", c.resource)
+		var log memoryLog
+		log.post("apiserver", scoped.Replace(list(call{user: "alice", verb: "update", response: c.response})))
+		require.Len(t, log.requests, 1)
+		require.Equal(t, "/registry/"+c.resource+"/web", log.requests[0].Key)
+		require.Equal(t, c.want, log.requests[0].Verb, c.response)
 	}
 }
 

@@ -79,13 +79,13 @@ func decodeBody[T any](body []byte) T {
 
 // requests returns the writes that an event reports, with one request for each object if possible.
 func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
-	_, rawQuery, _ := strings.Cut(e.RequestURI, "?")
+	path, rawQuery, _ := strings.Cut(e.RequestURI, "?")
 	query, _ := url.ParseQuery(rawQuery) // kube-apiserver also ignores malformed parameters.
 	verb := e.verb()
 	if verb == "" || e.Stage != "ResponseComplete" || e.ResponseStatus.Code/100 != 2 || e.isDryRun(query) {
 		return nil
 	}
-	folder, ok := e.folder(prefix)
+	folder, ok := e.folder(prefix, path)
 	if !ok {
 		return nil
 	}
@@ -105,10 +105,12 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 		if verb != auditlog.Update {
 			break
 		}
-		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.hasNamespaceFinalizers() {
-			r.Verb, r.Revision = auditlog.Finalize, 0 // The response has the revision before the deletion.
-		} else if r.Revision != 0 && meta.ResourceVersion == e.ObjectRef.ResourceVersion {
-			return nil // The update changed nothing.
+		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.mayHaveNamespaceFinalizers() {
+			r.Verb, r.Revision = auditlog.Finalize, 0 // Before Kubernetes 1.38 the response has the previous revision.
+		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
+			if r.Wrote = r.Revision != expected; !r.Wrote {
+				return nil // The update changed nothing.
+			}
 		}
 	}
 	if r.Key = folder + name; len(r.Key) > maxKeyBytes || name == "" && verb != auditlog.Create {
@@ -153,13 +155,19 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-func (e *event) hasNamespaceFinalizers() bool {
+// mayHaveNamespaceFinalizers also reports true for a response that has only the namespace's metadata.
+func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
+		Kind string `json:"kind"`
 		Spec struct {
 			Finalizers []string `json:"finalizers"`
 		} `json:"spec"`
 	}
-	return e.isNamespace() && len(decodeBody[namespace](e.ResponseObject).Spec.Finalizers) > 0
+	if !e.isNamespace() {
+		return false
+	}
+	body := decodeBody[namespace](e.ResponseObject)
+	return body.Kind != "Namespace" || len(body.Spec.Finalizers) > 0
 }
 
 func (e *event) isDryRun(query url.Values) bool {
@@ -182,7 +190,7 @@ func (e *event) isDryRun(query url.Values) bool {
 }
 
 // folder returns the beginning of the keys of the request's collection.
-func (e *event) folder(prefix route.Prefix) (string, bool) {
+func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 	ref := e.ObjectRef
 	if e.isBinding() {
 		ref.Resource = "pods"
@@ -192,7 +200,9 @@ func (e *event) folder(prefix route.Prefix) (string, bool) {
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	if ref.Namespace != "" && !e.isNamespace() {
+	// For a cluster-scoped object the event has the namespace in the request's body, which kube-apiserver ignores.
+	urlPath, _ = url.PathUnescape(urlPath) // kube-apiserver refuses a malformed path.
+	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"
 	}
 	return folder, len(folder) <= maxKeyBytes

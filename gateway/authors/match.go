@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 
@@ -76,7 +77,7 @@ const (
 	// named means that the response names the version or the object. The request may still have
 	// changed nothing, and only found the change of another.
 	named
-	// certain means that the response shows that the request created or removed the object.
+	// certain means that the response shows that the request made the change.
 	certain
 )
 
@@ -93,7 +94,8 @@ type change struct {
 
 func newChange(before, after *historypb.Version) *change {
 	c := &change{Version: after, after: decode(after)}
-	if before != nil && bytes.Equal(before.Key, after.Key) && !c.isCreation() {
+	// After a gap in the history, the difference includes the changes of others.
+	if before != nil && bytes.Equal(before.Key, after.Key) && (after.Deleted || before.Version+1 == after.Version) {
 		c.before = decode(before)
 	}
 	if c.after != nil && (c.before != nil || c.isCreation()) {
@@ -169,10 +171,27 @@ func (c *change) matchCreation(r *auditlog.Request) verdict {
 }
 
 func (c *change) matchUpdate(r *auditlog.Request) verdict {
-	if c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r) {
+	switch {
+	case r.Wrote && r.Revision == c.Revision:
+		return certain
+	case c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r):
 		return no
+	case !c.showsTraceOf(r):
+		// The response to a patch without effect names the version that it found.
+		return min(c.byRevision(r), maybe)
 	}
 	return c.byRevision(r)
+}
+
+// showsTraceOf reports whether the object shows that the request's tool has made the change, and not
+// before the second in which the request began.
+func (c *change) showsTraceOf(r *auditlog.Request) bool {
+	if r.Subresource == "scale" { // It records no time, and no manager for zero replicas.
+		return c.before != nil && c.after != nil && c.allowsSubresource(r)
+	}
+	return len(c.managers) > 0 && slices.ContainsFunc(c.after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
+		return e.Manager == r.Manager && e.Subresource == r.Subresource && e.Time != nil && e.Time.Unix() >= time.UnixMilli(r.Start).Unix()
+	})
 }
 
 func (c *change) allowsManager(r *auditlog.Request) bool {
@@ -202,7 +221,7 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchMark(r *auditlog.Request) verdict {
 	switch {
 	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
-		return c.byRevision(r) // It is unknown whether the change is a mark.
+		return min(c.byRevision(r), maybe) // It is unknown whether the change is a mark.
 	case !c.isMarked:
 		// An eviction first adds a condition to the pod.
 		if r.Subresource == "eviction" && c.before != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.before, c.after)) {
@@ -229,7 +248,13 @@ func (c *change) isListedBy(r *auditlog.Request) bool {
 func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
 	switch r.Verb {
-	case auditlog.Remove, auditlog.Finalize:
+	case auditlog.Finalize:
+		// An update between the mark and the removal of a pod also succeeds if it loses the race.
+		if hadFinalizers {
+			return certain
+		}
+		return maybe
+	case auditlog.Remove:
 		// Without its body a dry run looks like a deletion. Without the UID the request may be for
 		// another object of the same name.
 		if r.HadBodies && c.before != nil || r.Revision == c.Revision {

@@ -43,6 +43,8 @@ type Request struct {
 	// Revision and UID are those of the object in the response, if they are known.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
+	// Wrote means that the request was conditional on another revision, and so has made Revision.
+	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies means that the event had the bodies of request and response.
 	HadBodies bool `json:"bodies,omitempty"`
 
