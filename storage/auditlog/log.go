@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -85,9 +86,16 @@ type Log struct {
 	queuedBytes int
 }
 
-// Open opens or creates a log, and starts its work in the background.
+// Open opens or creates a log, and starts its work in the background. It replaces a damaged log with an
+// empty one.
 func Open(cfg Config) (*Log, error) {
 	l, err := open(cfg)
+	if engine.IsDamage(err) || errors.Is(err, fs.ErrNotExist) {
+		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
+		if err = cfg.FS.RemoveAll(cfg.Dir); err == nil {
+			l, err = open(cfg)
+		}
+	}
 	if err != nil {
 		return nil, err
 	}

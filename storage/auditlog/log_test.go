@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -184,6 +186,26 @@ func TestFailedDisk(t *testing.T) {
 	require.InDelta(t, 2, testutil.ToFloat64(cfg.Metrics.dropped), 0)
 	_, err := l.Find(pod, now.Now(), now.Now())
 	require.Error(t, err)
+}
+
+func TestDamagedLogIsReplaced(t *testing.T) {
+	cfg, now := testConfig()
+	cfg.Dir, cfg.FS = t.TempDir(), engine.OSFS()
+	l, err := open(cfg)
+	require.NoError(t, err)
+	l.Add(request(pod, "alice", now.Now(), 0))
+	l.writeQueue()
+	l.tryTrim(t.Context()) // It flushes a table.
+	require.NoError(t, l.Close())
+	tables, err := filepath.Glob(filepath.Join(cfg.Dir, "*.sst"))
+	require.NoError(t, err)
+	require.NotEmpty(t, tables)
+	require.NoError(t, os.Remove(tables[0]))
+
+	l, err = Open(cfg)
+	require.NoError(t, err)
+	require.Empty(t, usersAt(t, l, pod, now.Now()))
+	require.NoError(t, l.Close())
 }
 
 func FuzzDecodeAnswer(f *testing.F) {

@@ -27,7 +27,7 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 		return nil, errors.New("member: the audit log needs a working history")
 	}
 	log, err := auditlog.Open(auditlog.Config{
-		Dir: m.cfg.FS.PathJoin(m.backend.dir.HistoryDir(), auditName), FS: m.cfg.FS, Prefix: m.cfg.History.Prefix,
+		Dir: m.auditDir(), FS: m.cfg.FS, Prefix: m.cfg.History.Prefix,
 		Horizon: h.Horizon, CatchUp: min(auditCatchUp, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
 		Peers: func() (ids []uint64) {
 			for _, other := range m.Members() {
@@ -47,6 +47,12 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 	}
 	return log, err
 }
+
+// RemoveAuditLog deletes the audit log of an earlier run, because nothing would expire its events.
+// REQUIRES: OpenAuditLog has not been called.
+func (m *Member) RemoveAuditLog() error { return m.cfg.FS.RemoveAll(m.auditDir()) }
+
+func (m *Member) auditDir() string { return m.cfg.FS.PathJoin(m.backend.dir.HistoryDir(), auditName) }
 
 // serveAudit answers a member that copies this one's audit events.
 func (kh *keyHistory) serveAudit(cursor []byte) ([]byte, error) {

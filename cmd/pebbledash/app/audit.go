@@ -18,13 +18,16 @@ type audit struct {
 	webhook http.Handler
 }
 
-// openAudit opens the audit log if the flags ask for it. The member also runs if that fails.
+// openAudit opens the audit log if the flags ask for it, and otherwise deletes it. The member also runs if that fails.
 func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	refuse := func(code int, reason string) audit {
 		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}
 	}
 	metrics := auditlog.NewMetrics(env.Registry)
 	if len(env.Config.AuditWebhookAllowedCN) == 0 {
+		if err := m.RemoveAuditLog(); err != nil {
+			env.Logger.Warn("cannot delete the audit log of an earlier run", "error", err)
+		}
 		return refuse(http.StatusNotFound, "this member takes no audit events; set --audit-webhook-allowed-cn")
 	}
 	log, err := m.OpenAuditLog(metrics)
