@@ -1,4 +1,4 @@
-# Scrape targets. Take one of the first two jobs; rules.yaml and the dashboard go by the label
+# Scrape targets. Use one of the first two jobs. rules.yaml and the dashboard select the label
 # job="pebbledash".
 rule_files:
   - rules.yaml

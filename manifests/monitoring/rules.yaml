@@ -1,5 +1,5 @@
-# Recording and alert rules, for members with the label job="pebbledash". etcd-mixin's work
-# too; these know of groups, the revision line, the watch cache and the limiter.
+# Recording and alert rules, for members with the label job="pebbledash". The rules of etcd-mixin
+# also work. These add groups, the revision line, the watch cache and the limiter.
 groups:
   - name: pebbledash.records
     rules:

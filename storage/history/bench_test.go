@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// cpu returns the time that the process has used of all processors.
+// cpu returns the CPU time that the process has used.
 func cpu(tb testing.TB) time.Duration {
 	tb.Helper()
 	var r syscall.Rusage
@@ -71,7 +71,7 @@ func BenchmarkVersions(b *testing.B) {
 									binary.LittleEndian.PutUint64(value[i:], rng.Uint64())
 								}
 							} else {
-								for range 8 { // as a version differs from the one before
+								for range 8 { // A version differs slightly from the previous one.
 									copy(value[rng.IntN(size-16):], fmt.Sprintf("%016x", rng.Uint64()))
 								}
 							}
@@ -130,7 +130,7 @@ func BenchmarkVersions(b *testing.B) {
 	}
 }
 
-// openLarge returns an empty store on the disk, with its database, and what opens a history beside it.
+// openLarge returns an empty store on the disk, its database, and a function that opens a history beside it.
 func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.Config) {
 	b.Helper()
 	dir := b.TempDir()
@@ -146,9 +146,8 @@ func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.
 	}
 }
 
-// BenchmarkObject reads the versions of one key from a day's history, of which each slot has
-// many tables: of a key that changes all the time, and of one that has changed once an hour. The
-// first reading of a process is told apart.
+// BenchmarkObject reads one key's versions from a day's history with many tables in each slot. One key changes all
+// the time, and another once an hour. The first read of a process is reported separately.
 func BenchmarkObject(b *testing.B) {
 	const slots, tables, perTable = 150, 2, 1200
 	now := clock.NewManual(time.Unix(1_800_000_000, 0))

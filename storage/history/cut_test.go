@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// endsLater is a context that is done once it was asked a number of times.
+// endsLater is a context that is done after a number of checks.
 type endsLater struct {
 	context.Context
 	asks int
@@ -29,7 +29,7 @@ func (c *endsLater) Err() error {
 	return nil
 }
 
-// current returns the versions, by key, that were current at a time, as who reads the history finds them.
+// current returns the versions that a reader of the history finds current at a time, by key.
 func (m *member) current(at time.Time) map[string]string {
 	m.t.Helper()
 	made := map[int64]time.Time{}
@@ -53,8 +53,8 @@ func (m *member) current(at time.Time) map[string]string {
 	return now
 }
 
-// TestCutEndsEarly has a member stop between a deletion that is forgotten and what was deleted: that is not
-// there again.
+// TestCutEndsEarly stops a member between dropping a tombstone and dropping the version that it deleted. That
+// version must not reappear.
 func TestCutEndsEarly(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)
@@ -117,7 +117,8 @@ func TestCutEndsEarly(t *testing.T) {
 	right()
 }
 
-// storm replaces versions, of random digits, as if by turns with two clocks, and brings them.
+// storm replaces versions of random digits, with times from two alternating clocks, and passes them to the
+// history.
 func (m *member) storm(n int) {
 	m.t.Helper()
 	for i := range n {
@@ -132,7 +133,7 @@ func (m *member) storm(n int) {
 	m.scrub(1000, nil)
 }
 
-// TestCutWhereClocksDiffer has clocks go back all the time.
+// TestCutWhereClocksDiffer uses times that often go back.
 func TestCutWhereClocksDiffer(t *testing.T) {
 	h := newTimeline(7)
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
@@ -147,7 +148,7 @@ func TestCutWhereClocksDiffer(t *testing.T) {
 	require.Greater(t, m.history.Slots.Load(), int64(10))
 }
 
-// smallDisk is a file system with so many bytes left.
+// smallDisk is a file system with a fixed number of free bytes.
 type smallDisk struct {
 	engine.FS
 	left uint64
@@ -163,7 +164,7 @@ func TestNoCut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, newTimeline(8), nil)
 			m.storm(1000)
-			require.NoError(t, m.state.Flush()) // else the log brings all of it again
+			require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
 			m.close()
 			m.cfg.FS, m.cfg.Limits.MaxBytes = &smallDisk{FS: m.fs, left: left}, 300<<10
 			if name == "bad sectors" {
@@ -185,7 +186,7 @@ func TestNoCut(t *testing.T) {
 	}
 }
 
-// TestOnlyOne keeps versions of a single resource: it stays, and comes together.
+// TestOnlyOne keeps the versions of a single resource, and checks that they share one table.
 func TestOnlyOne(t *testing.T) {
 	h := newTimeline(9)
 	m := newMember(t, h, func(cfg *history.Config) {

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// today writes what a control plane does to objects, at speed.
+// today simulates the writes of a control plane.
 type today struct {
 	b     *testing.B
 	rng   *rand.Rand
@@ -58,7 +58,7 @@ func (d *today) flush() {
 	d.batch, d.size = nil, 0
 }
 
-// compact frees what was replaced.
+// compact frees the replaced versions.
 func (d *today) compact() {
 	d.write("/registry/configmaps/compacted", func(e *mvcc.Effects) {
 		e.Put(0, []byte("/registry/configmaps/compacted"), mvcc.Head{Create: d.rev, Version: 1}, 0, nil)
@@ -126,7 +126,7 @@ func (d *today) pod(namespace, app, hash string) *corev1.Pod {
 	return p
 }
 
-// replace has a pod take the place of another: both go through all their states.
+// replace replaces a pod. Both pods go through all their states.
 func (d *today) replace(old, p *corev1.Pod) {
 	key := func(p *corev1.Pod) string { return "/registry/pods/" + p.Namespace + "/" + p.Name }
 	d.put(key(p), "Pod", p)
@@ -162,8 +162,8 @@ func (d *today) replace(old, p *corev1.Pod) {
 	}
 }
 
-// BenchmarkDay has the history of a day with 100 nodes, and 2,000 pods of 100 deployments that are
-// each updated four times: how large it is beside the values.
+// BenchmarkDay compares the size of a day's history with that of its values. There are 100 nodes and 2,000 pods of
+// 100 deployments, and each deployment is updated four times.
 func BenchmarkDay(b *testing.B) {
 	const nodes, deployments, replicas, updates = 100, 100, 20, 4
 	for b.Loop() {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkCovered checks that nothing is missing that changes have replaced which the history says to have.
-// It returns how many versions are missing elsewhere.
+// checkCovered checks that the history has every version that a covered change has replaced. It returns the number
+// of other versions that are missing.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
 	there := m.read(all, time.Time{}, always, true)
@@ -35,7 +35,7 @@ func (m *member) checkCovered() (missing int) {
 	return missing
 }
 
-// TestBegunLater: a history does not say to have what was deleted before there was one.
+// TestBegunLater checks that a history does not claim versions that were deleted before it existed.
 func TestBegunLater(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -47,7 +47,7 @@ func TestBegunLater(t *testing.T) {
 		m.apply()
 		m.scrub(5, nil)
 		if m.checkCovered() == 0 {
-			require.NoError(t, m.state.Flush()) // else it has all of it again
+			require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
 			m.close()
 			require.NoError(t, m.fs.RemoveAll("history"))
 			m.open()
@@ -57,7 +57,7 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails has a part of a long revision get lost: the parts behind it do not hide that.
+// TestPartFails loses a part of a long revision. The later parts must not hide the loss.
 func TestPartFails(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -92,7 +92,7 @@ func TestPartFails(t *testing.T) {
 	require.Equal(t, missing, m.checkCovered())
 }
 
-// TestClocksDiffer has times that lie in the future, and such that go back.
+// TestClocksDiffer uses times that are in the future, and times that go back.
 func TestClocksDiffer(t *testing.T) {
 	t.Run("ahead", func(t *testing.T) {
 		h := newTimeline(1)
@@ -134,8 +134,8 @@ func TestClocksDiffer(t *testing.T) {
 	})
 }
 
-// TestLimitsChange has a member start with other limits again and again: what those before have not kept
-// is not said to be there.
+// TestLimitsChange restarts a member with different limits. The history must not claim versions that earlier
+// limits have dropped.
 func TestLimitsChange(t *testing.T) {
 	m := newRetaining(t)
 	long := history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
@@ -143,7 +143,7 @@ func TestLimitsChange(t *testing.T) {
 	for i, limits := range []map[string]history.Limits{
 		{"secrets": {}, "pods": short}, {"nodes": long}, {"secrets": long, "pods": long}, {}, {"nodes": {}, "pods": long}, {"nodes": long},
 	} {
-		require.NoError(t, m.state.Flush()) // else it has all of it again
+		require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
 		m.close()
 		m.cfg.Resources = limits
 		m.open()

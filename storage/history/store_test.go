@@ -50,8 +50,7 @@ type timeline struct {
 	rng  *rand.Rand
 
 	compacted int64
-	// timeless says that changes do not tell when they were made, as long as there are members of
-	// earlier versions.
+	// timeless means that changes have no times, as in a cluster with members of earlier versions.
 	timeless bool
 }
 
@@ -101,7 +100,7 @@ func (h *timeline) compact(rev int64) {
 	h.log = append(h.log, e.Bytes())
 }
 
-// member has the state of a history, and a history.
+// member is a state and its history.
 type member struct {
 	t       *testing.T
 	h       *timeline
@@ -110,7 +109,7 @@ type member struct {
 	state   *engine.DB
 	store   *mvcc.Store
 	history *history.Store
-	// faulty says that closing may fail.
+	// faulty means that closing may fail.
 	faulty bool
 }
 
@@ -178,7 +177,7 @@ func (m *member) scrub(rows int, pause func() bool) {
 	require.NoError(m.t, m.store.Scrub(rows, pause))
 }
 
-// crash goes on with what a file system has kept.
+// crash restarts the member from the synced files.
 func (m *member) crash(fs *engine.MemFS) {
 	m.t.Helper()
 	m.close()
@@ -191,8 +190,7 @@ func (m *member) crashed() *engine.MemFS {
 	return m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: m.h.rng.IntN(101), RNG: m.h.rng})
 }
 
-// read returns the versions that the history has, in the order of revisions, and with the
-// state those that this has, too.
+// read returns the history's versions in the order of revisions, and optionally those of the state too.
 func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []string) {
 	m.t.Helper()
 	found := map[mvcc.Revision]string{}
@@ -223,7 +221,7 @@ func (m *member) read(span mvcc.Span, from, to time.Time, state bool) (all []str
 	return all
 }
 
-// want returns the versions that fit.
+// want returns the matching versions.
 func (h *timeline) want(fits func(*version) bool) (all []string) {
 	for _, v := range h.all {
 		if fits(v) {
@@ -242,8 +240,8 @@ func prefix(p string) mvcc.Span {
 	return mvcc.Span{Key: []byte(p), End: append([]byte(p[:len(p)-1]), p[len(p)-1]+1)}
 }
 
-// TestWhole has members crash amid scrubs, and compact at different times: each has all
-// that compactions have freed, once.
+// TestWhole crashes members during scrubs, and compacts them at different times. Each must have every freed
+// version once.
 func TestWhole(t *testing.T) {
 	seeds := uint64(40)
 	if testing.Short() {
@@ -289,7 +287,7 @@ func TestWhole(t *testing.T) {
 			}
 			for _, m := range members {
 				m.scrub(1000, nil)
-				// The history alone has what was replaced, and what is older than the last crash.
+				// The history alone has the versions that were replaced before the last crash.
 				m.crash(m.crashed())
 				m.scrub(1000, nil)
 				is := func(prefix string) func(*version) bool {
@@ -348,7 +346,7 @@ func newRetaining(t *testing.T) *retaining {
 	})}
 }
 
-// live has some hours pass.
+// live simulates some hours.
 func (m *retaining) live(hours int) {
 	m.t.Helper()
 	h := m.h
@@ -366,14 +364,14 @@ func (m *retaining) live(hours int) {
 	m.scrub(1000, nil)
 }
 
-// whole checks that of each moment for which the history says to know what there was, it does.
+// whole checks that the history is complete for each moment that it claims.
 func (m *member) whole(key string) (since time.Time, got []string) {
 	m.t.Helper()
 	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))
 	require.True(m.t, ok)
 	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, always, true)
 	for _, v := range m.h.want(func(v *version) bool {
-		// That a key was deleted long ago follows from the next version.
+		// The next version shows that a key was deleted long ago.
 		return v.key == key && (v.gone.IsZero() || v.gone.After(since)) && (v.value != deleted || v.at.After(since))
 	}) {
 		require.Contains(m.t, got, v)
@@ -381,7 +379,7 @@ func (m *member) whole(key string) (since time.Time, got []string) {
 	return since, got
 }
 
-// have checks that a key's history begins so long ago, and is whole since then.
+// have checks that a key's history begins at the given age, and is complete since then.
 func (m *retaining) have(key string, ago time.Duration) {
 	m.t.Helper()
 	since, got := m.whole(key)
@@ -411,12 +409,12 @@ func (m *retaining) check() {
 	}
 }
 
-// TestRetentionKilled kills a member while it forgets what is too old, before each thing that it
-// does to its files: the history is whole from when it says on, and then forgets the rest.
+// TestRetentionKilled kills a member before each file operation of a trim. The history must be complete for the
+// time that it claims, and the next trim must delete the rest.
 func TestRetentionKilled(t *testing.T) {
 	m := newRetaining(t)
 	m.live(8)
-	require.NoError(t, m.state.Flush()) // else the log brings all of it again
+	require.NoError(t, m.state.Flush()) // Otherwise the log replays everything.
 	before := m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.h.rng})
 	kills := 0
 	for {
@@ -453,7 +451,7 @@ func TestRetentionKilled(t *testing.T) {
 	require.Greater(t, kills, 10)
 }
 
-// TestRetention forgets by time, by resource too.
+// TestRetention checks the common retention, and those of single resources.
 func TestRetention(t *testing.T) {
 	m := newRetaining(t)
 	check, have := m.check, m.have
@@ -490,7 +488,7 @@ func TestRetention(t *testing.T) {
 	require.False(t, since.IsZero(), "what was forgotten by other limits is")
 }
 
-// TestMaxBytes forgets the oldest where there is too much.
+// TestMaxBytes checks that the oldest versions go when the history is too large.
 func TestMaxBytes(t *testing.T) {
 	h := newTimeline(2)
 	const most, mostPods = 100 << 10, 40 << 10
@@ -509,7 +507,7 @@ func TestMaxBytes(t *testing.T) {
 	}
 	size := func(span mvcc.Span) (n int) {
 		for _, v := range m.read(span, time.Time{}, always, false) {
-			n += len(v) // random digits can not be packed
+			n += len(v) // Random digits do not compress.
 		}
 		return n
 	}
@@ -537,7 +535,7 @@ func TestMaxBytes(t *testing.T) {
 	require.True(t, other.After(time.Unix(1_800_000_000, 0)))
 }
 
-// randomDigits returns text that can't be packed well.
+// randomDigits returns text that compresses badly.
 func (h *timeline) randomDigits(n int) string {
 	var b strings.Builder
 	for b.Len() < n {
@@ -546,8 +544,8 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm has more replaced within a slot than there may be in all: the newest stays, as much as fits, and it
-// is known from when on nothing is missing. The limit is that of all, or that of a resource.
+// TestStorm replaces more within one slot than the common limit, or that of a resource, allows. The newest
+// versions that fit must stay, and the history must know since when it is complete.
 func TestStorm(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
@@ -593,7 +591,7 @@ func TestStorm(t *testing.T) {
 						size += len(v)
 					}
 					require.Greater(t, size, most/2)
-					require.Less(t, size, 3*most) // hexadecimal digits are packed to the half
+					require.Less(t, size, 3*most) // Hexadecimal digits compress to half their size.
 				}
 				require.Greater(t, cuts, 3)
 				require.Less(t, h.time.Sub(begin), history.Step)
@@ -612,7 +610,7 @@ func TestStorm(t *testing.T) {
 	}
 }
 
-// TestMakeRoom has a single scrub free much more than there may be: there is never much more on the disk.
+// TestMakeRoom lets one scrub free much more than the limit. The disk usage must stay near the limit.
 func TestMakeRoom(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)
@@ -636,7 +634,8 @@ func TestMakeRoom(t *testing.T) {
 	m.whole("/registry/pods/1")
 }
 
-// TestFailure has writes fail from any on: scrubs go on, and the history says what it lacks.
+// TestFailure makes all writes fail from some point on. Scrubs must continue, and the history must report its
+// gaps.
 func TestFailure(t *testing.T) {
 	for fails := range 60 {
 		h := newTimeline(uint64(fails))
@@ -682,8 +681,8 @@ func TestFailure(t *testing.T) {
 	}
 }
 
-// TestTimeless: that nothing can be kept beside members of earlier versions is no failure, and ends
-// with them.
+// TestTimeless checks that the history keeps nothing beside members of earlier versions, without a failure, and
+// resumes when they are gone.
 func TestTimeless(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -701,7 +700,7 @@ func TestTimeless(t *testing.T) {
 	require.Positive(t, m.history.Versions.Load())
 }
 
-// TestDamaged puts a history aside that can't be read, and begins anew.
+// TestDamaged checks that an unreadable history is moved aside, and a new one begins.
 func TestDamaged(t *testing.T) {
 	h := newTimeline(3)
 	m := newMember(t, h, nil)

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// HistoryOptions are about versions that are kept when a compaction frees them.
+// HistoryOptions configure the history, which keeps the versions that compactions free.
 type HistoryOptions struct {
 	Enabled   bool
 	Retention string
@@ -44,14 +44,13 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum size of the history on disk, also for single resources, as in 1073741824,pods#268435456. The oldest versions go first.")
 }
 
-// Validate returns everything that is wrong.
+// Validate returns all errors.
 func (o *HistoryOptions) Validate() []error {
 	_, errs := o.config()
 	return errs
 }
 
-// perResource reads a list of which one element may be for all resources, and the others
-// are resource#value.
+// perResource parses a list of resource#value. One element may be a plain value, which applies to all resources.
 func perResource(text string, each func(path, value string) error) error {
 	seen := map[string]string{}
 	for s := range strings.SplitSeq(text, ",") {
@@ -82,7 +81,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 		Limits:    history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
 		Resources: map[string]history.Limits{},
 	}
-	// Nothing is kept of these unless a flag names them.
+	// Heartbeats have no history unless a flag names them.
 	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
 	for _, name := range route.Heartbeats() {
 		retentions[name] = 0
@@ -133,6 +132,6 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 
 func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 	if o.Enabled {
-		c.History, _ = o.config() // Validate has seen the errors
+		c.History, _ = o.config() // Validate has reported the errors.
 	}
 }
