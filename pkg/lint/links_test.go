@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,6 +24,11 @@ var (
 	notAnchor  = regexp.MustCompile(`[^\p{L}\p{N}_ -]`)
 )
 
+// isSkipped reports whether a folder holds generated files or test data, which are not checked.
+func isSkipped(folder string) bool {
+	return slices.Contains([]string{".git", "bin", "data", "dist", "node_modules", "testdata", "results"}, folder)
+}
+
 // TestLinks follows every link of the pages to another file, or to a heading, and looks for
 // every page that code and scripts name.
 func TestLinks(t *testing.T) {
@@ -32,8 +38,7 @@ func TestLinks(t *testing.T) {
 			return err
 		}
 		if entry.IsDir() {
-			switch entry.Name() {
-			case ".git", "bin", "data", "dist", "node_modules", "testdata", "results":
+			if isSkipped(entry.Name()) {
 				return filepath.SkipDir
 			}
 			return nil

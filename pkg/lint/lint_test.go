@@ -14,7 +14,7 @@ import (
 
 const module = "github.com/pebbledash/pebbledash"
 
-// onlyIn lists who may import a package from outside this module. The key is
+// onlyIn lists the folders that may import a package from outside this module. The key is
 // an import path prefix, of which the longest counts; the values are our folders.
 // Test files are exempt.
 var onlyIn = map[string][]string{
@@ -36,8 +36,8 @@ var onlyIn = map[string][]string{
 // lower one, never a higher one.
 var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benchmarks": 4}
 
-// before orders the rooms below the gateway. A room may import only rooms that
-// stand later in the request's path.
+// before orders the packages below the gateway. Each may import only those that
+// come later in the request's path.
 var before = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
@@ -114,15 +114,15 @@ func check(from, imp string) string {
 	if top(from) != top(to) && layer[top(from)] <= layer[top(to)] {
 		return "imports point from cmd to gateway to storage to pkg"
 	}
-	if i, j := room(from), room(to); i >= 0 && j >= 0 && j < i {
-		return "a room imports only rooms that stand later in the path"
+	if i, j := stage(from), stage(to); i >= 0 && j >= 0 && j < i {
+		return "a package imports only those that come later in the path of a request"
 	}
 	return ""
 }
 
 func top(p string) string { s, _, _ := strings.Cut(p, "/"); return s }
 
-func room(p string) int {
+func stage(p string) int {
 	return slices.IndexFunc(before, func(r string) bool { return within(p, []string{r}) })
 }
 
