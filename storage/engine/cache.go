@@ -30,7 +30,7 @@ type Cache struct {
 	mu sync.Mutex
 	// budget is the size that Fit allows, in bytes. Pebble charges memtables to it too.
 	budget int64
-	// memTables is what Pebble usually charges for memtables, in bytes.
+	// memTables is Pebble's usual charge for memtables, in bytes.
 	memTables int64
 	// holders counts the calls of Hold that are not released, and before is the size at the first.
 	holders int
