@@ -82,7 +82,7 @@ type Follower struct {
 // Follow starts a follower, until the test ends.
 func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	tb.Helper()
-	f := &Follower{cmd: r.Command(context.Background(), append([]string{"follow"}, args...)...), log: filepath.Join(tb.TempDir(), "follower.log")}
+	f := &Follower{cmd: r.Command(context.WithoutCancel(tb.Context()), append([]string{"follow"}, args...)...), log: filepath.Join(tb.TempDir(), "follower.log")}
 	f.exited = server.RunProgram(tb, f.cmd, f.log)
 	return f
 }
