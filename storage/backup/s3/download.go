@@ -49,6 +49,10 @@ func (d *download) request() error {
 		if isMissing(err) {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
+		if errors.Is(err, fs.ErrNotExist) {
+			// A file of credentials is missing. The caller must not conclude that the object is.
+			return errors.New(err.Error())
+		}
 		return err
 	}
 	silence.Stop()
