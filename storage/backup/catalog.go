@@ -28,6 +28,8 @@ type Catalog struct {
 	repository *Repository
 	// orphans are the segments of lines without a backup.
 	orphans []Segment
+	// vanished is the error of a manifest that was listed and then not found, or nil.
+	vanished error
 }
 
 // Line is one history of a cluster. A cluster that was restored or replaced begins a new one. A backup
@@ -50,6 +52,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	for _, id := range ids {
 		switch m, err := r.Manifest(ctx, id); {
 		case errors.Is(err, fs.ErrNotExist): // It was pruned meanwhile.
+			c.vanished = err
 			continue
 		case isDamage(err):
 			c.Damaged[id] = err

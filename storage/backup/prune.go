@@ -36,17 +36,15 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	if err != nil {
 		return p, err
 	}
+	if err := c.checkPrunable(rule, unneeded); err != nil {
+		return p, fmt.Errorf("nothing was removed: %w", err)
+	}
 	kept := rule.keeps(c)
 	var removed, manifests []string
 	for _, id := range c.IDs {
-		if _, ok := kept[id]; ok {
-			continue
+		if _, ok := kept[id]; !ok {
+			removed, manifests = append(removed, id), append(manifests, manifestName(id))
 		}
-		// The files of a damaged manifest are unknown. It may go only if it is older than all that stay.
-		if err := c.Damaged[id]; err != nil && (len(kept) == 0 || id > slices.Min(slices.Collect(maps.Keys(kept)))) {
-			return p, fmt.Errorf("nothing was removed: %w; to give up this backup, remove its manifest and prune again", err)
-		}
-		removed, manifests = append(removed, id), append(manifests, manifestName(id))
 	}
 	for _, m := range c.Backups {
 		if _, ok := kept[m.ID]; ok {
@@ -71,6 +69,34 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 		p.Bytes += size
 	}
 	return p, r.writeError(r.store.Clean(ctx))
+}
+
+// checkPrunable returns an error if a Prune might remove something that is needed. stored is the result of
+// storedFiles.
+func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
+	if c.vanished != nil {
+		// The lock excludes other prunes, so the manifest may still exist.
+		return c.vanished
+	}
+	for _, id := range c.IDs {
+		// A manifest that looks damaged may only need another key or a newer version. Its time and its files
+		// are unknown, so it may go only by a rule that counts, and if enough newer ones are intact.
+		err, n := c.Damaged[id], len(c.Backups)
+		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
+			return fmt.Errorf("%w; to give up this backup, remove its manifest and prune again", err)
+		}
+	}
+	if len(c.Backups) == 0 {
+		return nil
+	}
+	// The older backups may be the only ones that can be restored.
+	newest := c.Backups[len(c.Backups)-1]
+	for _, f := range newest.allFiles() {
+		if _, ok := stored[f.object()]; !ok {
+			return fmt.Errorf("the newest backup, %s, lacks %s; run \"pebbledash backup create\" first", newest.ID, c.repository.nameOf(f.object()))
+		}
+	}
+	return nil
 }
 
 // unneededSegments returns the segments before the first backup of each line that keeps its segments.

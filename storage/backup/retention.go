@@ -54,18 +54,28 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 	}
 	newest := c.Backups[len(c.Backups)-1].steadyTime()
+	var first *Manifest
 	for i, m := range slices.Backward(c.Backups) {
 		// The backup before the window is kept too: the window's first moments need it.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
-		kept[m.ID] = true
+		kept[m.ID], first = true, m
 	}
 	// The end of a line is the last moment before a disaster. It stays as long as older backups do.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
+		}
+		// A follower may have gone on in this line while another writer added first to another one.
+		if n := len(l.Segments); l.Name != first.Line && n > 0 && l.Segments[n-1].Time.After(first.Point().Time) {
+			for _, m := range slices.Backward(l.Backups) {
+				if m.ID < first.ID {
+					kept[m.ID] = true
+					break
+				}
+			}
 		}
 	}
 	return kept

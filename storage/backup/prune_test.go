@@ -1,0 +1,81 @@
+package backup_test
+
+import (
+	"io/fs"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// TestPruneWithoutOneKey: a key file that has lost an identity makes backups look damaged.
+func TestPruneWithoutOneKey(t *testing.T) {
+	first, err := backup.NewKeyFile()
+	require.NoError(t, err)
+	added, err := backup.NewKeyFile()
+	require.NoError(t, err)
+	mem := engine.NewMem()
+	with := func(file string) backup.Config {
+		key, err := backup.ParseKey(strings.NewReader(file))
+		require.NoError(t, err)
+		return backup.Config{Dir: "r", FS: mem, Key: key}
+	}
+	_, err = backup.OpenOrMake(t.Context(), with(first))
+	require.NoError(t, err)
+	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	_, err = create(t.Context(), with(first), content{"x": "2"}, 6, second(1))
+	require.NoError(t, err)
+
+	for _, rule := range []backup.Retention{{Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
+		_, err = open(t, with(first)).Prune(t.Context(), rule)
+		require.ErrorContains(t, err, "nothing was removed", rule)
+	}
+	check(t, with(added+first), m.ID, content{"x": "1"})
+	p, err := prune(t.Context(), with(first), 1)
+	require.NoError(t, err)
+	require.Equal(t, []string{m.ID}, p.Removed)
+}
+
+// TestPruneWithHiddenManifest: a manifest that is listed, and then not found, still needs its files.
+func TestPruneWithHiddenManifest(t *testing.T) {
+	mem := engine.NewMem()
+	cfg := backup.Config{Dir: "r", FS: mem}
+	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	hiding := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpOpen && strings.Contains(op.Path, m.ID) {
+			return fs.ErrNotExist
+		}
+		return nil
+	}))
+	_, err = prune(t.Context(), backup.Config{Dir: "r", FS: hiding}, 1)
+	require.ErrorContains(t, err, "nothing was removed")
+	check(t, cfg, m.ID, content{"x": "1"})
+}
+
+// TestPruneWithIncompleteBackup: a backup that lacks a file does not replace one that can be restored.
+func TestPruneWithIncompleteBackup(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	one, two := content{"x": "1"}, content{"x": "2"}
+	m, err := create(t.Context(), cfg, one, 5, epoch)
+	require.NoError(t, err)
+	_, err = create(t.Context(), cfg, two, 6, second(1))
+	require.NoError(t, err)
+	sum := two.file("x").SHA.String()
+	require.NoError(t, cfg.FS.Remove("r/files/"+sum[:2]+"/"+sum))
+	_, err = prune(t.Context(), cfg, 1)
+	require.ErrorContains(t, err, "nothing was removed")
+	check(t, cfg, m.ID, one)
+
+	_, err = create(t.Context(), cfg, content{"x": "3"}, 7, second(2))
+	require.NoError(t, err)
+	p, err := prune(t.Context(), cfg, 1)
+	require.NoError(t, err)
+	require.Len(t, p.Removed, 2)
+}
