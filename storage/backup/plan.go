@@ -77,6 +77,9 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // Now returns the plan for the newest moment of a line. "" is the line with the newest backup, unless a
 // follower of the same cluster has come further in another one.
 func (c *Catalog) Now(line string) (newest *Plan, err error) {
+	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
+		return nil, fmt.Errorf("%w; it may have begun a new line, so name a moment or a line", c.Damaged[c.IDs[n-1]])
+	}
 	lines, err := c.lines(line)
 	for _, l := range slices.Backward(lines) {
 		spans := l.Spans()
@@ -131,7 +134,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 					found, before = &span, i
 				}
 			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
-				if found == nil || w.Abs() <= width {
+				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {
 					found, before, width = &span, i, w.Abs()
 				}
 			}
@@ -148,6 +151,20 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 		return nil, err
 	}
 	return found.plan(l, before, rev), nil
+}
+
+// minJump is the greatest time between two steps that is never taken for a jump of the clock.
+const minJump = time.Minute
+
+// jumpsOver reports whether a time lies between a step and the next one only because a clock has jumped.
+// Then an earlier step is after the time, or a later one before it.
+func (span *Span) jumpsOver(i int, t time.Time) bool {
+	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
+	if from.Equal(t) || to.Sub(from) <= minJump {
+		return false
+	}
+	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
+		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
 // revisionAt returns the newest revision at a time between a step and the next one, as the history does.

@@ -85,7 +85,8 @@ func TestPlans(t *testing.T) {
 		{Revision: 75}:     "nearest before it is revision 60 (2026-01-02T03:05:05Z); the nearest after it is revision 90",
 		{Revision: 96}:     "96 from 90,99 partial=true",
 		{Revision: 99}:     "set --line",
-		{Time: second(-1)}: "50 from 25", // Only the jump encloses it.
+		{Time: second(-1)}: "does not cover", // Only a jump encloses these two.
+		{Time: second(75)}: "does not cover",
 		{Time: second(1)}:  "10 from 10 partial=false",
 		{Time: second(5)}:  "15 from 10,20 partial=true",
 		{Time: second(15)}: "20 from 10,20 partial=false",
@@ -142,4 +143,36 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	_, err := open(t, cfg).Prune(t.Context(), backup.Retention{Within: 72 * time.Hour})
 	require.NoError(t, err)
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
+}
+
+// TestRetentionKeepsTheFollowedLine: a member without a quorum, or an older version, adds a backup of
+// another line, and the follower goes on in its own.
+func TestRetentionKeepsTheFollowedLine(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, second(0))
+	addToLine(t, cfg, "a", 20, second(10))
+	addToLine(t, cfg, "b", 25, second(20))
+	addSegment(t, cfg, "a", 20, 30, second(30))
+	_, err := prune(t.Context(), cfg, 1)
+	require.NoError(t, err)
+	require.Equal(t, "a:20-30 b:25-25 ", coverage(t, cfg))
+
+	addToLine(t, cfg, "b", 40, second(40))
+	_, err = prune(t.Context(), cfg, 1)
+	require.NoError(t, err)
+	require.Equal(t, "b:40-40 ", coverage(t, cfg))
+}
+
+// TestNowBehindDamage: the end of an older line is not the newest moment.
+func TestNowBehindDamage(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, second(0))
+	addToLine(t, cfg, "b", 20, second(10))
+	f, err := cfg.FS.Create("r/backups/"+list(t, cfg)[1]+".json", "test")
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	_, err = catalog(t, cfg).Now("")
+	require.ErrorContains(t, err, "is damaged")
+	_, err = catalog(t, cfg).Now(backup.LineName("a"))
+	require.NoError(t, err)
 }
