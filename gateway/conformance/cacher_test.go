@@ -3,6 +3,7 @@ package conformance
 import (
 	"context"
 	"fmt"
+	"path"
 	"testing"
 	"time"
 
@@ -30,6 +31,8 @@ type cacherOptions struct {
 	storageOptions
 
 	indexed bool
+	// keyFunc, if set, returns an object's key.
+	keyFunc func(runtime.Object) (string, error)
 }
 
 func cacherDefaults(t *testing.T) cacherOptions {
@@ -97,6 +100,9 @@ func (s *cachedStore) open(t *testing.T) {
 	}
 	if s.opts.clusterScoped {
 		config.KeyFunc = func(obj runtime.Object) (string, error) { return storage.NoNamespaceKeyFunc(resourcePrefix, obj) }
+	}
+	if s.opts.keyFunc != nil {
+		config.KeyFunc = s.opts.keyFunc
 	}
 	if s.opts.indexed {
 		config.IndexerFuncs, config.Indexers = podIndexes()
@@ -340,7 +346,15 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestStats(t.Context(), t, s, s.under.codec, s.under.transformer, true)
 	})
 	t.Run("KeySchema", func(t *testing.T) {
-		storagetesting.RunTestKeySchema(t.Context(), t, testCacher(t))
+		opts := cacherDefaults(t)
+		opts.keyFunc = func(obj runtime.Object) (string, error) {
+			pod, ok := obj.(*example.Pod)
+			if !ok {
+				return "", fmt.Errorf("%T is not a pod", obj)
+			}
+			return resourcePrefix + path.Join(pod.Namespace, pod.Name), nil // The suite leaves either empty.
+		}
+		storagetesting.RunTestKeySchema(t.Context(), t, newCachedStore(t, opts))
 	})
 
 	t.Run("Watch", func(t *testing.T) {
@@ -420,7 +434,7 @@ func TestCacher(t *testing.T) {
 		t.Run(fmt.Sprintf("ListFromCacheSnapshot=%t", snapshots), func(t *testing.T) {
 			gate(t, features.ListFromCacheSnapshot, snapshots)
 			t.Run("List", func(t *testing.T) {
-				s := testCacher(t)
+				s := indexedCacher(t)
 				storagetesting.RunTestList(t.Context(), t, s, s.compact, true, s.under.recorder)
 			})
 			t.Run("ConsistentList", func(t *testing.T) {

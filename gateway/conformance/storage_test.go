@@ -155,9 +155,9 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// The first try may lose the race for compact_rev_key. It returns the key's current version.
-	version, _, _, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
-	if err != nil {
+	// If compact_rev_key has another version, Compact only returns that version.
+	version, _, compacted, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
+	if err == nil && compacted != int64(rv) {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
 	}
 	require.NoError(t, err)

@@ -142,3 +142,11 @@ func (s *cachedStore) awaitProgressSupport(t *testing.T) {
 	t.Helper()
 	eventually(t.Context(), t, func() bool { return etcdfeature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress) })
 }
+
+// UnderlyingStorage returns the store below the cache, if there is a cache.
+func (s *withPrefixTransformer) UnderlyingStorage() storage.Interface {
+	if cached, ok := s.Interface.(*cachedStore); ok {
+		return cached.under
+	}
+	return s.Interface
+}
