@@ -173,7 +173,7 @@ func TestRules(t *testing.T) {
 	for _, r := range rules {
 		require.True(t, bytes.Contains(append(documented, page...), []byte(r.metric)), "there is no metric %s", r.metric)
 		c := newCluster()
-		metric := c[1].metrics.NewGauge(prometheus.GaugeOpts{Name: r.metric})
+		metric := c[1].metrics.NewGauge(prometheus.GaugeOpts{Name: r.metric}) //nolint:promlinter // The name is the rule's.
 		metric.Set(r.limit)
 		require.Empty(t, c.findings(t))
 		metric.Inc()

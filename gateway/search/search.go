@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	// DefaultLimit is the number of objects in a response unless the request says otherwise, and MaxLimit
-	// the most that it may ask for.
+	// DefaultLimit is the number of objects in a response unless the request says otherwise.
 	DefaultLimit = 500
-	MaxLimit     = 10_000
+	// MaxLimit is the most objects that a request may ask for.
+	MaxLimit = 10_000
 	// maxResponseBytes ends the objects of a response earlier. gRPC's clients take 4 MiB.
 	maxResponseBytes = 2 << 20
 	// maxExplainedBytes bounds the values that one search decodes to name the matching field.

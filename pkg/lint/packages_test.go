@@ -6,17 +6,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// TestPackagesAreDescribed checks that each package has a doc.go and a row in docs/architecture.md.
+// TestPackagesAreDescribed checks that each package has a row in docs/architecture.md.
 func TestPackagesAreDescribed(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root, "docs/architecture.md"))
 	require.NoError(t, err)
 	for _, p := range list(t) {
 		dir := strings.TrimPrefix(p.ImportPath, module+"/")
-		assert.FileExists(t, filepath.Join(root, dir, "doc.go"))
 		// The first two have tables of their own, and storage has no code.
 		if within(dir, []string{"benchmarks", "gateway/conformance"}) || dir == "storage" {
 			continue

@@ -225,7 +225,7 @@ type watchedReader struct {
 
 func (w *watchedReader) Read(p []byte) (int, error) {
 	n, err := w.Reader.Read(p)
-	if err != nil && err != io.EOF { //nolint:errorlint // Only the plain EOF is the end.
+	if err != nil && err != io.EOF { // Only the plain EOF is the end.
 		w.err = err
 	}
 	return n, err

@@ -42,7 +42,7 @@ func TestPersonHandler(t *testing.T) {
 		},
 		// The fields at the start of a line do not hide an attribute of the same name.
 		{
-			func() { logger.Info("compacted", "level", 6, "msg", "m", "time", "t") },
+			func() { logger.Info("compacted", "level", 6, "msg", "m", "time", "t") }, //nolint:sloglint // These keys are the point.
 			"INFO  compacted  level=6 msg=m time=t\n",
 		},
 		// A value cannot start a line of its own.

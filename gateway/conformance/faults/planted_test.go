@@ -170,7 +170,7 @@ func TestPlanted(t *testing.T) {
 		}},
 		"of unknown outcome, twice": {play: func(s *scene) {
 			late(s.do(putting("/a")))
-			s.reveal(3, []event{{Item: item{"/a", valueOf(1, ""), 2, 3, 2, 0}}}, s.now)
+			s.reveal(3, []event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 3, Version: 2}}}, s.now)
 		}, judge: "and so has revision 2", porcupine: found},
 		"of unknown outcome, before it was sent": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -276,23 +276,23 @@ func TestPlanted(t *testing.T) {
 			o := s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
 			s.truth, s.watch = newTruth(), newScene().watch
 			s.model = newModel()
-			s.reveal(2, []event{{Item: item{"/a", valueOf(o.id, ""), 2, 2, 1, 0}}}, s.now)
-			s.reveal(3, []event{{Item: item{"/b", valueOf(o.id, ""), 3, 3, 1, 0}}}, s.now)
+			s.reveal(2, []event{{Item: item{Key: "/a", Value: valueOf(o.id, ""), Create: 2, Mod: 2, Version: 1}}}, s.now)
+			s.reveal(3, []event{{Item: item{Key: "/b", Value: valueOf(o.id, ""), Create: 3, Mod: 3, Version: 1}}}, s.now)
 		}, judge: "is 1, want 2", porcupine: found},
 		"a gap without a fault": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.reveal(4, []event{{Item: item{"/b", valueOf(2, ""), 4, 4, 1, 0}}}, s.now+tick)
+			s.reveal(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
 			s.ops = append(s.ops, late(&op{request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, call: s.now}))
 		}, judge: "no revision between 2 and 4"},
 		"a gap with a fault": {play: func(s *scene) {
 			s.mayLeaveGaps = true
 			s.do(putting("/a"))
-			s.reveal(4, []event{{Item: item{"/b", valueOf(2, ""), 4, 4, 1, 0}}}, s.now+tick)
+			s.reveal(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
 			s.ops = append(s.ops, late(&op{request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, call: s.now}))
 		}},
 		"a write that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.reveal(3, []event{{Item: item{"/b", "ghost", 3, 3, 1, 0}}}, s.now)
+			s.reveal(3, []event{{Item: item{Key: "/b", Value: "ghost", Create: 3, Mod: 3, Version: 1}}}, s.now)
 		}, judge: "nobody asked for", porcupine: found},
 		"a removal that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -304,12 +304,12 @@ func TestPlanted(t *testing.T) {
 		}, judge: "refused: connection refused", porcupine: found},
 		"a write of another value": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.truth.at[2] = handles([]event{{Item: item{"/a", valueOf(1, "x"), 2, 2, 1, 0}}})
+			s.truth.at[2] = handles([]event{{Item: item{Key: "/a", Value: valueOf(1, "x"), Create: 2, Mod: 2, Version: 1}}})
 			s.watch.deliveries[s.of(2)].events = s.truth.at[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong version": {play: func(s *scene) {
 			s.do(putting("/a"))
-			s.truth.at[2] = handles([]event{{Item: item{"/a", valueOf(1, ""), 2, 2, 2, 0}}})
+			s.truth.at[2] = handles([]event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 2, Version: 2}}})
 			s.watch.deliveries[s.of(2)].events = s.truth.at[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong previous state in an answer": {play: func(s *scene) {
