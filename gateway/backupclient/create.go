@@ -124,14 +124,17 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 }
 
 // chooseLine returns the line of a full backup: that of the previous one, if the member continues it.
-func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, clusterID string) (string, error) {
+// It sets m.Unconfirmed if the member cannot tell.
+func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Two writers that begin at the same time derive the same name.
-	seed := clusterID
+	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
-			if err := checkMark(ctx, client, c.tip); err == nil || c.isFatal(err) {
+			err := checkMark(ctx, client, c.tip)
+			if err == nil || c.isFatal(err) {
 				return p.Line, err
 			}
+			m.Unconfirmed = !isDiverged(err)
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {

@@ -33,7 +33,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
 		m.MemberTime = time.UnixMilli(head.Time).UTC()
-		if m.Line, err = c.chooseLine(ctx, client, m.ClusterID); err != nil {
+		if m.Line, err = c.chooseLine(ctx, client, m); err != nil {
 			return err
 		}
 	} else if c.begun != nil {

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"slices"
+	"sort"
 	"time"
 )
 
@@ -140,4 +142,38 @@ func (l *Line) Spans() (spans []Span) {
 		spans = spans[:first+1]
 	}
 	return spans
+}
+
+// Hole is a gap after a span that is followed by segments which no backup leads to. Either a segment was
+// lost, or the follower has fallen behind a compaction and its next backup has not finished.
+type Hole struct {
+	// From is the end of the span. Next is the first of the segments, and To the end of the last.
+	From, To Point
+	Next     Segment
+	// Bridged is true if the line has a later backup.
+	Bridged bool
+}
+
+// HoleAfter returns the hole that follows one of the line's spans, or nil.
+func (l *Line) HoleAfter(span Span) *Hole {
+	h, segments := &Hole{From: span.To}, l.Segments
+	upTo := func(rev int64) int {
+		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
+	}
+	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
+		// A segment that reaches the backup shows no hole: Prune keeps it, and removes those before it.
+		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
+	}
+	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {
+		return nil
+	}
+	last := segments[len(segments)-1]
+	h.To, h.Next = Point{last.To, last.Time}, slices.MinFunc(segments, func(a, b Segment) int { return cmp.Compare(a.After, b.After) })
+	return h
+}
+
+// String is for messages.
+func (h *Hole) String() string {
+	return fmt.Sprintf("the changes of revisions %d to %d are missing, so the later segments up to revision %d cannot be restored",
+		h.From.Revision+1, h.Next.After, h.To.Revision)
 }

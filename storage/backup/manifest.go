@@ -54,6 +54,9 @@ type Manifest struct {
 	Line       string    `json:"line,omitempty"`
 	Mark       Mark      `json:"mark,omitzero"`
 	MemberTime time.Time `json:"member_time,omitzero"`
+	// Unconfirmed is true if the backup begins a line only because the member could not check the previous
+	// one, for example without a quorum. The member may have lagged.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, if it was asked.
 	Hash *Hash `json:"hash,omitempty"`
 	// SteadyTime is Time without jumps of the clock, and Interval the difference to the Time of the

@@ -74,22 +74,52 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no line %q; see \"pebbledash backup list\"", c.repository, name)
 }
 
-// Now returns the plan for the newest moment of a line. "" is the line with the newest backup, unless a
-// follower of the same cluster has come further in another one.
-func (c *Catalog) Now(line string) (newest *Plan, err error) {
+// Now returns the plan for the newest moment of a line. "" is the line with the newest backup, unless the
+// same cluster has come further in another one. Now fails if that moment lies behind a hole.
+func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; it may have begun a new line, so name a moment or a line", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
-	for _, l := range slices.Backward(lines) {
-		spans := l.Spans()
-		last := spans[len(spans)-1]
-		if p := last.plan(l, len(last.steps)-1, last.To.Revision); newest == nil ||
-			p.Backup.ClusterID == newest.Backup.ClusterID && p.Revision > newest.Revision && p.Time.After(newest.Time) {
-			newest = p
+	if err != nil {
+		return nil, err
+	}
+	var newest lineEnd
+	for i, l := range lines {
+		if e := l.end(); i == 0 || !e.isBehind(newest) {
+			newest = e
 		}
 	}
-	return newest, err
+	if p := newest.plan; newest.hole != nil {
+		return nil, fmt.Errorf("line %s: %v; the newest moment that can be restored is %v: set --line=%s --at=%d",
+			p.Line, newest.hole, p.Point, p.Line, p.Revision)
+	}
+	return newest.plan, nil
+}
+
+// lineEnd is the newest point of a line. plan leads to it, or to the hole before it.
+type lineEnd struct {
+	Point
+	plan *Plan
+	hole *Hole
+}
+
+func (l *Line) end() lineEnd {
+	spans := l.Spans()
+	last := spans[len(spans)-1]
+	e := lineEnd{last.To, last.plan(l, len(last.steps)-1, last.To.Revision), l.HoleAfter(last)}
+	if e.hole != nil {
+		e.Point = e.hole.To
+	}
+	return e
+}
+
+// isBehind reports whether e is an older state than the end of an earlier line. A lower revision alone
+// does not show that: the cluster may have been restored.
+func (e lineEnd) isBehind(earlier lineEnd) bool {
+	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
+	return e.plan.Backup.ClusterID == earlier.plan.Backup.ClusterID && e.Revision < earlier.Revision &&
+		(mayLag || e.Time.Before(earlier.Time))
 }
 
 // At returns the plan for a revision, or for a time if at.Revision is 0. A time stands for the newest

@@ -3,6 +3,7 @@ package backup_test
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,7 +19,11 @@ func second(n int) time.Time { return epoch.Add(time.Duration(n) * time.Second) 
 // addSegment adds a segment without versions.
 func addSegment(t *testing.T, cfg backup.Config, line string, after, to int64, now time.Time, moments ...mvcc.Moment) {
 	t.Helper()
-	head := backup.ChangesHead{After: backup.Mark{Revision: after}, To: backup.Mark{Revision: to}, Time: now}
+	addHead(t, cfg, line, backup.ChangesHead{After: backup.Mark{Revision: after}, To: backup.Mark{Revision: to}, Time: now}, moments)
+}
+
+func addHead(t *testing.T, cfg backup.Config, line string, head backup.ChangesHead, moments []mvcc.Moment) {
+	t.Helper()
 	var changes bytes.Buffer
 	w, err := backup.NewChangesWriter(&changes, head, new(backup.State), moments)
 	require.NoError(t, err)
@@ -175,4 +180,71 @@ func TestNowBehindDamage(t *testing.T) {
 	require.ErrorContains(t, err, "is damaged")
 	_, err = catalog(t, cfg).Now(backup.LineName("a"))
 	require.NoError(t, err)
+}
+
+// TestHoles: the changes of revisions 21 to 30 are lost, or were compacted before they were stored.
+func TestHoles(t *testing.T) {
+	const hole = "revisions 21 to 30 are missing, so the later segments up to revision 50"
+	for _, compacted := range []int64{5, 25} {
+		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+		// The files are no store, so Verify always finds other damage too.
+		damage := func() (text string) {
+			c := catalog(t, cfg)
+			scratch := backup.Scratch{FS: engine.NewMem(), Dir: "s", Progress: func(int64) {}}
+			require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.Verified) {
+				text += strings.Join(v.Damage, "\n")
+			}))
+			return text
+		}
+		addToLine(t, cfg, "a", 10, second(10))
+		addSegment(t, cfg, "a", 10, 20, second(20))
+		require.NotContains(t, damage(), "are missing")
+
+		addHead(t, cfg, "a", backup.ChangesHead{After: backup.Mark{Revision: 30}, To: backup.Mark{Revision: 40}, Time: second(40), Compacted: compacted}, nil)
+		addSegment(t, cfg, "a", 40, 50, second(50))
+		_, err := catalog(t, cfg).Find(backup.Latest)
+		require.ErrorContains(t, err, hole)
+		require.ErrorContains(t, err, "--at=20")
+		require.Contains(t, damage(), hole)
+
+		addToLine(t, cfg, "a", 55, second(55))
+		addSegment(t, cfg, "a", 50, 60, second(60))
+		p, err := catalog(t, cfg).Find(backup.Latest)
+		require.NoError(t, err)
+		require.EqualValues(t, 60, p.Revision)
+		require.Equal(t, compacted < 20, strings.Contains(damage(), hole))
+
+		_, err = open(t, cfg).Prune(t.Context(), backup.Retention{Last: 1})
+		require.NoError(t, err)
+		addToLine(t, cfg, "a", 10, second(10)) // as if retention had kept it without its segments
+		require.NotContains(t, damage(), "are missing")
+	}
+}
+
+// TestLatestOfTwoLines: the followed line ends at revision 30, and a later backup begins another one.
+func TestLatestOfTwoLines(t *testing.T) {
+	for name, c := range map[string]struct {
+		revision, want int64
+		unconfirmed    bool
+	}{
+		"a lagging member without a quorum": {25, 30, true},
+		"a current member without a quorum": {35, 35, true},
+		"a restored cluster":                {25, 25, false},
+	} {
+		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+		begin := func(line string, revision int64, now time.Time, unconfirmed bool) {
+			_, err := add(t.Context(), cfg, content{"x": line}, &backup.Manifest{
+				ClusterID: "c", Revision: revision, Line: backup.LineName(line), Mark: backup.Mark{Revision: revision},
+				MemberTime: now, Unconfirmed: unconfirmed,
+			}, now, 0)
+			require.NoError(t, err)
+		}
+		begin("before a restore", 1000, second(0), false)
+		begin("a", 10, second(10), false)
+		addSegment(t, cfg, "a", 10, 30, second(30))
+		begin("b", c.revision, second(40), c.unconfirmed)
+		p, err := catalog(t, cfg).Find(backup.Latest)
+		require.NoError(t, err, name)
+		require.Equal(t, c.want, p.Revision, name)
+	}
 }

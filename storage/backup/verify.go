@@ -31,6 +31,8 @@ type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
 	next *Manifest
+	// hole is the one at which the plan ends, or nil.
+	hole *Hole
 }
 
 // Checks returns the checks of the backups with the given IDs, line by line.
@@ -41,12 +43,16 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 				if s.backup == nil || !slices.Contains(ids, s.backup.ID) {
 					continue
 				}
-				last, rev, next := len(span.steps)-1, span.To.Revision, (*Manifest)(nil)
+				var check Check
+				last, rev := len(span.steps)-1, span.To.Revision
 				if n := slices.IndexFunc(span.steps[i+1:], func(s step) bool { return s.backup != nil }); n >= 0 {
-					last, next = i+n, span.steps[i+1+n].backup
-					rev = next.Revision
+					last, check.next = i+n, span.steps[i+1+n].backup
+					rev = check.next.Revision
+				} else {
+					check.hole = l.HoleAfter(span)
 				}
-				checks = append(checks, Check{span.plan(l, last, rev), next})
+				check.Plan = span.plan(l, last, rev)
+				checks = append(checks, check)
 			}
 		}
 	}
@@ -77,6 +83,9 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, done
 			}
 			return err
 		})
+		if c.hole != nil && !r.isHarmless(ctx, c.hole) {
+			v.damage("%v", c.hole)
+		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -86,6 +95,16 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, done
 		done(v)
 	}
 	return nil
+}
+
+// isHarmless reports whether a hole is an ordinary gap: a compaction explains it, and a backup has ended it.
+func (r *Repository) isHarmless(ctx context.Context, h *Hole) bool {
+	var compacted int64
+	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {
+		compacted = changes.Head.Compacted
+		return nil
+	})
+	return err == nil && h.Bridged && compacted >= h.From.Revision
 }
 
 func (v *Verified) damage(format string, args ...any) {

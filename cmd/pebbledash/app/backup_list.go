@@ -46,7 +46,7 @@ func reportOf(m *backup.Manifest) backupReport {
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
-	// Covered is false for a gap, whose ends are covered.
+	// Covered is false for a gap. Its ends are covered, except the To of a gap that ends a line.
 	Covered bool         `json:"covered"`
 	From    backup.Point `json:"from"`
 	To      backup.Point `json:"to"`
@@ -94,6 +94,9 @@ func spanReports(c *backup.Catalog) []spanReport {
 				all = append(all, spanReport{l.Name, l.ClusterID(), false, spans[i-1].To, s.From})
 			}
 			all = append(all, spanReport{l.Name, l.ClusterID(), true, s.From, s.To})
+		}
+		if h := l.HoleAfter(spans[len(spans)-1]); h != nil {
+			all = append(all, spanReport{l.Name, l.ClusterID(), false, h.From, h.To})
 		}
 	}
 	return all

@@ -36,7 +36,7 @@ func newBackupVerify(environ []string) *cobra.Command {
 	cmd.Long = `Restores every backup, or those with the given IDs, into a scratch directory, and applies the changes
 that follow it. It checks all checksums, and the rows as "pebbledash verify" does. A full backup
 must have the hash that the member reported, and the changes must lead to the hash of the next
-backup. The repository is not changed. The exit code is 1 if anything is damaged.
+backup. The repository is not changed. The exit code is 1 if anything is damaged or missing.
 
 With --against-cluster it restores only the newest moment, and compares its hash with that of the
 running cluster. The moment must not be compacted there.`

@@ -115,7 +115,8 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 		if err != nil {
 			return err
 		}
-		if require.NoError(tb, json.Unmarshal([]byte(out), &spans)); len(spans) == 0 || spans[len(spans)-1].To.Revision < revision {
+		if require.NoError(tb, json.Unmarshal([]byte(out), &spans)); len(spans) == 0 ||
+			!spans[len(spans)-1].Covered || spans[len(spans)-1].To.Revision < revision {
 			return fmt.Errorf("it covers %s", out)
 		}
 		return nil
