@@ -149,7 +149,8 @@ func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
 	return err != nil || selector.Matches(labels.Set(obj.GetLabels()))
 }
 
-// byRevision compares the revision in the response, if there is one.
+// byRevision judges a request by whether its response names the change's revision. A response without a
+// revision neither proves nor excludes that the request made the change.
 func (c *change) byRevision(r *auditlog.Request) verdict {
 	switch {
 	case r.Revision == 0:

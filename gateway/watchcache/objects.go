@@ -35,9 +35,9 @@ type objects struct {
 
 	// mu guards the fields below. The history's lock may be taken while it is held.
 	mu sync.Mutex
-	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached. full mirrors
-	// tree != nil.
+	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
+	// full is true while tree is not nil. It is written under mu, and read without it.
 	full atomic.Bool
 	// next is the number of the next event to apply. old[i] is the version that event oldest+i
 	// replaced, or nil.

@@ -216,7 +216,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return err
 	}
 	if sum != from.Sum {
-		return fmt.Errorf("the changes belong to another history: they differ at revision %d", from.Revision)
+		return fmt.Errorf("these changes do not continue the earlier ones: the two disagree about revision %d, so they come from different clusters, or from before and after a restore", from.Revision)
 	}
 	if partial {
 		rs.at, rs.later = Mark{Revision: upTo}, changes.State.Leases

@@ -62,8 +62,9 @@ var separation = pebble.ValueSeparationPolicy{
 	RewriteMinimumAge:  5 * time.Minute,
 }
 
-// LSM compactions are triggered by bytes, not by the number of flushes. Otherwise small memtables
-// would amplify writes: with 8 MiB instead of 32, puts of 1 KiB write 1.3 times the bytes.
+// Pebble starts an LSM compaction after a number of flushes. Config.runs chooses that number so that
+// they add up to unsortedBytes. With a fixed number, small memtables would amplify writes: with 8 MiB
+// instead of 32, puts of 1 KiB write 1.3 times the bytes.
 const (
 	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. It is also the
 	// size of the memtables at which writers stall.

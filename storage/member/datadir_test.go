@@ -234,8 +234,8 @@ func TestDataDirRefuses(t *testing.T) {
 		{"no format", "there is no format 0", map[string]string{"VERSION": "{}"}},
 		{"format below", "there is no format -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
 		{"unknown field", `unknown field "shape"`, map[string]string{"VERSION": version("{", `{"shape": "round",`)}},
-		{"another member", `its checksum is bf45474a, but it records "46bebc5b"`, map[string]string{"VERSION": version("4694d", "4694e")}},
-		{"no checksum", `but it records ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
+		{"another member", `the file states "46bebc5b", but its content gives "bf45474a"`, map[string]string{"VERSION": version("4694d", "4694e")}},
+		{"no checksum", `the file states ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := engine.NewMem()

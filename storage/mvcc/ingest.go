@@ -213,7 +213,8 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// mark writes the metaRestored row, at its sorted position among the received rows.
+// mark records the snapshot's index and term in the metaRestored row. Tables are written in key order, so
+// it must be called before the first received row that sorts after that one.
 func (in *Ingest) mark() error {
 	if in.applied.Index == 0 {
 		return errors.New("the row of the applied index is missing")

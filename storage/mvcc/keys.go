@@ -90,7 +90,8 @@ func (g GroupID) dataKey(dst, key []byte, rev Revision) []byte {
 // maxSub is the greatest sub revision.
 const maxSub = math.MaxUint32 - 1
 
-// dataSeek sorts before the newest version of key that is not after main.
+// dataSeek returns the engine key to seek to for reading key at revision main. Versions sort newest first,
+// so the seek finds the newest one at or below main, if there is one.
 func (g GroupID) dataSeek(dst, key []byte, main int64) []byte {
 	return g.dataKey(dst, key, Revision{main, maxSub + 1})
 }

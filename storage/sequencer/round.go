@@ -19,9 +19,9 @@ const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// maxRoundChanges is the size of changes at which a round takes no more requests, because other
-	// requests wait for its groups.
-	maxRoundChanges = 1 << 20
+	// A round takes no more requests once its changes have maxRoundChangeBytes. This keeps it short:
+	// other requests to its groups wait until it ends.
+	maxRoundChangeBytes = 1 << 20
 )
 
 // call is one request that concerns several groups.
@@ -202,7 +202,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.cfg.MultiGroup.Begin()
 	var done []outcome
 	for _, c := range calls {
-		if rd.evaluating.Err() != nil || s.cfg.MultiGroup.Len() >= maxRoundChanges {
+		if rd.evaluating.Err() != nil || s.cfg.MultiGroup.Len() >= maxRoundChangeBytes {
 			break
 		}
 		o := s.evaluateCall(rd, c)

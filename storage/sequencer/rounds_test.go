@@ -21,7 +21,7 @@ func TestRoundsAreShort(t *testing.T) {
 	busy := r.async(put(keys[3], "busy"))
 	r.until(func() bool { return r.gate.waiting.Load() > 0 })
 	// The first round has one request, and the next could have the other four.
-	value := strings.Repeat("x", maxRoundChanges/len(keys)*3/4)
+	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {
 			runtime.Gosched() // and no sync goes through, as in until

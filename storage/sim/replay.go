@@ -284,8 +284,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: nobody wrote revision %d:\n%s", revision, want)
 }
 
-// place gives a place to every call that belongs after the model's revision
-// and before the next.
+// place checks the calls that made no revision and can have run at the model's
+// current one, and removes them from the workers' queues.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {

@@ -246,7 +246,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 
 func (r *runner) notify(logger *slog.Logger, state string) {
 	if err := notifySystemd(r.notifySocket, state); err != nil {
-		logger.Warn("service manager", "state", state, "error", err)
+		logger.Warn("cannot notify the service manager", "state", state, "error", err)
 	}
 }
 

@@ -43,7 +43,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
-			return fmt.Errorf("it needs %s", need)
+			return fmt.Errorf("it needs %s, which could not be put back", need)
 		}
 	}
 	write := p.update
