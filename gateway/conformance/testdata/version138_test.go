@@ -41,7 +41,7 @@ func (s *etcd3Store) open(t *testing.T, compactor etcd3.Compactor, opts storageO
 	s.Interface = store
 }
 
-func podKey(obj runtime.Object) (string, error) { return storage.NamespaceKeyFunc("/pods", obj) }
+func podKey(obj runtime.Object) (string, error) { return storage.NamespaceKeyFunc(resourcePrefix, obj) }
 
 func runEtcd3OfVersion(t *testing.T) {
 	t.Helper()
