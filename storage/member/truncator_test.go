@@ -259,16 +259,20 @@ func TestNoRoom(t *testing.T) {
 	disk := &smallDisk{}
 	l := newLagging(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)
 	leader := l.leader()
+	failures := func() float64 {
+		return metricOf(t, l.registries[leader.name], "etcd_network_snapshot_send_failures", "")
+	}
+	// The leader may have offered a snapshot before it noticed that the member had stopped.
+	failed := failures()
 	began := clock.Real{}.Now()
 	require.NoError(t, l.lags.open())
-	l.eventually(func() bool {
-		return metricOf(t, l.registries[leader.name], "etcd_network_snapshot_send_failures", "") >= 4
-	}, "no snapshot is offered again")
+	l.eventually(func() bool { return failures() >= failed+4 }, "no snapshot is offered again")
 	require.Greater(t, clock.Real{}.Since(began), 2900*time.Millisecond, "there are no pauses")
 	disk.left.Store(1 << 30)
 	l.lags.ready()
 	l.same()
-	require.Equal(t, 1, leader.log.count("could not send a snapshot; retrying with backoff"))
+	require.Contains(t, []int{1, 2}, leader.log.count("could not send a snapshot; retrying with backoff"),
+		"one line for the lack of room, and at most one for the stopped member")
 	// The leader learns of the success after the member has begun to serve.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") == 1 }, "the leader says nothing")
 	require.Equal(t, 1, l.lags.log.count("cannot accept a snapshot"))

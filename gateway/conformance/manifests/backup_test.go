@@ -8,11 +8,10 @@ import (
 	"testing"
 
 	certmanager "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/stretchr/testify/require"
 	appsv1 "k8s.io/api/apps/v1"
 	"sigs.k8s.io/yaml"
-
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
 // followHelp has the program parse the flags of "backup follow", and returns its help.
