@@ -78,7 +78,9 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 		labels, ok := strings.CutPrefix(lines.Text(), "etcd_requests_total{")
 		if !ok {
 			sums = counted.failed
-			if labels, ok = strings.CutPrefix(lines.Text(), "etcd_request_errors_total{"); !ok {
+			// From 1.38 on, a transaction whose comparison is false counts too. The store has answered it.
+			labels, ok = strings.CutPrefix(lines.Text(), "etcd_request_errors_total{")
+			if !ok || strings.Contains(labels, `reason="Conflict"`) {
 				continue
 			}
 		}
