@@ -45,7 +45,7 @@ func describe(ctx context.Context, p *plan, dir string, args []string) (*about.A
 
 // command returns the command line without the flags that run.sh adds.
 func command(args []string) string {
-	return about.Command("benchmarks/run.sh", args, map[string]string{"server": "", "commit": "", "save": ""})
+	return about.Command("benchmarks/run.sh", args, map[string]string{"server": "", "commit": "", "save": "", "kube-apiserver": ""})
 }
 
 // probe measures the disk's cost of a write: an append of one block, and a sync.
