@@ -271,9 +271,11 @@ func TestNoRoom(t *testing.T) {
 	disk.left.Store(1 << 30)
 	l.lags.ready()
 	l.same()
-	require.Contains(t, []int{1, 2}, leader.log.count("could not send a snapshot; retrying with backoff"),
-		"one line for the lack of room, and at most one for the stopped member")
 	// The leader learns of the success after the member has begun to serve.
-	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") == 1 }, "the leader says nothing")
-	require.Equal(t, 1, l.lags.log.count("cannot accept a snapshot"))
+	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") > 0 }, "the leader did not log the recovery")
+	// Other failures, such as those of other groups or of the stopped member, may add lines.
+	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.lags.log.count("cannot accept a snapshot")} {
+		require.Positive(t, lines)
+		require.Less(t, lines, int(failures()), "each attempt was logged")
+	}
 }

@@ -165,15 +165,42 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	m.seconds.WithLabelValues(id).Observe(t.clock.Since(start).Seconds())
 	if err != nil {
 		m.failures.WithLabelValues(id).Inc()
-		// A snapshot is retried, and may fail for the same reason for hours.
-		if before, _ := t.notTaken.Swap(h.from, err.Error()); before != err.Error() {
+		if t.snapshotErrors.isNews(h.from, err, start) {
 			t.log.Warn("cannot accept a snapshot", slog.String("peer", id), slog.Any("error", err))
 		}
 		return st.SendMsg(outgoing(failureOf(err).append(nil)))
 	}
-	t.notTaken.Delete(h.from)
 	m.success.WithLabelValues(id).Inc()
 	return st.SendMsg(outgoing([]byte{classNone}))
+}
+
+// snapshotErrorInterval is the time for which a repeated error of a member's snapshots is not logged.
+const snapshotErrorInterval = 10 * time.Minute
+
+// snapshotErrors limits the log lines about failed snapshots, which are retried and may fail for the
+// same reason for hours. A success does not reset it, because the snapshot may be of another group.
+type snapshotErrors struct {
+	mu   sync.Mutex
+	last map[uint64]loggedError // by sender
+}
+
+type loggedError struct {
+	text string
+	at   time.Time
+}
+
+// isNews reports whether err should be logged, and if so records it.
+func (s *snapshotErrors) isNews(from uint64, err error, now time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if last := s.last[from]; last.text == err.Error() && now.Sub(last.at) < snapshotErrorInterval {
+		return false
+	}
+	if s.last == nil {
+		s.last = map[uint64]loggedError{}
+	}
+	s.last[from] = loggedError{err.Error(), now}
+	return true
 }
 
 func (t *Transport) takeSnapshot(st stream, from uint64) error {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -197,6 +198,34 @@ func TestReceiverRefusesTheRest(t *testing.T) {
 	require.ErrorAs(t, err, &remote)
 	require.Equal(t, &peer.RemoteError{Code: 5, Message: "enough"}, remote)
 	require.InDelta(t, 1, to.gathered(t, "etcd_network_snapshot_receive_failures"), 0)
+}
+
+// TestSnapshotErrorIsLoggedOnce checks that a repeated error is logged once, even if other snapshots of
+// the same sender succeed in between.
+func TestSnapshotErrorIsLoggedOnce(t *testing.T) {
+	var warnings atomic.Int32
+	logger := slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.MessageKey && a.Value.String() == "cannot accept a snapshot" {
+			warnings.Add(1)
+		}
+		return a
+	}}))
+	from, to := pair(t, &handler{}, &handler{
+		snapshot: func(_ context.Context, _ uint64, header []byte, _ func() ([]byte, error)) error {
+			if len(header) > 0 {
+				return errors.New(string(header))
+			}
+			return nil
+		},
+	}, func(c *peer.Config) { c.Logger = logger })
+	for _, step := range []struct {
+		failure  string
+		warnings int32
+	}{{"full", 1}, {"full", 1}, {"", 1}, {"full", 1}, {"damaged", 2}} {
+		err := from.SendSnapshot(t.Context(), to.id, []byte(step.failure), chunks(0, 0))
+		require.Equal(t, step.failure != "", err != nil, "%v", err)
+		require.Equal(t, step.warnings, warnings.Load())
+	}
 }
 
 func TestTooManySnapshots(t *testing.T) {

@@ -168,8 +168,8 @@ type Transport struct {
 	snaps   chan struct{}
 	// entrance bounds the connections that are accepted.
 	entrance *entrance.Entrance
-	// notTaken holds, for each member, the error of its last failed snapshot.
-	notTaken sync.Map
+	// snapshotErrors bounds the log lines about failed snapshots.
+	snapshotErrors snapshotErrors
 	// refusals bounds the log lines about refused connections.
 	refusals refusals
 
