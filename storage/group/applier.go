@@ -25,7 +25,7 @@ type applier struct {
 	// conf is the configuration as of the last applied entry. Raft's may already be that of a
 	// snapshot that is not restored yet.
 	conf *raftpb.ConfState
-	// entries is scratch space for the entries of the batch that take effect.
+	// entries is scratch space. It lists the entries of the current batch that take effect.
 	entries []appliedEntry
 	// failed is set once a task has failed. No later task may run.
 	failed bool
@@ -105,8 +105,8 @@ func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 const maxHurried = 256 << 10
 
 // applyNow applies a raft message on the loop's goroutine. It does nothing and returns false if
-// earlier messages are not applied yet, if an entry is long, or if an entry changes the
-// configuration, which makes the applier wait for the loop.
+// earlier messages are not applied yet, or if an entry is long or changes the configuration.
+// Applying a configuration change waits for the loop, so it would deadlock here.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxHurried {
@@ -139,8 +139,8 @@ func (a *applier) doLocked(t task) {
 	}
 }
 
-// do restores a snapshot, or applies the entries of a message, in one batch if they are not too
-// large.
+// do restores a snapshot, or applies the entries of a message. It uses one batch unless the entries
+// are too large.
 func (a *applier) do(t task) error {
 	if t.snapshot != nil {
 		return a.restore(t.m, t.snapshot)
@@ -155,12 +155,12 @@ func (a *applier) do(t task) error {
 	return nil
 }
 
-// maxBatchBytes is the size at which a batch ends. Raft's own limit does not suffice, because it
-// counts the compressed size of entries.
+// maxBatchBytes limits the size of a batch. Raft's own limit does not suffice, because it counts
+// the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
-// applySome applies a prefix of entries in one batch, answers their callers, and returns their
-// number. The last batch of a message passes its response to raft.
+// applySome applies a prefix of entries in one batch, answers their callers, and returns the length
+// of the prefix. If that is all of entries, response is passed to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("entry %d is to be applied after entry %d", first, before)
@@ -202,8 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// An entry leaves the flight only now that it can be read. Until then, requests that saw it and
-	// changed nothing must be able to wait for it.
+	// Remove the entries from the flight only now that they are readable. Until then, requests that
+	// read their effects and changed nothing must be able to wait for them.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -231,7 +231,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if configured {
 		a.g.cfg.Observer.Configured()
 	}
-	notify(later) // The loop runs concurrently.
+	notify(later) // Last, so that the loop can continue while the listeners run.
 	return n, nil
 }
 

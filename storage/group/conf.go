@@ -24,7 +24,7 @@ func (r Replicas) Has(id uint64) bool {
 	return slices.Contains(r.Voters, id) || slices.Contains(r.Learners, id)
 }
 
-// Without returns the replicas other than a member's.
+// Without returns a copy of r without the given member.
 func (r Replicas) Without(id uint64) Replicas {
 	not := func(ids []uint64) []uint64 {
 		return slices.DeleteFunc(slices.Clone(ids), func(i uint64) bool { return i == id })
@@ -52,7 +52,7 @@ func replicasOf(c *raftpb.ConfState) Replicas {
 // ConfChange is one step of a configuration change.
 type ConfChange int
 
-// The steps.
+// The kinds of configuration change.
 const (
 	AddVoter ConfChange = iota
 	AddLearner
@@ -66,10 +66,11 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one step from the configuration from, in this member's epoch. Raft may
-// drop the proposal, and accepts only one at a time, so the caller must check the result
-// (Observer.Configured) and retry. The step has no effect if the epoch has ended or the
-// configuration has changed by the time it is applied. In core, row is stored as the member's row.
+// ProposeConfChange proposes one change, in this member's epoch. from is the configuration that the
+// change applies to. Raft may drop the proposal, and accepts only one at a time, so the caller must
+// check the result (Observer.Configured) and retry. The change has no effect if the epoch has ended
+// or the configuration has changed by the time it is applied. In core, row is stored as the
+// member's row.
 func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -85,8 +86,8 @@ func (g *Group) ProposeConfChange(from Replicas, change ConfChange, member uint6
 
 // confGuard is the precondition of a configuration change: the epoch of the sequencer that proposed
 // it, and the digest of the configuration that it changes. It makes a late or repeated change
-// harmless. It is the start of the change's context, 8 bytes each. Part of the log's format, and
-// should not be changed.
+// harmless. The two fields are encoded at the start of the change's context, 8 bytes each. Part of
+// the log's format, and should not be changed.
 type confGuard struct{ epoch, from uint64 }
 
 func (c confGuard) append(row []byte) []byte {
@@ -139,7 +140,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if epoch, _, _ := batch.Place(); !forced && (guard.epoch != epoch || guard.from != replicasOf(a.conf).digest()) {
 		cc.NodeId = nil // tells raft to ignore the change
 	} else if _, err := changed(a.conf, cc); err != nil {
-		// Raft would panic, and again at each start.
+		// Raft would panic on this change, now and after every restart.
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}

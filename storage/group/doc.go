@@ -1,5 +1,5 @@
-// Package group runs one raft group (see [4] in gateway/doc.go). It orders requests, has them
-// evaluated, logs their effects, and applies committed entries. Only this package uses raft.
+// Package group runs one raft group (see [4] in gateway/doc.go). It orders and evaluates requests,
+// logs their effects, and applies committed entries. Only this package uses raft.
 //
 // # The life of a write
 //
@@ -10,16 +10,17 @@
 //	applier     applies all committed entries in one batch, publishes the changes, and answers the
 //	            callers
 //
-// If a replica is the only voter, its loop writes the log itself, unless another group does, and
-// applies the changes of a few requests itself. While processors are idle, this is faster than
+// If a replica is the only voter, its loop writes the log itself, unless another group's write is
+// in progress. It also applies small batches itself. While processors are idle, this is faster than
 // handing over to another goroutine.
 //
 // The loop begins a new entry only when this group has no append under way. Requests that arrive
 // during a sync go into the next entry. So batches grow with the load, and an idle member answers
 // after one sync.
 //
-// If the evaluation of a request takes long, the loop does raft's work in between (meanwhile.go). A
-// long entry is logged in pieces, and entries of other groups pass between them (pieces.go).
+// If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages
+// (meanwhile.go). A long entry is logged in pieces, and entries of other groups pass between them
+// (pieces.go).
 //
 // # Invariants
 //
@@ -31,7 +32,7 @@
 //     answered after every entry that the evaluation saw is applied, and after the epoch was
 //     confirmed following the evaluation.
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
-//     only below what the state would have after a crash.
+//     only up to the last entry that is durable in the state.
 //
 // If there are other voters, the loop never waits for a disk. The log writer and the applier do.
 //
@@ -49,7 +50,7 @@
 //	The log and the state follow raft's order             TestAppendsAmongSnapshots, TestAppliedInOrder
 //	Entries do not change once they are handed out        TestReturnedEntriesStay, TestMessagesStay
 //	The log knows the term before its first entry         TestLogTruncated
-//	An entry that cannot be read counts as truncated       TestUnreadableLog
+//	An entry that cannot be read counts as truncated      TestUnreadableLog
 //	Raft starts with the index and voters of the state    TestLogStarts, TestRestartReplays
 //	A snapshot's message and its rows agree               TestSnapshotIsOfItsMessage
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported
@@ -63,5 +64,5 @@
 //	Local messages come from this replica only            TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded
 //
-// storage/member never uses an ID twice (checkNew, checkChange).
+// storage/member never reuses a member ID (checkNew, checkChange).
 package group

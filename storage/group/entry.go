@@ -36,7 +36,7 @@ const (
 	// worthCompressing is the size of the smallest data that is compressed.
 	worthCompressing = 512
 	// maxExpansion exceeds S2's highest compression ratio: a five-byte instruction repeats about 1<<24 bytes. Data that
-	// claims more is damaged.
+	// claims a higher ratio is damaged.
 	maxExpansion = 1 << 24
 )
 
@@ -55,15 +55,15 @@ func (c *compressor) room(bytes int) []byte {
 	return make([]byte, 0, bytes)
 }
 
-// free takes back an unused buffer.
+// free keeps an unused buffer for reuse.
 func (c *compressor) free(b []byte) {
 	if cap(b) > cap(c.spare) && cap(b) <= maxScratch {
 		c.spare = b
 	}
 }
 
-// pack returns an entry for the log, in a buffer that is never reused and has little spare capacity. It takes ownership
-// of data.
+// pack returns data as it is logged, compressed if worthwhile, in a buffer that is never reused and has little spare
+// capacity. It takes ownership of data.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -122,7 +122,8 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress has no size limit: every entry in the log must be applied, or no replica could start again.
+// decompress decodes S2 data. It has no size limit, because no replica could restart if a committed entry were
+// rejected.
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
@@ -160,8 +161,7 @@ const (
 	KindEnd        Kind = 6
 )
 
-// entry is a decoded entry. Its byte strings alias the data, unless that was
-// compressed.
+// entry is a decoded entry. Its byte slices alias the encoded data, unless the data was compressed.
 type entry struct {
 	kind          Kind
 	epoch, number uint64

@@ -19,10 +19,10 @@ type flying struct {
 	piece uint64
 	cut   bool
 	data  []byte
-	// waiting are the requests that are answered once it is applied.
+	// waiting holds the requests to answer once the entry is applied.
 	waiting []*Proposal
-	// evaluated is set if the evaluator made the entry. applied, if set, is called on the loop with
-	// the entry's index once it is applied.
+	// evaluated is set if the evaluator produced the entry. applied, if set, is called on the loop
+	// with the entry's index once it is applied.
 	evaluated bool
 	applied   func(index uint64)
 }
@@ -41,8 +41,8 @@ func (f *flight) size() (entries, bytes int) {
 	return len(f.entries), f.bytes
 }
 
-// next returns the data of the next entry to propose. It returns false if there is none, or if it
-// is a piece and too many bytes are proposed already.
+// next returns the data of the next entry to propose. It returns false if there is none, or if the
+// entry is a piece that would exceed maxFedBytes.
 func (f *flight) next() ([]byte, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,7 +107,7 @@ func (f *flight) takeLocked() flying {
 }
 
 // takeUpTo removes the oldest entry if a snapshot covers it. The snapshot holds the entries of
-// epoch up to number, and the given number of pieces of the next.
+// epoch up to number, and the given number of pieces of the following entry.
 func (f *flight) takeUpTo(epoch, number uint64, pieces int) (flying, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -120,7 +120,7 @@ func (f *flight) takeUpTo(epoch, number uint64, pieces int) (flying, bool) {
 	return f.takeLocked(), true
 }
 
-// fail drops all entries, fails their requests, and returns the number of those.
+// fail drops all entries, fails their requests, and returns the number of failed requests.
 func (f *flight) fail(err error) (waited int) {
 	f.mu.Lock()
 	entries := f.entries

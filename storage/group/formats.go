@@ -3,10 +3,10 @@ package group
 import "github.com/pebbledash/pebbledash/pkg/clock"
 
 // Formats is a format level. It covers the members' logs, their messages, and the cluster's data in
-// core. A binary that reads a level reads all lower ones. Members of different versions run side by
-// side during an upgrade, and a member stops if it receives a format that it cannot read. So a new
-// format is written only once every member, including learners, has committed to reading it (see
-// storage/member).
+// core. A binary that supports a level also supports all lower levels. Members of different
+// versions run side by side during an upgrade, and a member stops if it receives a format that it
+// cannot read. So a new format is written only once every member, including learners, has committed
+// to reading it (see storage/member).
 //
 // To add a format:
 //

@@ -41,7 +41,7 @@ var (
 
 // Limits per group.
 const (
-	// maxQueued bounds the requests that wait for evaluation.
+	// maxQueued limits the number of requests that wait for evaluation.
 	maxQueued = 5000
 	// maxEntryRequests and maxEntryBytes limit one entry, which always takes at least one request.
 	maxEntryRequests = 2048
@@ -50,17 +50,17 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the entries in those messages, except for lent ones (lent.go). All groups share one queue
-	// to a member, which drops messages when it is full (storage/peer).
+	// maxInflightBytes limits the entry bytes in unacknowledged messages. Lent entries do not count (lent.go). All
+	// groups share one queue to a member, which drops messages when it is full (storage/peer).
 	maxInflightBytes = 16 << 20
 )
 
 // Observer receives the events of a group. Its methods must not block.
 type Observer interface {
-	// Applied is called for each batch, in order, after it can be read and before its callers are answered. index is
-	// that of the last entry.
+	// Applied is called for each batch, in order, after the batch becomes readable and before its callers are answered.
+	// index is the index of its last entry.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before the rows of a snapshot become readable. They may lack versions below floor.
+	// Restoring is called before the rows of a snapshot become readable. The rows may lack versions below floor.
 	Restoring(floor int64)
 	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
@@ -88,7 +88,7 @@ type Transport interface {
 type Core interface {
 	// Confirm calls answer once a quorum has confirmed the epoch, in a round that began after the call.
 	Confirm(answer func(error))
-	// Sole reports whether this member is the only voter, so that no other could have ended the epoch.
+	// Sole reports whether this member is the only voter, in which case no other member can have ended the epoch.
 	Sole() bool
 }
 
@@ -119,7 +119,7 @@ type Config struct {
 	ApplySeconds prometheus.Observer
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats returns the level that may be written now. If it is nil, the newest is used.
+	// Formats returns the format level that may be written now. If it is nil, NewestFormats is used.
 	Formats func() Formats
 	// Behind, if set, reports whether this member lags in other groups and would be a poor leader. The replica then
 	// lets others win elections, if they can.
@@ -148,7 +148,7 @@ type Group struct {
 	// unwritten is a hard state that differs from the written one only in its commit index. It is written with the next
 	// append.
 	unwritten *raftpb.HardState
-	// taken is the number of requests in the last evaluation.
+	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
 	// lent holds the entries for which raft has placeholders (lent.go). lentTerm is their term and lentSize their total
@@ -159,7 +159,7 @@ type Group struct {
 	role               raft.StateType
 	// leaderless counts the ticks since a leader was known.
 	leaderless int
-	// ticks is the ticker's channel, nil until the loop runs. between is scratch space of meanwhile.
+	// ticks is the ticker's channel, nil until the loop runs. between is scratch space for Group.meanwhile.
 	ticks   <-chan time.Time
 	between inputs
 	// ledTerm is the term last passed to Observer.Leads.
@@ -174,8 +174,8 @@ type Group struct {
 	conf        *raftpb.ConfState
 	// incoming holds the received snapshots that raft has not accepted yet.
 	incoming []*Incoming
-	// restoring counts the snapshots that are being restored. appends queues the log writes that raft requested after
-	// the first of them: entries, votes and later snapshots.
+	// restoring counts the snapshots that are being restored. appends queues the log writes that raft requests during a
+	// restore: entries, votes and later snapshots.
 	restoring int
 	appends   []*raftpb.Message
 	// unlogged holds the traces of requests whose entries are not synced yet.
@@ -283,10 +283,11 @@ func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 // Ready returns a channel that is closed once the group can first evaluate requests here.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
-// Sole reports whether this member is the sequencer and the only voter, so that no other can acknowledge a request.
+// Sole reports whether this member is the sequencer and the only voter, in which case no other member can acknowledge a
+// request.
 func (g *Group) Sole() bool { return g.sole.Load() }
 
-// Queued returns how many requests wait for their evaluation.
+// Queued returns the number of requests that wait for evaluation.
 func (g *Group) Queued() int64 { return g.inbox.queued.Load() }
 
 // AppliedIndex returns the index of the last applied entry.
@@ -311,9 +312,9 @@ func (g *Group) run() {
 	if g.isAlone() {
 		g.standAlone()
 	} else {
-		// Only one tick is left until the election timeout. If there is a leader, its
-		// heartbeat comes before that tick, or the pre-vote is refused. If there is none, the
-		// group need not wait for one. etcd does the same (--initial-election-tick-advance).
+		// Advance the election timer to one tick before the timeout, so that a group without a leader elects one soon.
+		// If there is a leader, its heartbeat arrives before that tick, or the pre-vote is refused. etcd does the same
+		// (--initial-election-tick-advance).
 		for range g.cfg.ElectionTicks - 1 {
 			g.rn.Tick()
 		}
@@ -329,7 +330,7 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Also after a tick: requests may be abandoned during a long append.
+		// Take the inputs after a tick too, to drop requests that were abandoned during a long append.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -373,7 +374,7 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Before the calls, whose senders may already know that these entries are applied.
+	// Handle applied batches before the calls, because a caller may already know that these entries are applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -411,7 +412,7 @@ func (g *Group) step(m *raftpb.Message) {
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNear(m.GetFrom()):
 		return // The candidate lags, and all writes would wait for it.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		return // This replica lags, and would only hand the lead back.
+		return // This replica lags, and would transfer leadership back at once.
 	}
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
@@ -505,9 +506,9 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes an append to the log writer. A commit index alone is not worth a sync, so it is written with the next
 // entries.
 //
-// That suffices for elections (docs/protocol.md, 8). A leader proposes a configuration change only after the previous
-// one is committed, so the append that carries a change also records that commit. A restarted member therefore knows
-// every configuration that it has acted on, except perhaps the last.
+// Deferring the commit index is safe for elections (docs/protocol.md, 8). A leader proposes a configuration change only
+// after the previous one is committed, so the append that carries a change also records that commit. A restarted member
+// therefore knows every configuration that it has acted on, except perhaps the last.
 func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.votes(m) {
 		if m.Term != nil {
@@ -524,7 +525,7 @@ func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// A sole voter's loop can do the write itself: room allows no evaluation until the append is durable.
+	// A sole voter's loop can write the log itself, because it evaluates nothing until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
 		g.writing++ // Stays counted if the write fails.
@@ -554,7 +555,7 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests is the number of requests up to which the loop applies faster than the applier would.
+// fewRequests is the size of the largest batch that is faster to apply on the loop than to pass to the applier.
 const fewRequests = 2
 
 // unhurried reports whether the loop may apply entries itself: no other voter waits for it, the last batch was small,
@@ -601,7 +602,7 @@ func (g *Group) noteApplied(a appliedNote) {
 		}
 		g.cfg.Observer.Fenced(a.fence, a.completed)
 	}
-	// Once an entry of this term is applied, all entries of earlier terms are.
+	// An applied entry of this term implies that all entries of earlier terms are applied.
 	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.ledTerm != term && a.term == term {
 		g.setLeads(term)
 	}
@@ -686,7 +687,7 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, members map[uint64][]
 			return err
 		}
 	}
-	// The state must be durable before the log that follows it.
+	// The state must be durable before the log is created, because the log starts after the state's index.
 	if err := flush(); err != nil {
 		return fmt.Errorf("group: bootstrap: %w", err)
 	}

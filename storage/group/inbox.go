@@ -28,19 +28,20 @@ func (l *inputs) reset() {
 	l.steps, l.applied = l.steps[:0], l.applied[:0]
 }
 
-// appliedNote tells the loop about an applied batch.
+// appliedNote describes an applied batch to the loop.
 type appliedNote struct {
 	// response is the message for raft, or nil.
 	response *raftpb.Message
-	// own counts the batch's entries that were in flight here, all of the given epoch. evaluated
-	// counts those of them that the evaluator made, and calls holds their callbacks.
+	// own counts the batch's entries that this member proposed, all in the given epoch. evaluated
+	// counts the own entries that the evaluator produced. calls holds the callbacks of the own
+	// entries.
 	epoch          uint64
 	own, evaluated int
 	calls          []appliedCall
 	// fence is the epoch of the batch's last fence, or 0. completed is the ID of the last decision
-	// that the group had completed then.
+	// that the group had completed at that fence.
 	fence, completed uint64
-	// term is that of the last entry.
+	// term is the term of the last entry.
 	term uint64
 }
 
@@ -52,8 +53,8 @@ type appliedCall struct {
 // inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued counts the requests that await evaluation, and reading the reads that await
-	// confirmation, here or in the loop.
+	// queued counts the requests that await evaluation. reading counts the reads that await
+	// confirmation. Both include those that the loop has already taken.
 	queued, reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
@@ -74,7 +75,7 @@ func (in *inbox) signal() {
 // put adds inputs, and wakes the loop.
 func (in *inbox) put(add func(*inputs) error) error { return in.leave(true, add) }
 
-// leave is like put, but wakes a loop that waits for an append only if urgent is set.
+// leave is like put. But if the loop is waiting for an append, leave wakes it only if urgent is set.
 func (in *inbox) leave(urgent bool, add func(*inputs) error) error {
 	in.mu.Lock()
 	if in.closed {

@@ -10,11 +10,12 @@ import (
 // Raft copies the data of a leader's proposal. To avoid that for long entries, offer proposes a
 // short placeholder, and redeem replaces it with the data when raft hands the entry out.
 //
-// In between, a newer leader's entries may replace these in the log. Raft may still have messages
-// with the placeholders, which other replicas may accept, so redeem covers messages too.
+// Between offer and redeem, a newer leader's entries may replace the placeholders in the log. Raft
+// may still hold messages that contain them, and other replicas may accept those messages. So
+// redeem also replaces the placeholders in messages.
 
 const (
-	// worthLending is the size from which an entry is lent.
+	// worthLending is the minimum size of an entry that is lent, that is, proposed as a placeholder.
 	worthLending = 1 << 10
 	// A placeholder is lentFormat followed by an index into Group.lent. No real entry begins with
 	// that byte.
@@ -24,8 +25,9 @@ const (
 
 // offer proposes an entry.
 func (g *Group) offer(data []byte) error {
-	// NB: a follower would forward the placeholder to the leader. A leader counts only the
-	// placeholder's size, and may put all entries since the last Ready into one message.
+	// NB: only a leader may lend, because a follower would forward the placeholder. The lent bytes
+	// are limited too: raft counts only the placeholders' size, and may put all entries since the
+	// last Ready into one message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -46,7 +48,7 @@ func isLent(e *raftpb.Entry) bool {
 }
 
 // redeem replaces the placeholders in the entries and messages of a Ready. REQUIRES: it is called
-// for every Ready. check refuses placeholders from other members.
+// for every Ready. Placeholders from other members never get here, because check rejects them.
 func (g *Group) redeem(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return
@@ -61,7 +63,8 @@ func (g *Group) redeem(rd *raft.Ready) {
 	g.lent, g.lentSize = g.lent[:0], 0
 }
 
-// redeemAll skips the placeholders of other terms, which an older version may have logged.
+// redeemAll replaces the placeholders in entries. It skips those of other terms, which an older
+// version may have logged.
 func (g *Group) redeemAll(entries []*raftpb.Entry) {
 	for _, e := range entries {
 		if isLent(e) && e.GetTerm() == g.lentTerm {

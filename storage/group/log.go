@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// tailBytes limits the entries that a log keeps in memory for followers that lag slightly.
-// Unapplied entries are kept regardless.
+// tailBytes limits the size of the entries that a log keeps in memory for followers that lag slightly. Unapplied
+// entries are kept regardless.
 const tailBytes = 4 << 20
 
 // sizeStep is the approximate number of bytes between two sizeMarks.
@@ -31,7 +31,7 @@ type Logs interface {
 	// Write writes changes atomically. With sync they are durable when it returns. It does not
 	// return if the disk fails.
 	Write(changes []raftlog.Change, sync bool) error
-	// Behind returns the disk space that keeping an entry prevents from being freed.
+	// Behind returns the disk space that cannot be freed while the entry at index is kept.
 	Behind(g mvcc.GroupID, index uint64) int64
 }
 
@@ -46,8 +46,7 @@ type Log struct {
 	appended atomic.Int64
 	// truncations counts the truncations of the log.
 	truncations atomic.Int64
-	// truncating is held during a truncation, and to begin a restart after a snapshot. It is taken
-	// before mu.
+	// truncating is held by Truncate and beginRestart. It is taken before mu.
 	truncating sync.Mutex
 
 	mu sync.Mutex // guards the fields below. No other lock is taken while it is held
@@ -69,8 +68,8 @@ type Log struct {
 	sizes []sizeMark
 	// applied is the last entry that may leave the tail.
 	applied uint64
-	// known is the applied index as raft knows it, once isRead is set. Raft may request later
-	// entries, so they are not truncated.
+	// known is raft's applied index. It is valid once isRead is set. Raft may request later entries, so they are not
+	// truncated.
 	known  uint64
 	isRead bool
 	// begun is set once the log has been bootstrapped.
@@ -165,9 +164,9 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the last entry that is known to be committed, given that index is. A leader
-// proposes a change of the configuration when it has applied the one before, so all changes but the last
-// are committed. Logs of c6eac26 need this, because it did not write the commit index with its entries.
+// knownCommitted returns the last entry that is provably committed, given that the entry at index is committed. A
+// leader proposes a configuration change only after applying the previous one, so every change but the last is
+// committed. This matters for logs of older versions, which did not write the commit index with their entries.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	last := uint64(0)
 	_, err := l.readEntries(index+1, l.last+1, func(e *raftpb.Entry) (done bool) {
@@ -216,7 +215,7 @@ func encodeHardState(hs *raftpb.HardState) []byte {
 	return row
 }
 
-// stable notes that a message's writes are durable.
+// stable records that a message's writes are durable.
 func (l *Log) stable(m *raftpb.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -265,7 +264,7 @@ func (l *Log) cut(index uint64) {
 	l.last = index - 1
 }
 
-// note notes the term and the size of the last entry.
+// note records the term and the size of the last entry.
 func (l *Log) note(term uint64, bytes int) {
 	if l.terms[len(l.terms)-1].term != term {
 		l.terms = append(l.terms, termRun{l.last, term})
@@ -290,7 +289,7 @@ func (l *Log) BytesBehind(index uint64) int64 {
 	return l.bytes - before
 }
 
-// BytesKept returns the disk space that keeping an entry prevents from being freed.
+// BytesKept returns the disk space that cannot be freed while the entry at index is kept.
 func (l *Log) BytesKept(index uint64) int64 { return l.logs.Behind(l.group, index) }
 
 // setApplied records the state's applied index. Entries up to it may leave the tail.
@@ -307,16 +306,16 @@ func (l *Log) setAlone(alone bool) {
 	l.alone = alone
 }
 
-// setKnown records the applied index as raft knows it.
+// setKnown records raft's applied index.
 func (l *Log) setKnown(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.isRead, l.known = true, max(l.known, index)
 }
 
-// Truncate drops the entries up to index, or fewer if raft does not know yet that all are applied.
-// It does nothing if the log ends before index: a snapshot was then ingested, and the log is about
-// to be restarted. REQUIRES: the entries are applied to the durable state.
+// Truncate drops the entries up to index, but not beyond raft's applied index. It does nothing if the log ends before
+// index: a snapshot was then ingested, and the log is about to be restarted. REQUIRES: the entries are applied to the
+// durable state.
 func (l *Log) Truncate(index uint64) error {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
@@ -351,7 +350,7 @@ func (l *Log) Truncate(index uint64) error {
 	}
 	l.truncations.Add(1)
 	l.mu.Unlock()
-	// Losing this in a crash only leaves entries that the next truncation drops.
+	// No sync is needed. If a crash loses this write, the next truncation drops the entries.
 	change := raftlog.Change{Group: l.group, Truncate: &raftlog.Position{Index: index, Term: term}}
 	if err := l.logs.Write([]raftlog.Change{change}, false); err != nil {
 		return fmt.Errorf("group: truncate: %w", err)
@@ -394,14 +393,14 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// If these have left the tail meanwhile, raft requests them again.
+		// If the remaining entries have left the tail since the first call, raft requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries calls full for the entries in [lo, hi) until it returns true, provided that lo is in
-// memory. It returns the first index of the range that is in memory, or hi.
+// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If that index is lo, it
+// also calls full for each entry in the range until full returns true.
 func (l *Log) tailEntries(lo, hi uint64, full func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

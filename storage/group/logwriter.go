@@ -35,7 +35,7 @@ type LogWriter struct {
 	stopped chan struct{}
 }
 
-// appendRequest is one raft message to the log.
+// appendRequest is a request to write one raft message to a log.
 type appendRequest struct {
 	log *Log
 	msg *raftpb.Message
@@ -129,7 +129,7 @@ func (w *LogWriter) writeQueued(free []appendRequest) (work []appendRequest, clo
 	return work, closed
 }
 
-// write writes and syncs, unless a write has failed.
+// write writes and syncs a batch of messages, unless an earlier write has failed.
 func (w *LogWriter) write(work []appendRequest) {
 	if w.failed {
 		return

@@ -2,8 +2,8 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// meanwhile keeps raft alive while the loop does something long. It ticks and handles raft
-// messages, so that a leader stays the leader. It changes nothing that evaluation depends on.
+// meanwhile keeps raft running during a long operation on the loop. It ticks and handles raft
+// messages, so that a leader keeps its leadership. It changes nothing that evaluation depends on.
 // Evaluation and cut call it, never from within handleReady.
 func (g *Group) meanwhile() {
 	g.counts.worked.Add(1)

@@ -9,9 +9,10 @@ import (
 // counts holds the values of the metrics. They are updated per batch where possible, and read at
 // scrape time.
 type counts struct {
-	// evaluated counts the requests evaluated here, committed those whose entries were applied,
-	// lost those whose outcome is unknown because the epoch ended, and abandoned those whose
-	// callers stopped waiting. refused counts the entries that raft dropped.
+	// evaluated counts the requests evaluated here. committed counts the requests whose entries
+	// were applied. lost counts the requests whose outcome is unknown because the epoch ended.
+	// abandoned counts the requests whose callers stopped waiting. refused counts the entries that
+	// raft dropped.
 	evaluated, committed, lost, refused, abandoned atomic.Int64
 	leaderChanges, fences                          atomic.Int64
 	// worked increases during a long evaluation.
@@ -145,12 +146,12 @@ func (c *Collector) Collect(ch chan<- prometheus.Metric) {
 		s.first, s.entries, s.tailBytes = g.cfg.Log.size()
 		s.flying, s.flight = g.applier.flight.size()
 		for _, d := range c.descs {
-			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(&s), c.names[i]) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
+			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(&s), c.names[i]) //nolint:promlinter // It cannot parse this. The served metrics are linted (gateway/conformance/metrics).
 		}
 	}
 }
 
-// size returns the index of the first entry, how many are stored, and the bytes of those in memory.
+// size returns the first index, the number of stored entries, and the size of the entries in memory.
 func (l *Log) size() (first, entries uint64, tailBytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

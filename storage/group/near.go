@@ -5,8 +5,9 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is the number of entries that a replica may lack to be given the lead. During a
-// transfer raft drops proposals until the replica has caught up, for up to an election timeout.
+// MaxLeadLag is the maximum number of entries by which the target of a leadership transfer may lag.
+// During a transfer raft drops proposals until the replica has caught up, for up to an election
+// timeout.
 const MaxLeadLag = 1000
 
 // standBackTimeouts is the number of election timeouts for which a lagging member leaves an
@@ -21,7 +22,7 @@ func (g *Group) isNear(id uint64) bool {
 	}
 	has := pr.Match
 	if has == 0 {
-		has = pr.Next - 1 // It has not answered this leader yet, and raft assumes that it is up to date.
+		has = pr.Next - 1 // The replica has not answered yet, so raft assumes that it is up to date.
 	}
 	first, _ := g.cfg.Log.FirstIndex()
 	last, _ := g.cfg.Log.LastIndex()
@@ -33,9 +34,10 @@ func (g *Group) standsBack() bool {
 	return g.cfg.Behind != nil && g.leaderless < standBackTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeStandInstead starts an election if this replica has just refused its vote in a term, because
-// the candidate's log is shorter. The sequencer campaigns without a pre-vote when a group's leader
-// is gone (TakeLead). If it cannot win, the group would wait for another election timeout.
+// maybeStandInstead starts an election if this replica has just rejected a candidate of the given
+// term because the candidate's log is behind. The sequencer campaigns without a pre-vote when a
+// group's leader is gone (TakeLead). If the sequencer cannot win, the group would otherwise wait
+// for another election timeout.
 func (g *Group) maybeStandInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

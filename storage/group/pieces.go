@@ -10,30 +10,28 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A request may change more than fits in a message between members, or more than other groups
-// should wait for. Its entry is then cut into pieces. Each piece is a raft entry with the same
+// The changes of one request may be too large for a message between members, or may delay other
+// groups for too long. Its entry is then cut into pieces. Each piece is a raft entry with the same
 // epoch and number, and the change is applied with the last one (docs/protocol.md, 2).
 
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.
 	defaultPieceBytes = 1 << 20
-	// An entry up to the size of wholePieces pieces is not cut. A request itself is rarely larger.
+	// An entry of at most wholePieces * Config.PieceBytes bytes is not cut. Few requests are larger than that.
 	wholePieces = 4
-	// maxFedBytes limits the pieces that are proposed and not applied. Entries of other groups wait
+	// maxFedBytes limits the size of the pieces that are proposed but not yet applied. Entries of other groups wait
 	// behind them for the disk and the network.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits the changes of one request, which are in memory several times over
-	// while in flight. maxWholeBytes is the limit if entries cannot be cut; it fits in a message
-	// between members.
+	// maxChangeBytes limits the changes of one request, because several copies of them are in memory while they are in
+	// flight. maxWholeBytes is the limit if entries cannot be cut; it fits in a message between members.
 	maxChangeBytes = 1 << 30
 	maxWholeBytes  = 48 << 20
 )
 
 var (
-	// ErrTooLarge means that a request would change too much. It had no effect.
+	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
 	ErrTooLarge = errors.New("group: one request may change keys and values of 1 GiB at most")
-	// ErrTooLargeYet means that a request would change too much for members of an older version. It
-	// had no effect.
+	// ErrTooLargeYet means that a request's changes exceed the limit of older members. The request had no effect.
 	ErrTooLargeYet = errors.New("group: one request may change keys and values of 48 MiB at most " +
 		"until all members are of this version")
 )
@@ -50,8 +48,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed is the number of deleted keys up to which an entry lists them one by one. Evaluating
-// and applying that many takes some tens of milliseconds.
+// maxListed is the maximum number of deleted keys that an entry lists individually. Evaluating and applying that many
+// takes some tens of milliseconds.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.

@@ -12,9 +12,9 @@ import (
 // asynchronous caller calls Set and passes a batch of proposals to DoAsync. Its Listener then
 // receives the outcomes, batched by commit.
 type Proposal struct {
-	// Caller is opaque data of the caller.
+	// Caller is arbitrary data for the caller's use.
 	Caller any
-	// Executor is the group or forwarder that has the proposal.
+	// Executor is the group or forwarder that executes the proposal.
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
@@ -30,7 +30,7 @@ type Proposal struct {
 	trace *tracing.Request
 }
 
-// Executor executes a Proposal: it is a Group, or forwards to another member.
+// Executor executes a Proposal. It is either a Group or a forwarder to another member.
 type Executor interface {
 	// Abandoned is called when the caller stops waiting for the outcome.
 	Abandoned()
@@ -89,9 +89,9 @@ func (p *Proposal) fail(err error) {
 	Finish(p)
 }
 
-// Do evaluates, logs and applies a request, and returns its answer. After an error of evaluation
-// nothing has changed. After an error of ctx the request may or may not take effect. This package's
-// errors document which applies.
+// Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the
+// request has no effect. If ctx ends, it may or may not take effect. Each error of this package
+// documents which case applies.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
 	p.Set(ctx, op, nil)

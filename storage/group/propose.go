@@ -13,7 +13,7 @@ import (
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
 	epoch uint64
-	// fenced is set once the group has applied the epoch's fence, and begun once it may evaluate requests.
+	// fenced is set once the group has applied the epoch's fence. begun is set once it may evaluate requests.
 	fenced, begun bool
 	// number is the number of the last proposed entry.
 	number uint64
@@ -26,14 +26,14 @@ type seqState struct {
 	// drain pauses evaluation until nothing is in flight.
 	drain bool
 	// lead and term are raft's leader and term when the entries in flight were last proposed. quiet counts the ticks
-	// since one of them was applied.
+	// since an entry in flight was last applied.
 	lead, term uint64
 	quiet      int
 	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
 }
 
-// Fence begins an epoch of this member by proposing its fence. Observer.Fenced reports when that is applied.
+// Fence begins an epoch of this member by proposing its fence. Observer.Fenced is called when the fence is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {
@@ -91,7 +91,7 @@ func (g *Group) Hold(epoch uint64, fn func()) {
 	})
 }
 
-// Release resumes evaluation, on the state as it is applied now. It also cancels a Hold that has not taken effect yet.
+// Release resumes evaluation against the currently applied state. It also cancels a Hold that has not taken effect yet.
 func (g *Group) Release(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -119,9 +119,9 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, others []byt
 	})
 }
 
-// Mark proposes an empty entry, and calls applied on the loop when it is applied. It does not call it if the epoch has
-// not begun or ends first. A member that has the entry in its log knows after a crash that all entries applied here
-// before the call are committed.
+// Mark proposes an empty entry, and calls applied on the loop when it is applied. applied is not called if the epoch
+// has not begun or ends first. The entry carries the commit index: a member that has logged it knows, even after a
+// crash, that all entries applied here before the call are committed.
 func (g *Group) Mark(applied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -163,7 +163,7 @@ func (g *Group) propose(e flying) {
 	g.feed()
 }
 
-// feed proposes the entries in flight that raft does not have yet, in order and up to the limit for pieces.
+// feed proposes, in order, the entries in flight that raft does not have yet. It stops if pieces exceed maxFedBytes.
 func (g *Group) feed() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -224,7 +224,7 @@ func (g *Group) room() bool {
 }
 
 // dropAbandoned removes the requests whose context has ended from the queue, which they would otherwise fill while
-// evaluation is stalled. It scans the queue each time that has doubled.
+// evaluation is stalled. It scans the queue only when its length has doubled.
 func (g *Group) dropAbandoned() {
 	const few = 64
 	g.kept = min(g.kept, len(g.queue))
@@ -244,7 +244,7 @@ func (g *Group) dropAbandoned() {
 	g.queue, g.kept = kept, len(kept)
 }
 
-// evaluate evaluates queued requests for as long as this replica may.
+// evaluate evaluates queued requests until the queue is empty or evaluation must pause.
 func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
@@ -262,8 +262,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the size from which the buffer for a single request is not allocated in advance. make would zero it,
-// and appending the value allocates enough.
+// largeRequest is the request size from which the buffer of a single-request entry is not preallocated. make would zero
+// the buffer needlessly, and append allocates enough for the value.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -339,7 +339,7 @@ func isForAsker(err error) bool {
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing, once the epoch is confirmed and everything that they saw is
+// answerUnchanged answers requests that changed nothing, once the epoch is confirmed and all effects that they read are
 // applied. The commit of an entry in flight does not confirm the epoch: another sequencer may have begun earlier, and
 // acknowledged writes that these requests have not seen.
 func (g *Group) answerUnchanged(ps []*Proposal) {

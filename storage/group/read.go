@@ -25,7 +25,7 @@ type readQueue struct {
 	ticks  int
 }
 
-// leaderChanged fails all reads if this replica no longer leads.
+// leaderChanged fails all reads if this replica is no longer the leader.
 func (q *readQueue) leaderChanged(g *Group) {
 	if g.role != raft.StateLeader {
 		q.fail(g, ErrNotSequencer)

@@ -30,7 +30,7 @@ var (
 
 // check returns an error if a message is not safe to pass to raft.
 func check(m *raftpb.Message) error {
-	switch m.GetType() { //nolint:exhaustive // Raft looks at the others itself.
+	switch m.GetType() { //nolint:exhaustive // Raft validates the other types.
 	case raftpb.MsgApp:
 		return checkAppend(m)
 	case raftpb.MsgProp:

@@ -17,15 +17,15 @@ import (
 //  2. The log is restarted: one synced write drops all entries, even those after the snapshot, and
 //     makes the log begin after the snapshot.
 //
-// No old entry can follow the snapshot. Raft restores one only if the log lacks its last entry, so
-// any later entries are from another leader and were never committed.
+// Dropping the entries after the snapshot is safe. Raft restores a snapshot only if the log lacks
+// the snapshot's last entry, so any later entries are from another leader and were never committed.
 //
 // Raft hands out no entries to apply between the two steps. So if the state is still at the marker
 // and the log does not match it, the member crashed between the steps, and finishRestore does step
-// 2. Any other log that lags its state is damaged.
+// 2. In any other case, a log that lags its state is damaged.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
-// does nothing if the log has begun.
+// does nothing if the log is already bootstrapped.
 func (l *Log) BeginEmpty() error {
 	if l.begun {
 		return nil
@@ -45,8 +45,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica that receives snapshots has begun its log (BeginEmpty). So a log that has not begun
-	// was lost, and the replica's vote with it.
+	// A replica bootstraps its log before it receives snapshots (BeginEmpty). So if the log is not
+	// bootstrapped, it was lost, together with the replica's vote.
 	if !l.begun || index < l.truncated {
 		return nil // start reports the damage.
 	}
@@ -98,9 +98,9 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.restarting = false
 }
 
-// setSnapshotSource sets the function that tells Snapshot the index, term and configuration of a
-// snapshot that could be sent now. source runs on the loop and must not block, and its results must
-// not be modified. It must be set before raft reads the log.
+// setSnapshotSource sets the function from which Snapshot gets the index, term and configuration of
+// a snapshot that could be sent now. source runs on the loop and must not block, and its results
+// must not be modified. It must be set before raft reads the log.
 func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.ConfState)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -25,8 +25,8 @@ const (
 	tableTruncated = 't'
 )
 
-// RowLogs stores raft logs as rows in Pebble, with its write-ahead log. A data directory from
-// before LogFileFormats uses it until every member supports that level.
+// RowLogs stores raft logs as rows in Pebble, with its write-ahead log. A data directory that
+// predates LogFileFormats uses RowLogs until every member supports that level.
 type RowLogs struct{ db *engine.DB }
 
 // NewRowLogs returns the logs stored in db.
@@ -110,7 +110,7 @@ func decodeLogRow(it *engine.Iterator) (*raftpb.Entry, error) {
 	}, nil
 }
 
-// errEnough stops each early.
+// errEnough ends the iteration of RowLogs.each early.
 var errEnough = errors.New("enough")
 
 // Read implements Logs.
@@ -134,7 +134,7 @@ func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool
 	return err
 }
 
-// Behind implements Logs. A row pins no other data.
+// Behind implements Logs. It returns 0, because each row is freed on its own.
 func (r RowLogs) Behind(mvcc.GroupID, uint64) int64 { return 0 }
 
 // Write implements Logs.

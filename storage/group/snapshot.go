@@ -10,11 +10,11 @@ import (
 
 // Rows holds the received rows of a snapshot, which are not in the state yet.
 type Rows interface {
-	// Floor returns the revision below which they may lack versions.
+	// Floor returns the revision below which the rows may lack versions.
 	Floor() int64
-	// Commit durably replaces the group's state with them.
+	// Commit durably replaces the group's state with the rows.
 	Commit() error
-	// Drop discards them. It may follow Commit.
+	// Drop discards the rows. It may be called after Commit.
 	Drop()
 }
 
@@ -25,8 +25,8 @@ type Incoming struct {
 	Rows    Rows
 }
 
-// snapshotSource describes a snapshot of the applied state. The one that is sent may be newer. It
-// runs on the loop.
+// snapshotSource describes a snapshot of the applied state. It runs on the loop. The snapshot that
+// is eventually sent may be newer.
 func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	index = g.applier.index.Load()
 	term, err := g.cfg.Log.Term(index)
@@ -36,9 +36,10 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// unreadable is called on the loop when raft cannot read entries of the log from index on. It
-// returns the only error that raft accepts without a panic. If the entries are applied here,
-// another member needs them, and gets a snapshot instead. If not, this replica cannot continue.
+// unreadable is called on the loop when raft cannot read entries of the log from index on. If the
+// entries are not applied here, the error is fatal. Otherwise raft wanted them for another member.
+// unreadable then returns raft.ErrCompacted, the only error that raft tolerates, and that member
+// gets a snapshot.
 func (g *Group) unreadable(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		g.cfg.Fatal(err)
@@ -66,7 +67,7 @@ func (g *Group) StepSnapshot(in *Incoming) {
 	}
 }
 
-// restore hands a snapshot that raft wants to the applier.
+// restore passes a snapshot that raft has accepted to the applier.
 func (g *Group) restore(m *raftpb.Message) {
 	index := m.GetSnapshot().GetMetadata().GetIndex()
 	for i, in := range g.incoming {
@@ -84,8 +85,8 @@ func (g *Group) restore(m *raftpb.Message) {
 	panic(fmt.Sprintf("group: raft restores a snapshot at %d that was not received", index))
 }
 
-// restore replaces the state with a snapshot's rows, and then has the log restarted. A crash in
-// between leaves the state ahead of the log (restart.go).
+// restore replaces the state with a snapshot's rows, and then asks the loop to restart the log. A
+// crash in between leaves the state ahead of the log (restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	// Reads below the floor must be refused before the rows become visible.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
@@ -125,7 +126,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 }
 
 // checkRestored returns an error unless the state matches the index, term and configuration in the
-// snapshot's message. Raft uses the message now, but the state after a restart.
+// snapshot's message. Raft takes these values from the message now, and from the state after a
+// restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -157,7 +159,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		next := g.appends[0]
 		g.appends = g.appends[1:]
 		if next.Snapshot != nil {
-			return // It is written once it is restored too.
+			return // This snapshot's message is written after its own restore.
 		}
 		g.log(next)
 	}
@@ -178,8 +180,8 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// TakeLead tries to make this replica the leader. It asks the leader for a transfer or, if that is
-// gone, starts an election at once.
+// TakeLead tries to make this replica the leader. It asks the leader for a transfer or, if the
+// leader is gone, starts an election at once.
 func (g *Group) TakeLead(gone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
@@ -197,8 +199,8 @@ func (g *Group) TakeLead(gone bool) {
 	})
 }
 
-// GiveLead transfers the lead to another member, if this replica leads and the other has nearly the
-// whole log.
+// GiveLead transfers leadership to another member, if this replica leads and that member is nearly
+// up to date.
 func (g *Group) GiveLead(to uint64) {
 	g.post(func() {
 		if g.role == raft.StateLeader && g.isNear(to) {
@@ -207,8 +209,8 @@ func (g *Group) GiveLead(to uint64) {
 	})
 }
 
-// Lost reports that a member is certainly gone. If it was the leader, the group need not wait for
-// an election timeout. If campaign is set, this replica starts an election at once.
+// Lost notifies the group that a member is known to be down. If it was the leader, the group need
+// not wait for an election timeout. If campaign is set, this replica starts an election at once.
 func (g *Group) Lost(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader then sends it one message at a time.
@@ -236,7 +238,7 @@ type Progress struct {
 	// Match is the last entry that the other replica is known to have, and Last the last local
 	// entry.
 	Match, Last uint64
-	// Active is set if it has answered within an election timeout.
+	// Active is set if the other replica has answered within an election timeout.
 	Active bool
 }
 

@@ -16,12 +16,13 @@ import (
 // ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: no replica")
 
-// forcedGuard is the guard of a change that MakeSole wrote without a proposal. It always holds.
+// forcedGuard marks a configuration change that MakeSole wrote without a proposal. Such a change
+// always takes effect.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
 // Others returns the other members that may have a replica, according to the state in store and the
-// log after it. It returns ErrNoReplica if member has none. It must be called before the group is
-// opened.
+// log after it. It returns ErrNoReplica if member itself has no replica. It must be called before
+// the group is opened.
 func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
@@ -38,8 +39,8 @@ func (l *Log) Others(member uint64, store *mvcc.Store) ([]uint64, error) {
 }
 
 // MakeSole durably makes member the only replica of the group, by appending the removal of others
-// (see Others). All entries in the log count as committed, because without the others it is
-// impossible to tell which were.
+// (see Others). All entries in the log count as committed, because only the other members could
+// tell which entries were committed.
 //
 // The others must never run again. MakeSole must be called before the group is opened.
 func (l *Log) MakeSole(member uint64, others []uint64) error {

@@ -7,8 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// DecodeReplicas returns the configuration that a state has stored
-// (mvcc.Store.ConfState).
+// DecodeReplicas decodes the configuration row that mvcc.Store.ConfState returns.
 func DecodeReplicas(row []byte) (Replicas, error) {
 	conf := &raftpb.ConfState{}
 	if err := proto.Unmarshal(row, conf); err != nil {

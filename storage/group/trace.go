@@ -9,7 +9,7 @@ func mark(ps []*Proposal, s tracing.Step) {
 	}
 }
 
-// noteTraced marks the traced requests as proposed, and remembers them for logged.
+// noteTraced marks the traced requests as proposed, and keeps their traces for Group.logged.
 func (g *Group) noteTraced(ps []*Proposal) {
 	for _, p := range ps {
 		if p.trace != nil {
