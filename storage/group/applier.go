@@ -163,7 +163,7 @@ const maxBatchBytes = 16 << 20
 // of the prefix. If that is all of entries, response is passed to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
-		return 0, fmt.Errorf("entry %d is to be applied after entry %d", first, before)
+		return 0, fmt.Errorf("cannot apply entry %d: the last applied entry is %d", first, before)
 	}
 	batch := a.g.cfg.Store.NewBatch()
 	a.entries = a.entries[:0]

@@ -182,7 +182,7 @@ func changed(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, 
 		return nil, fmt.Errorf("bad configuration: %w", err)
 	}
 	if c.Tracker.Config, _, err = c.Simple(cc.AsV2().Changes...); err != nil {
-		return nil, fmt.Errorf("bad change of the configuration: %w", err)
+		return nil, fmt.Errorf("invalid configuration change: %w", err)
 	}
 	return c.Tracker.ConfState(), nil
 }

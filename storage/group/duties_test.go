@@ -228,8 +228,8 @@ func TestAppliedInOrder(t *testing.T) {
 			Entries: []*raftpb.Entry{{Index: &index, Term: &at.Term}}, Responses: []*raftpb.Message{{}},
 		}})
 	}
-	require.ErrorContains(t, apply(at.Index+2), "is to be applied after")
-	require.ErrorContains(t, apply(at.Index), "is to be applied after")
+	require.ErrorContains(t, apply(at.Index+2), "the last applied entry is")
+	require.ErrorContains(t, apply(at.Index), "the last applied entry is")
 	require.Equal(t, at, n.store.Applied())
 	require.NoError(t, apply(at.Index+1))
 }
@@ -269,7 +269,7 @@ func TestSnapshotIsOfItsMessage(t *testing.T) {
 			lags.take(s)
 			lags.turn()
 			require.Len(t, lags.group.applier.queue, 1)
-			require.ErrorContains(t, lags.group.applier.do(lags.group.applier.queue[0]), "is not that of its message")
+			require.ErrorContains(t, lags.group.applier.do(lags.group.applier.queue[0]), "does not match the message")
 			lags.close()
 			lags.open()
 			require.Equal(t, leader.store.Applied(), lags.store.Applied())

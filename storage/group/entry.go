@@ -127,7 +127,7 @@ func looksRandom(data []byte) bool {
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
-		err = fmt.Errorf("%d bytes cannot expand to an entry of %d", len(data), n)
+		err = fmt.Errorf("%d bytes cannot expand to an entry of %d bytes", len(data), n)
 	}
 	if err == nil {
 		data, err = s2.Decode(nil, data)
@@ -245,7 +245,7 @@ func decodeEntry(data []byte) (entry, error) {
 	e.effects = data
 	switch {
 	case e.kind == KindFence && len(data) > 0:
-		return e, errors.New("a fence with effects")
+		return e, errors.New("fence entry has effects")
 	case e.kind == KindDecision:
 		if length > uint64(len(data)) {
 			return e, errShortEntry

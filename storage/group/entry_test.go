@@ -213,7 +213,7 @@ func TestEntryRefused(t *testing.T) {
 		"\x03\x01\x01\x01":                      "format 3, kind 1 is not known",
 		"\x01\x00\x01\x01":                      "format 1, kind 0 is not known",
 		"\x01\x07\x01\x01":                      "format 1, kind 7 is not known",
-		"\x01\x02\x01x":                         "a fence with effects",
+		"\x01\x02\x01x":                         "fence entry has effects",
 		"\x01\x01" + strings.Repeat("\xff", 11): "cut short",
 		"\x01\x03\x01\x01\x04own":               "cut short",
 	} {

@@ -117,7 +117,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 			return nil, fmt.Errorf("group: the log is damaged: entry %d follows %d", e.Index, l.last)
 		}
 		if before := l.terms[len(l.terms)-1].term; e.Term < before {
-			return nil, fmt.Errorf("group: the log is damaged: entry %d is of term %d, after one of term %d", e.Index, e.Term, before)
+			return nil, fmt.Errorf("group: the log is damaged: entry %d has term %d, but the previous entry has term %d",
+				e.Index, e.Term, before)
 		}
 		l.last = e.Index
 		l.note(e.Term, sizes[i])

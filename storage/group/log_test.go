@@ -263,7 +263,7 @@ func TestDamagedLog(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 3), nil, engine.Sync))
 		}},
-		{"a term goes back", "group: the log is damaged: entry 4 is of term 1, after one of term 2", func(t *testing.T, l *logs) {
+		{"a term goes back", "group: the log is damaged: entry 4 has term 1, but the previous entry has term 2", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 4), []byte{1, 0}, engine.Sync))
 		}},
@@ -271,7 +271,7 @@ func TestDamagedLog(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.db.Set([]byte{0, 1, 'e', 9, 0}, []byte{2, 0}, engine.Sync))
 		}},
-		{"the truncated index", "group: bad row of the truncated index: 05", func(t *testing.T, l *logs) {
+		{"the truncated index", "group: invalid truncated-index row: 05", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(logKey(mvcc.CoreGroup, tableTruncated), []byte{5}, engine.Sync))
 		}},
@@ -300,7 +300,7 @@ func TestLogDamagedWhileOpen(t *testing.T) {
 	l = l.reopen(t)
 	require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 3), engine.Sync))
 	_, err := l.log.Entries(2, 5, 1<<62)
-	require.ErrorContains(t, err, "group: read log: the log is damaged: entry 4 instead of 3")
+	require.ErrorContains(t, err, "group: read log: the log is damaged: found entry 4 instead of 3")
 	require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 4), engine.Sync))
 	_, err = l.log.Entries(2, 5, 1<<62)
 	require.ErrorContains(t, err, "group: read log: the log is damaged: entry 3 is missing")

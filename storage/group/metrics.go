@@ -89,20 +89,20 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) float64 { return float64(s.applied) })
 	gauge("apply_lag_entries", "Entries that are committed and not applied here yet.",
 		func(s *sample) float64 { return float64(s.status.Commit - min(s.status.Commit, s.applied)) })
-	gauge("proposals_pending", "Requests that wait for their evaluation here.",
+	gauge("proposals_pending", "Requests that wait for evaluation on this member.",
 		func(s *sample) float64 { return float64(s.Queued()) })
-	gauge("reads_pending", "Reads that wait for the confirmation of the lead.",
+	gauge("reads_pending", "Reads that wait for raft to confirm that this member leads.",
 		func(s *sample) float64 { return float64(s.inbox.reading.Load()) })
 	gauge("inflight_entries", "Entries that were proposed here and are not applied yet.",
 		func(s *sample) float64 { return float64(s.flying) })
 	gauge("inflight_bytes", "Bytes of the entries that were proposed here and are not applied yet.",
 		func(s *sample) float64 { return float64(s.flight) })
-	gauge("log_first_index", "Index of the first entry in the log: a member that needs one before it is sent a snapshot.",
+	gauge("log_first_index", "Index of the first entry in the log. A member that needs earlier entries gets a snapshot.",
 		func(s *sample) float64 { return float64(s.first) })
 	gauge("log_entries", "Entries in the log.", func(s *sample) float64 { return float64(s.entries) })
-	gauge("log_memory_bytes", "Bytes of the log's newest entries, which are in memory too.",
+	gauge("log_memory_bytes", "Bytes of log entries that are cached in memory.",
 		func(s *sample) float64 { return float64(s.tailBytes) })
-	gauge("restoring_snapshots", "Snapshots that are being put into the state.",
+	gauge("restoring_snapshots", "Snapshots that are being restored.",
 		func(s *sample) float64 { return float64(s.counts.restoring.Load()) })
 	gauge("staged_bytes", "Bytes of the received pieces of a long entry, which is applied with its last piece.",
 		func(s *sample) float64 { return float64(s.cfg.Store.StagedBytes()) })
@@ -110,23 +110,23 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) *atomic.Int64 { return &s.counts.evaluated })
 	counter("proposals_committed_total", "Requests that were evaluated here, and are committed and applied.",
 		func(s *sample) *atomic.Int64 { return &s.counts.committed })
-	counter("proposals_lost_total", "Requests whose outcome is not known because this member is not the sequencer any more.",
+	counter("proposals_lost_total", "Requests whose outcome is unknown because this member stopped being the sequencer.",
 		func(s *sample) *atomic.Int64 { return &s.counts.lost })
-	counter("proposals_abandoned_total", "Requests whose callers have not waited for their outcome.",
+	counter("proposals_abandoned_total", "Requests whose callers stopped waiting for the outcome.",
 		func(s *sample) *atomic.Int64 { return &s.counts.abandoned })
 	counter("proposals_refused_total", "Entries that raft dropped, and that were proposed again.",
 		func(s *sample) *atomic.Int64 { return &s.counts.refused })
 	counter("log_appended_bytes_total", "Bytes of the entries that were appended to the log.",
 		func(s *sample) *atomic.Int64 { return &s.cfg.Log.appended })
-	counter("log_truncations_total", "How often entries that the state has on disk were dropped from the log.",
+	counter("log_truncations_total", "Truncations of the raft log.",
 		func(s *sample) *atomic.Int64 { return &s.cfg.Log.truncations })
 	counter("leader_changes_total", "Leader changes seen by this member.",
 		func(s *sample) *atomic.Int64 { return &s.counts.leaderChanges })
-	counter("fences_total", "Fences that were applied: beginnings of epochs.",
+	counter("fences_total", "Fence entries applied. Each fence begins a sequencer's epoch.",
 		func(s *sample) *atomic.Int64 { return &s.counts.fences })
 	counter("snapshots_sent_total", "Snapshots that another member has accepted.",
 		func(s *sample) *atomic.Int64 { return &s.counts.snapshotsSent })
-	counter("snapshots_restored_total", "Snapshots of other members that were put into the state.",
+	counter("snapshots_restored_total", "Snapshots received from other members and restored.",
 		func(s *sample) *atomic.Int64 { return &s.counts.restored })
 	return c
 }

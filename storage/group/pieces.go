@@ -30,10 +30,10 @@ const (
 
 var (
 	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
-	ErrTooLarge = errors.New("group: one request may change keys and values of 1 GiB at most")
+	ErrTooLarge = errors.New("group: the changes of the request exceed the limit of 1 GiB")
 	// ErrTooLargeYet means that a request's changes exceed the limit of older members. The request had no effect.
-	ErrTooLargeYet = errors.New("group: one request may change keys and values of 48 MiB at most " +
-		"until all members are of this version")
+	ErrTooLargeYet = errors.New("group: the changes of the request exceed the limit of 48 MiB, " +
+		"which applies until all members are upgraded")
 )
 
 // Limits returns the limits of one request at a format level.
@@ -86,7 +86,7 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	for _, p := range pieces {
 		n, err := s2.DecodedLen(p)
 		if err == nil && n/maxExpansion > len(p) {
-			err = fmt.Errorf("%d bytes cannot expand to %d", len(p), n)
+			err = fmt.Errorf("%d bytes cannot expand to %d bytes", len(p), n)
 		}
 		if err != nil {
 			return entry{}, fmt.Errorf("piece: %w", err)
@@ -113,7 +113,8 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	}
 	whole, err = joinPieces(append(batch.Staged()[:len(batch.Staged()):len(batch.Staged())], e.effects))
 	if err == nil && (whole.kind == KindFence || whole.kind >= KindPiece || whole.epoch != e.epoch || whole.number != e.number) {
-		err = fmt.Errorf("pieces of entry %d.%d are one of kind %d, %d.%d", e.epoch, e.number, whole.kind, whole.epoch, whole.number)
+		err = fmt.Errorf("the pieces of entry %d.%d contain an unexpected entry: kind %d, number %d.%d",
+			e.epoch, e.number, whole.kind, whole.epoch, whole.number)
 	}
 	if err != nil {
 		return whole, false, err

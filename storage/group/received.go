@@ -25,7 +25,7 @@ var (
 	errNothing = errors.New("the proposal is empty")
 	errForSelf = errors.New("the message type is local to a replica")
 	// errLent rejects a placeholder, which an older version could send (lent.go).
-	errLent = errors.New("an entry lacks its data")
+	errLent = errors.New("an entry holds a placeholder instead of its data")
 )
 
 // check returns an error if a message is not safe to pass to raft.
@@ -47,7 +47,7 @@ func checkAppend(m *raftpb.Message) error {
 	for _, e := range m.GetEntries() {
 		index++
 		if e.GetIndex() != index || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {
-			return fmt.Errorf("entry %d of term %d is where entry %d of term %d to %d should be",
+			return fmt.Errorf("got entry %d of term %d, expected entry %d with a term from %d to %d",
 				e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
 		if isLent(e) {

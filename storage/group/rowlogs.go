@@ -46,7 +46,7 @@ func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (
 		return s, false, err
 	}
 	if len(row) != 16 {
-		return s, false, fmt.Errorf("group: bad row of the truncated index: %x", row)
+		return s, false, fmt.Errorf("group: invalid truncated-index row: %x", row)
 	}
 	s.Begins = raftlog.Position{Index: binary.BigEndian.Uint64(row), Term: binary.BigEndian.Uint64(row[8:])}
 	if s.HardState, err = r.get(g, tableHardState); err != nil {
@@ -117,7 +117,7 @@ var errEnough = errors.New("enough")
 func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error {
 	err := r.each(entryKey(nil, g, lo), entryKey(nil, g, hi), func(e *raftpb.Entry) error {
 		if e.GetIndex() != lo {
-			return fmt.Errorf("the log is damaged: entry %d instead of %d", e.GetIndex(), lo)
+			return fmt.Errorf("the log is damaged: found entry %d instead of %d", e.GetIndex(), lo)
 		}
 		lo++
 		if !fn(e) {

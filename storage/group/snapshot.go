@@ -82,7 +82,7 @@ func (g *Group) restore(m *raftpb.Message) {
 			return
 		}
 	}
-	panic(fmt.Sprintf("group: raft restores a snapshot at %d that was not received", index))
+	panic(fmt.Sprintf("group: raft asked to restore a snapshot at index %d that was never received", index))
 }
 
 // restore replaces the state with a snapshot's rows, and then asks the loop to restart the log. A
@@ -139,7 +139,7 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	}
 	applied := a.g.cfg.Store.Applied()
 	if applied.Index != meta.GetIndex() || applied.Term != meta.GetTerm() || !replicas.Equal(replicasOf(meta.GetConfState())) {
-		return fmt.Errorf("snapshot: the state at entry %d of term %d, with %+v, is not that of its message: %v",
+		return fmt.Errorf("snapshot: the restored state (entry %d, term %d, replicas %+v) does not match the message: %v",
 			applied.Index, applied.Term, replicas, meta)
 	}
 	return nil
