@@ -101,15 +101,15 @@ func (a *applier) applyQueued(free []task) (work []task, closed bool) {
 	return work, closed
 }
 
-// maxHurried is the size of the largest entry that the loop applies itself.
-const maxHurried = 256 << 10
+// maxInlineBytes is the size of the largest entry that the loop applies itself.
+const maxInlineBytes = 256 << 10
 
 // applyNow applies a raft message on the loop's goroutine. It does nothing and returns false if
 // earlier messages are not applied yet, or if an entry is long or changes the configuration.
 // Applying a configuration change waits for the loop, so it would deadlock here.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
-		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxHurried {
+		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}
 	}

@@ -91,7 +91,7 @@ func (h *Hand) TickBetween() {
 // Wake performs the loop's work before its first turn.
 func (h *Hand) Wake() {
 	if h.isAlone() {
-		h.standAlone()
+		h.campaignAlone()
 	}
 	h.handleReady()
 }

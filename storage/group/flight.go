@@ -58,8 +58,8 @@ func (f *flight) next() ([]byte, bool) {
 	return e.data, true
 }
 
-// waits reports whether any entry has not been proposed yet.
-func (f *flight) waits() bool {
+// hasUnfed reports whether any entry has not been proposed yet.
+func (f *flight) hasUnfed() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.fed < len(f.entries)

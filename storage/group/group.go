@@ -310,7 +310,7 @@ func (g *Group) run() {
 	defer ticker.Stop()
 	g.ticks = ticker.C()
 	if g.isAlone() {
-		g.standAlone()
+		g.campaignAlone()
 	} else {
 		// Advance the election timer to one tick before the timeout, so that a group without a leader elects one soon.
 		// If there is a leader, its heartbeat arrives before that tick, or the pre-vote is refused. etcd does the same
@@ -322,7 +322,7 @@ func (g *Group) run() {
 	var box inputs
 	for {
 		g.handleReady()
-		g.inbox.rest(g.role == raft.StateLeader && g.appending > 0) // see room
+		g.inbox.rest(g.role == raft.StateLeader && g.appending > 0) // see canEvaluate
 		select {
 		case <-g.stop:
 			return
@@ -343,9 +343,9 @@ func (g *Group) isAlone() bool {
 	return len(v) == 1 && v[0] == g.cfg.Replica
 }
 
-// standAlone makes the only voter the leader without waiting for an election timeout. Raft refuses while a committed
+// campaignAlone makes the only voter the leader without waiting for an election timeout. Raft refuses while a committed
 // configuration change is unapplied, which is common after a restart; noteApplied then tries again.
-func (g *Group) standAlone() {
+func (g *Group) campaignAlone() {
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
 	}
@@ -418,7 +418,7 @@ func (g *Group) step(m *raftpb.Message) {
 		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
 	}
 	if m.GetType() == raftpb.MsgVote && g.cfg.ID != mvcc.CoreGroup {
-		g.maybeStandInstead(m.GetTerm())
+		g.maybeCampaignInstead(m.GetTerm())
 	}
 }
 
@@ -476,7 +476,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 			switch {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
-			case m.GetType() == raftpb.MsgPreVote && g.standsBack():
+			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
 				// Drop the message. This replica still votes for others.
 			default:
 				out = append(out, m)
@@ -493,7 +493,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 
 // apply applies committed entries, or passes them to the applier.
 func (g *Group) apply(m *raftpb.Message) {
-	if g.unhurried() {
+	if g.mayApplyInline() {
 		// Publish the commit index first, because applying may take long.
 		g.publish()
 		if g.applier.applyNow(m) {
@@ -510,7 +510,7 @@ func (g *Group) apply(m *raftpb.Message) {
 // after the previous one is committed, so the append that carries a change also records that commit. A restarted member
 // therefore knows every configuration that it has acted on, except perhaps the last.
 func (g *Group) log(m *raftpb.Message) {
-	if len(m.GetEntries()) == 0 && !g.cfg.Log.votes(m) {
+	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
 		}
@@ -558,14 +558,14 @@ func (g *Group) write(m *raftpb.Message) {
 // fewRequests is the size of the largest batch that is faster to apply on the loop than to pass to the applier.
 const fewRequests = 2
 
-// unhurried reports whether the loop may apply entries itself: no other voter waits for it, the last batch was small,
-// and no request is queued.
-func (g *Group) unhurried() bool {
+// mayApplyInline reports whether the loop may apply entries itself: no other voter waits for it, the last batch was
+// small, and no request is queued.
+func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }
 
-// votes reports whether m changes the term or the vote of the log's hard state.
-func (l *Log) votes(m *raftpb.Message) bool {
+// changesVote reports whether m changes the term or the vote of the log's hard state.
+func (l *Log) changesVote(m *raftpb.Message) bool {
 	if m.Term == nil {
 		return false
 	}
@@ -592,7 +592,7 @@ func (g *Group) noteApplied(a appliedNote) {
 		g.step(a.response)
 		g.cfg.Log.setKnown(g.rn.BasicStatus().Applied)
 		if g.ledTerm == 0 && g.isAlone() {
-			g.standAlone()
+			g.campaignAlone()
 		}
 	}
 	if a.fence != 0 {

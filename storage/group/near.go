@@ -10,9 +10,9 @@ import (
 // timeout.
 const MaxLeadLag = 1000
 
-// standBackTimeouts is the number of election timeouts for which a lagging member leaves an
+// yieldTimeouts is the number of election timeouts for which a lagging member leaves an
 // election to others. It is limited, because that member may be the only one that can win.
-const standBackTimeouts = 5
+const yieldTimeouts = 5
 
 // isNear reports whether a replica is close enough to this leader's log to take over soon.
 func (g *Group) isNear(id uint64) bool {
@@ -29,16 +29,16 @@ func (g *Group) isNear(id uint64) bool {
 	return has+1 >= first && has+MaxLeadLag >= last
 }
 
-// standsBack reports whether this replica leaves an election to others. It still votes.
-func (g *Group) standsBack() bool {
-	return g.cfg.Behind != nil && g.leaderless < standBackTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
+// yieldsElection reports whether this replica leaves an election to others. It still votes.
+func (g *Group) yieldsElection() bool {
+	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeStandInstead starts an election if this replica has just rejected a candidate of the given
+// maybeCampaignInstead starts an election if this replica has just rejected a candidate of the given
 // term because the candidate's log is behind. The sequencer campaigns without a pre-vote when a
 // group's leader is gone (TakeLead). If the sequencer cannot win, the group would otherwise wait
 // for another election timeout.
-func (g *Group) maybeStandInstead(term uint64) {
+func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {
 		return

@@ -29,7 +29,7 @@ func TestStandsBack(t *testing.T) {
 		c.calm(behind, other)
 	}
 	require.NotZero(t, behind.leads, "nobody leads")
-	require.Greater(t, ticks, standBackTimeouts*behind.group.cfg.ElectionTicks)
+	require.Greater(t, ticks, yieldTimeouts*behind.group.cfg.ElectionTicks)
 	clear(c.cut)
 }
 

@@ -218,11 +218,11 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 func TestFlightIsBounded(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
-	require.True(t, a.group.room())
+	require.True(t, a.group.canEvaluate())
 	a.group.applier.flight.add(flying{data: make([]byte, maxFlightBytes)})
-	require.False(t, a.group.room())
+	require.False(t, a.group.canEvaluate())
 	a.group.applier.flight.fail(ErrStopped)
-	require.True(t, a.group.room())
+	require.True(t, a.group.canEvaluate())
 	_, bytes := a.group.applier.flight.size()
 	require.Zero(t, bytes)
 }

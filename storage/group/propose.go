@@ -211,10 +211,10 @@ const (
 	maxFlightBytes = 64 << 20
 )
 
-// room reports whether another entry may be evaluated now.
-func (g *Group) room() bool {
+// canEvaluate reports whether another entry may be evaluated now.
+func (g *Group) canEvaluate() bool {
 	n, bytes := g.applier.flight.size()
-	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.waits() {
+	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.hasUnfed() {
 		return false
 	}
 	if g.role == raft.StateLeader {
@@ -250,7 +250,7 @@ func (g *Group) evaluate() {
 		g.failQueue(ErrNotSequencer)
 	}
 	// A batch that changes nothing needs no entry, so the next batch can follow at once.
-	for g.seq.begun && (g.seq.hold == nil || g.seq.turn) && !g.seq.drain && len(g.queue) > 0 && g.room() {
+	for g.seq.begun && (g.seq.hold == nil || g.seq.turn) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
 			g.seq.turn = false
 		}
@@ -301,7 +301,7 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		if err != nil && isForAsker(err) {
+		if err != nil && isRedirect(err) {
 			p.fail(err)
 			continue
 		}
@@ -332,9 +332,9 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isForAsker reports whether an error tells the caller to retry the request in another way. Such an answer need not
+// isRedirect reports whether an error tells the caller to retry the request in another way. Such an answer need not
 // wait for the entries in flight.
-func isForAsker(err error) bool {
+func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }

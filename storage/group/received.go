@@ -22,8 +22,8 @@ func (g *Group) Step(m *raftpb.Message) {
 }
 
 var (
-	errNothing = errors.New("the proposal is empty")
-	errForSelf = errors.New("the message type is local to a replica")
+	errEmptyProposal = errors.New("the proposal is empty")
+	errLocalMessage  = errors.New("the message type is local to a replica")
 	// errLent rejects a placeholder, which an older version could send (lent.go).
 	errLent = errors.New("an entry holds a placeholder instead of its data")
 )
@@ -36,7 +36,7 @@ func check(m *raftpb.Message) error {
 	case raftpb.MsgProp:
 		return checkProposal(m.GetEntries())
 	case raftpb.MsgReadIndex, raftpb.MsgReadIndexResp:
-		return errForSelf // see readQueue
+		return errLocalMessage // see readQueue
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func checkAppend(m *raftpb.Message) error {
 
 func checkProposal(entries []*raftpb.Entry) error {
 	if len(entries) == 0 {
-		return errNothing
+		return errEmptyProposal
 	}
 	for _, e := range entries {
 		if isLent(e) {
