@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Calls with a goroutine pass admission (see [2]) here. Unary calls do so in admit. RangeStream does so in
-// admittedKV, because only its handler sees the request.
+// This file applies admission control (see [2]) to calls that have their own goroutine. Unary calls go
+// through admit. RangeStream goes through admittedKV, because only its handler sees the request.
 
 // admit runs a call once it is admitted. The call holds its seats until its handler returns, and a list
 // holds them until its answer is sent.
@@ -45,7 +45,7 @@ func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) e
 	return err
 }
 
-// waitEnded traces that a waiting call was admitted, or logs that it was refused.
+// waitEnded records the end of a wait for a seat: it traces an admission, and logs a refusal.
 func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
@@ -61,8 +61,8 @@ func (s *Server) logRefusal(reason string, what slog.Attr) {
 	}
 }
 
-// serveList answers a list, and takes over v. It encodes a long list itself, while the list has its share
-// of the processors.
+// serveList answers a list, and takes ownership of v. It encodes a long list itself, so that the encoding
+// counts against the list's share of the processors.
 func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -92,7 +92,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 			ctx = evaluate.Again(ctx)
 		}
 	}
-	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // It is our own.
+	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // The sentinel is never wrapped.
 		held = true
 		return s.serveLongList(ctx, v, list, &share, handler)
 	}
@@ -118,7 +118,7 @@ func (s *Server) serveLongList(
 	defer h.leave()
 	defer h.timer.Stop()
 	l, err := s.sendLong(ctx, r, share)
-	if err == errPadded { //nolint:errorlint // It is our own.
+	if err == errPadded { //nolint:errorlint // The sentinel is never wrapped.
 		return handler(evaluate.WithMaxAnswer(evaluate.Again(ctx), 0), r)
 	}
 	if err != nil {
@@ -135,7 +135,7 @@ type cpuShare struct {
 	resting bool
 }
 
-// rest gives the processor to the next list, while this one is sent.
+// rest releases the processor, so that another list can use it while this list is sent.
 func (s *cpuShare) rest() {
 	if !s.resting {
 		s.resting = true

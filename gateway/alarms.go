@@ -25,7 +25,7 @@ import (
 // alarmSet is an immutable set of raised alarms.
 type alarmSet struct {
 	list []alarm.Alarm
-	// noSpace is set if the store may not grow. groups has the single groups that may not.
+	// noSpace is set if the whole store is out of quota. groups is the set of groups that are out of quota.
 	noSpace bool
 	groups  mvcc.GroupSet
 	corrupt bool
@@ -97,7 +97,7 @@ func (a *alarms) quotaReached() bool {
 	return now.noSpace || now.groups != 0
 }
 
-// members returns the alarms in etcd's form, which has no groups.
+// members returns the alarms in etcd's form, which does not distinguish groups.
 func (r *alarmSet) members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
 	for _, a := range r.list {
@@ -109,8 +109,8 @@ func (r *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises al, or disarms the alarms of its kind and member in all groups. It returns the raised
-// alarm, or the disarmed ones.
+// change raises al if raise is set. Otherwise it disarms the alarms with al's kind and member in all
+// groups. It returns the alarms that it raised or disarmed.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.RecordsNow(ctx, alarm.Table)
@@ -161,7 +161,8 @@ var (
 
 // Alarm lists, raises and disarms alarms.
 //
-// It refuses an unknown action. etcd logs such a request, and then fails at every restart.
+// It refuses an unknown action. etcd appends such a request to its raft log, and then fails at every
+// restart.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {

@@ -54,8 +54,9 @@ type txnAnswer struct {
 	opPtrs [1]*pb.ResponseOp
 }
 
-// fill builds the response to txn, except for the contents of its header. As in etcd, each operation has a
-// header with only the revision that it read or wrote, and a nested transaction has an empty one.
+// fill builds the response to txn, except for the contents of its header. As in etcd, the header of each
+// operation holds only the revision that the operation read or wrote. The header of a nested transaction is
+// empty.
 func (a *txnAnswer) fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnResponse {
 	a.resp.Header = &a.header
 	a.resp.Succeeded = res.Succeeded

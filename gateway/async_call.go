@@ -15,30 +15,30 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// An asyncCall is a write, or a read of one key, that has no goroutine of its own. Waking a goroutine
-// costs as much as the rest of such a call. Other goroutines take turns to move it on:
+// An asyncCall is a write, or a read of one key, that has no goroutine of its own, because waking a
+// goroutine costs as much as the rest of such a call. Other goroutines advance it in turn:
 //
 //  1. The connection's reader decodes and checks it (prepare).
 //  2. If no seat is free, it waits in a queue (enqueue) until another call frees one.
-//  3. The goroutine that finds it a seat starts it, in a callBatch.
+//  3. The goroutine that assigns it a seat starts it, as part of a callBatch.
 //  4. The goroutine that applies its commit answers it (writeListener).
 //
 // A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for
 // more than a seat or its commit gets a goroutine (finishBlocking).
 type asyncCall struct {
 	unaryCall
-	// proposal has the operation of a write, and later its outcome. Its Op is nil for a read.
+	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
 	proposal group.Proposal
 	call     *transport.Call
-	// checked is the version of the users with which a write was permitted.
+	// checked is the version of the auth table against which the write was authorized.
 	checked member.TableVersion
-	// visit holds the call's seat. It is empty while ticket waits for one.
+	// visit holds the call's seat. It is empty while the call waits in a queue with ticket.
 	visit  admission.Visit
 	ticket *admission.Ticket
-	// settled is set once for a proposed write, by its outcome or by abandon. The one that sets it
+	// settled decides the race between the outcome of a proposed write and abandon. The first to set it
 	// answers the call.
 	settled atomic.Bool
-	// put saves the request of a Put an allocation.
+	// put holds the request of a Put, which saves an allocation.
 	put pb.PutRequest
 }
 
@@ -49,8 +49,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 	}
 }
 
-// prepare decodes and checks the request, and tries to take a seat. It does not block. If it returns
-// false, it had no effect.
+// prepare decodes and checks the request, and tries to take a seat. It does not block. If it returns false,
+// it has had no effect.
 func (c *asyncCall) prepare() (ok bool) {
 	defer func() { _ = recover() }() // The handler will panic too, and Server.unary logs it.
 	s := c.server
@@ -70,8 +70,8 @@ func (c *asyncCall) prepare() (ok bool) {
 	return true
 }
 
-// decode sets req. It reports whether the request is a write, or a read of one key that needs no
-// other member.
+// decode sets c.req. It reports whether the request is a write, or a single-key read that this member can
+// answer alone.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:
@@ -101,8 +101,8 @@ func (c *asyncCall) enqueue() {
 	c.ticket.Enqueue(c.ctx, c.req, s.startAdmitted)
 }
 
-// dequeue ends a waiting call that its client has cancelled, or that has waited too long. A call that
-// has just got its seat goes on, and a write then has the whole RequestTimeout.
+// dequeue ends a queued call that its client has cancelled, or that has waited too long. If the call has
+// just been admitted, dequeue does nothing, and a write still gets the whole RequestTimeout.
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrLate)
 	if !c.ticket.Cancel(timedOut) {
@@ -155,7 +155,7 @@ func (c *asyncCall) handle() (resp any, err error) {
 // finishBlocking runs the handler and answers. It needs a goroutine of its own.
 func (c *asyncCall) finishBlocking() { c.answerNow(c.handle()) }
 
-// answerNow answers this call alone.
+// answerNow answers the call immediately, outside any batch.
 func (c *asyncCall) answerNow(resp any, err error) {
 	var answers transport.Answers
 	var handoff admission.Handoff
@@ -164,14 +164,14 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call. It adds the response to answers, and frees the seat into handoff.
+// answer ends the call. It adds the response to answers, and releases the seat to handoff.
 func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)
 	answers.Add(c.call, resp, err)
 }
 
-// deadlineIn returns the time after d, on the clock that contexts use.
+// deadlineIn returns the time d from now on the real clock, which contexts use.
 func deadlineIn(d time.Duration) time.Time {
-	return time.Now().Add(d) //nolint:forbidigo // Contexts know no other.
+	return time.Now().Add(d) //nolint:forbidigo // Contexts use the real clock.
 }

@@ -71,7 +71,7 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 	return &pb.AuthUserAddResponse{Header: s.header(0)}, nil
 }
 
-// UserGet shows a user's roles, to root and to the user.
+// UserGet returns a user's roles. Only root and the user may call it.
 func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb.AuthUserGetResponse, error) {
 	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {
@@ -111,7 +111,7 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	var bad error // It is reported only to an administrator, and only if the user has a password.
+	var bad error // Reported only to an administrator, and only if the user has a password.
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
 			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.
@@ -161,7 +161,7 @@ func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb
 	return &pb.AuthRoleAddResponse{Header: s.header(0)}, nil
 }
 
-// RoleGet shows a role's permissions, to root and to the users who have the role.
+// RoleGet returns a role's permissions. Only root and users with that role may call it.
 func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
 	by, err := s.users.IdentifyLatest(ctx)
 	if err == nil {
@@ -228,12 +228,12 @@ func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 	return &pb.AuthRoleRevokePermissionResponse{Header: s.header(0)}, nil
 }
 
-// changeAuth changes users or roles for an administrator.
+// changeAuth applies a change to users or roles. The caller must be an administrator.
 func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	return toGRPC(s.users.Change(ctx, func(st *auth.State) ([]auth.Write, error) {
-		if err := s.mayChange(ctx); err != nil { // A migration brings the users of its source.
+		if err := s.mayChange(ctx); err != nil { // A migration copies the users of its source.
 			return nil, err
 		}
 		return change(st)

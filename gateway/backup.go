@@ -19,12 +19,12 @@ const (
 	// backupChunk bounds the bytes of a file in one message.
 	backupChunk = 128 << 10
 	// backupFiles bounds the files that one message announces. backupAhead bounds the bytes that are read
-	// for their checksums, before the client says which files it wants.
+	// to compute the checksums of one such message.
 	backupFiles = 1000
 	backupAhead = 64 << 20
 )
 
-// backupServer serves backups of the state's files. Like Snapshot, it is only for administrators.
+// backupServer serves file-level backups of the state. Like Snapshot, it is restricted to administrators.
 type backupServer struct {
 	*Server
 	backuppb.UnsafeBackupServer
@@ -32,7 +32,7 @@ type backupServer struct {
 
 type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.CreateResponse]
 
-// Create sends the files of a checkpoint that the client does not have.
+// Create takes a checkpoint, and sends those of its files that the client does not have yet.
 func (s *backupServer) Create(stream backupStream) error {
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
@@ -50,7 +50,7 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(b *backupSender) (err error) {
-	// Read the alarms before the checkpoint, so that the head misses none that is disarmed afterwards.
+	// Read the alarms first, so that the head includes any alarm that is disarmed after the checkpoint.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
@@ -75,7 +75,7 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// inTime is from copyLimit.
+	// inTime returns an error once the copy has taken too long (see copyLimit).
 	inTime func() error
 }
 
@@ -144,7 +144,7 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 		if err != nil {
 			return fmt.Errorf("%s ends %d bytes too early: %w", f.Name, left, err)
 		}
-		// The codec copies it.
+		// Send copies the chunk, so b.buf can be reused.
 		if err := b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Chunk{Chunk: b.buf[:n]}}); err != nil {
 			return err
 		}

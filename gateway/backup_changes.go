@@ -48,7 +48,7 @@ func (s *backupServer) activeAlarms() (alarms []string) {
 	return alarms
 }
 
-// changesSender sends what is written to it in chunks.
+// changesSender is an io.Writer that sends its input to the stream in chunks.
 type changesSender struct {
 	stream changesStream
 	inTime func() error

@@ -13,12 +13,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes bounds the responses that a batch encodes, and the requests that it copies. Larger
-// ones would delay the other calls of the connection or the commit.
+// maxAsyncBytes bounds the responses that a batch encodes, and the requests that it copies. Larger messages
+// would delay the other calls on the same connection or in the same commit.
 const maxAsyncBytes = 32 << 10
 
-// A callBatch starts asyncCalls together: those of one read from a connection, or those that get
-// their seats at the same time.
+// A callBatch starts several asyncCalls together. They arrived in one read from a connection, or were
+// admitted at the same time.
 type callBatch struct {
 	server *Server
 	writes member.WriteBatch
@@ -27,7 +27,7 @@ type callBatch struct {
 	deadline time.Time
 }
 
-// enableAsync makes t pass calls of the KV service to serveBatch, if the store takes batches.
+// enableAsync makes t pass calls of the KV service to serveBatch, if the store supports batches.
 func (s *Server) enableAsync(t *transport.Server) {
 	if m, ok := s.store.(*member.Member); ok {
 		s.member = m
@@ -79,7 +79,7 @@ func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 	b.start()
 }
 
-// add adds a call that has its seat.
+// add adds an admitted call to the batch.
 func (b *callBatch) add(c *asyncCall) {
 	switch {
 	case c.proposal.Op == nil:
@@ -91,9 +91,9 @@ func (b *callBatch) add(c *asyncCall) {
 	}
 }
 
-// addWrite returns false for a write that exceeds a quota, or that the store cannot take in a batch.
+// addWrite adds a write to the batch. It returns false if the write exceeds a quota or cannot be batched.
 func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
-	defer func() { _ = recover() }() // The handler will panic too, and logs it.
+	defer func() { _ = recover() }() // The handler will panic too, and that panic is logged.
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
 	fits, _ := b.server.quota.fits(p.Op)
@@ -111,8 +111,8 @@ func (b *callBatch) start() {
 // writeListener receives the outcomes of asynchronous writes from the store.
 type writeListener struct{ server *Server }
 
-// Finished implements group.Listener. It answers the writes of one commit, with one write to each
-// connection, and passes their seats on. It does not block.
+// Finished implements group.Listener. It answers the writes of one commit, with one socket write per
+// connection, and hands their seats to waiting calls. It does not block.
 func (l writeListener) Finished(proposals []*group.Proposal) {
 	var answers transport.Answers
 	var handoff admission.Handoff
@@ -137,6 +137,6 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	handoff.Notify() // The store works on the next writes while the answers are sent.
+	handoff.Notify() // Notify first, so that the store works on the next writes during Send.
 	answers.Send()
 }

@@ -32,7 +32,7 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 	return &pb.MemberListResponse{Header: s.memberHeader(), Members: membersOf(members)}, nil
 }
 
-// MemberAdd adds a member, which can then be started.
+// MemberAdd adds a member to the cluster. The new member can be started afterwards.
 func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
 	urls, err := member.ParseURLs(r.PeerURLs)
 	if err != nil {
@@ -48,7 +48,7 @@ func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (
 	return &pb.MemberAddResponse{Header: s.memberHeader(), Member: memberOf(added), Members: membersOf(members)}, nil
 }
 
-// MemberRemove removes a member, which then stops by itself.
+// MemberRemove removes a member from the cluster. The removed member shuts itself down.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err

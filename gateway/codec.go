@@ -13,7 +13,7 @@ import (
 )
 
 // A wireMessage is a response that is already encoded, so that many streams can share the encoding.
-// SendMsg takes it like any other message.
+// It is passed to SendMsg like any other message.
 type wireMessage interface {
 	// WireBuffers returns the encoding. The caller owns one reference to each buffer, and frees it when
 	// the bytes are sent.

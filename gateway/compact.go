@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Compact drops old revisions. A physical compaction is answered when they are deleted. Only the client's
-// deadline bounds that wait.
+// Compact discards old revisions. A physical compaction returns only after they have been deleted. Only the
+// client's deadline bounds that wait.
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	by, err := s.users.Identify(ctx)
 	if err != nil {

@@ -28,33 +28,34 @@ type Config struct {
 
 	// MaxConcurrentStreams bounds the concurrent calls on one connection.
 	MaxConcurrentStreams uint32
-	// MaxConnections bounds the connections of all listeners; further ones are closed at once. One address
-	// may have three quarters of them.
+	// MaxConnections bounds the connections of all listeners together. Further connections are closed at
+	// once. A single address may use three quarters of the limit.
 	MaxConnections int
 	// MaxPendingConnections bounds the connections whose protocol is not known yet, and HandshakeTimeout
-	// how long that may take. At the limit, a new connection replaces the oldest silent one
-	// (pkg/entrance).
+	// bounds how long a connection may stay in that state. At the limit, a new connection replaces the
+	// oldest silent connection (pkg/entrance).
 	MaxPendingConnections int
 	HandshakeTimeout      time.Duration
 	// Transport selects the implementation of gRPC. The default is our own.
 	Transport Transport
-	// StreamWorkers is the number of long-lived goroutines that serve calls. With 0 each call starts one.
+	// StreamWorkers is the number of long-lived goroutines that serve calls. If it is 0, each call starts a
+	// new goroutine.
 	StreamWorkers uint32
 
 	// KeepaliveMinTime is the shortest time that a client must leave between pings. The server pings a
 	// client that is silent for KeepaliveInterval, and waits KeepaliveTimeout for the answer.
 	KeepaliveMinTime, KeepaliveInterval, KeepaliveTimeout time.Duration
 
-	// Serving is closed when the client listeners are served. The server is not ready before that. Nil
-	// means that they are served from the start.
+	// Serving is closed once the client listeners are being served. The server is not ready until then. Nil
+	// is treated like a closed channel.
 	Serving <-chan struct{}
 
 	// RequestTimeout bounds a write whose client sets no earlier deadline.
 	RequestTimeout time.Duration
-	// ElectionTimeout is the store's. A stream that requires a leader ends after three such timeouts
-	// without one.
+	// ElectionTimeout is the store's election timeout. A stream that requires a leader is ended after three
+	// election timeouts without a leader.
 	ElectionTimeout time.Duration
-	// SlowRequest is the duration from which a call is logged as slow. At most one is logged each second.
+	// SlowRequest is the threshold for logging a call as slow. At most one slow call is logged per second.
 	SlowRequest time.Duration
 	// WatchProgressInterval is how long a watch may be silent, if its client
 	// wants progress notifications.
@@ -79,12 +80,13 @@ type Config struct {
 
 	// Hub fans out the events of the store. The caller creates it, because the store needs it first.
 	Hub *watchcache.Hub
-	// Prefix is kube-apiserver's --etcd-prefix. Without it no read causes a progress notification.
+	// Prefix is kube-apiserver's --etcd-prefix. If it is empty, reads do not trigger progress
+	// notifications.
 	Prefix route.Prefix
-	// Authors returns the users who may have made a version of the history. It may be nil.
+	// Authors returns the users who may have written the version after. It may be nil.
 	Authors func(before, after *historypb.Version) []*historypb.Author
 
-	// Search serves the Search service; nil refuses its calls.
+	// Search implements the Search service. If it is nil, searches are refused.
 	Search SearchFunc
 
 	// Admission decides when requests may run. Nil admits all at once.
@@ -96,8 +98,8 @@ type Config struct {
 
 	// Tokens issues the tokens of users. Nil means simple tokens.
 	Tokens auth.Mint
-	// BcryptCost is the cost of password hashes; one out of range means bcrypt's default. CommonNames
-	// makes the common name of a client's certificate its user name, if it sends no token.
+	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default. If
+	// CommonNames is set, a client without a token is identified by the common name of its certificate.
 	BcryptCost  int
 	CommonNames bool
 
@@ -113,13 +115,13 @@ type Config struct {
 	// rate for calls whose clients send no trace context.
 	TracerProvider   trace.TracerProvider
 	TracesPerMillion int32
-	// Routes say which resources have request counters of their own.
+	// Routes determines which resources have their own request counters.
 	Routes *route.Table
 
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// Registerer takes the metrics, and Gatherer reads them for /metrics. By default the Server has a
-	// registry of its own.
+	// Registerer registers the metrics, and Gatherer reads them for /metrics. By default the Server uses a
+	// private registry.
 	Registerer prometheus.Registerer
 	Gatherer   prometheus.Gatherer
 
@@ -130,13 +132,13 @@ type Config struct {
 // Transport names an implementation of gRPC for the client ports.
 type Transport string
 
-// The Transports: our own (gateway/transport), and grpc-go's.
+// The available transports are gateway/transport and grpc-go.
 const (
 	TransportPebbledash Transport = "pebbledash"
 	TransportGRPCGo     Transport = "grpc-go"
 )
 
-// DefaultQuotaBytes is etcd's.
+// DefaultQuotaBytes is the default of Config.QuotaBytes. It equals etcd's default.
 const DefaultQuotaBytes = 2 << 30
 
 const (

@@ -12,11 +12,11 @@ import (
 // one operation in each branch. This file decodes them without copying: keys and values point into the
 // message. It leaves any other message to protobuf.
 
-// errLong means that protobuf would have to copy a large request.
+// errLong means that a request needs the generic protobuf decoder, and is too large to copy in a batch.
 var errLong = errors.New("gateway: the request is too large to decode on the connection's reader")
 
-// The decoders return requests that point into b. They fail where protobuf does, and with errLong for a
-// large request that they cannot decode themselves.
+// The decode functions return requests that point into b. They reject the same input as protobuf does. They
+// return errLong for a large request that they cannot decode themselves.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fields{b: b}
@@ -43,7 +43,7 @@ func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	return &t.txn, f.end(b, &t.txn)
 }
 
-// end lets protobuf decode b if it has fields that were not decoded here.
+// end falls back to protobuf if b has fields that f could not decode.
 func (f *fields) end(b []byte, into proto.Message) error {
 	if !f.other {
 		return nil
@@ -51,10 +51,11 @@ func (f *fields) end(b []byte, into proto.Message) error {
 	if len(b) > maxAsyncBytes {
 		return errLong
 	}
-	return proto.Unmarshal(b, into) // It resets into first.
+	return proto.Unmarshal(b, into) // Unmarshal resets the message first.
 }
 
-// unmarshalSharing is Unmarshal for gateway/transport's Config.Sharing.
+// unmarshalSharing implements transport.Config.Sharing. It decodes b into v without copying, and reports
+// whether it could.
 func (c *codec) unmarshalSharing(b []byte, v any) bool {
 	f := fields{b: b}
 	switch r := v.(type) {
@@ -100,11 +101,11 @@ type shortOp struct {
 // changed.
 type fields struct {
 	b []byte
-	// other is set if the message has something that is not decoded here.
+	// other is set if the message has a field that this file cannot decode.
 	other bool
 }
 
-// next returns the next field: its tag, and its number or bytes. At the end the tag is 0.
+// next returns the tag of the next field, and its value as a number or as bytes. The tag is 0 at the end.
 func (f *fields) next() (tag byte, n uint64, v []byte) {
 	const number, length, more = 0, 2, 0x80
 	if len(f.b) == 0 || f.other {

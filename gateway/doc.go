@@ -13,9 +13,9 @@
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
 //	 [9] gateway             sends events to clients (watch_stream.go)
 //
-// A read passes 1 to 3, gets its revision from the sequencer [6] and a confirmation from raft [4],
-// and reads from 8 if its objects are in memory, else from 7. One *member.Member (storage/member)
-// contains 4 to 7 of a process.
+// A read passes through [1] to [3], and gets its revision from the sequencer [6] and a confirmation from
+// raft [4]. It is served from [8] if its objects are in memory, and from [7] otherwise. In each process,
+// one *member.Member (storage/member) contains [4] to [7].
 //
 // # Files and packages
 //
@@ -37,8 +37,8 @@
 //  1. The answers are those of etcd 3.7.4: messages, error codes and texts, header revisions and
 //     names of metrics. Where etcd would crash or contradict itself, the request is refused. Each
 //     such place has a comment.
-//  2. A request that passed validate.go can be translated and evaluated. If a request panics all
-//     the same, this one call fails with code Internal.
+//  2. A request that passed validate.go can be translated and evaluated. If a request panics nevertheless,
+//     only that call fails, with code Internal.
 //  3. Everything that clients send has a bound: the bytes of a request, the operations and the
 //     depth of a transaction, streams, connections, and the time that a write may wait.
 //  4. Keys may appear in the log. Values never do, because they hold Secrets.

@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
 )
 
-// electionServer serves etcd's Election service, with the elections of etcd's
-// client library.
+// electionServer serves etcd's Election service, using the concurrency package of etcd's client library.
 type electionServer struct {
 	*Server
 	electionpb.UnsafeElectionServer

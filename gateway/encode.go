@@ -16,8 +16,8 @@ import (
 const (
 	// listChunk is the size of a chunk.
 	listChunk = 64 << 10
-	// aliasValue is the size from which a value is passed to gRPC without a copy. So all readers of a
-	// cached list share its values.
+	// aliasValue is the minimum size of a value that is passed to gRPC without a copy. All readers of a
+	// cached list share such values.
 	aliasValue = 1 << 10
 )
 
@@ -82,7 +82,7 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	return w.out, total
 }
 
-// maxNumber is the greatest size of a varint field, and of the tag and length of a bytes field.
+// maxNumber is the maximum size of a varint field, or of the tag and length of a bytes field.
 const maxNumber = 1 + 10
 
 // listWriter writes fields into chunks.
@@ -92,23 +92,23 @@ type listWriter struct {
 	// b is the written part of chunk.
 	chunk *[]byte
 	b     []byte
-	// aliases are the values that belong between the bytes of b.
+	// aliases are the uncopied values that must be inserted between the bytes of b.
 	aliases []alias
 	// left is the number of bytes that are not in out yet.
 	left int
 }
 
-// alias is a value that follows the first at bytes of a chunk.
+// alias is an uncopied value that is inserted at offset at of a chunk.
 type alias struct {
 	at    int
 	value []byte
 }
 
-// room makes sure that a number can be appended to b.
+// room ensures that maxNumber bytes can be appended to b.
 func (w *listWriter) room() {
 	if cap(w.b)-len(w.b) < maxNumber {
 		w.cut()
-		// Ask for room for one more number, so that a message that fits into one chunk needs no second.
+		// Add maxNumber, so that a message that fits into one chunk does not allocate a second chunk.
 		w.chunk = w.pool.Get(min(w.left+maxNumber, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

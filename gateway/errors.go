@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// errInternal answers a request that caused a panic. Only the log has the cause.
+// errInternal is returned for a request that caused a panic. The cause appears only in the log.
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
 // errAnswerTooLong refuses a request whose answer exceeds a limit.
@@ -27,11 +27,11 @@ var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answ
 // errMirroring refuses a write during a migration whose source is not known.
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; other writes are refused until it ends")
 
-// A translation maps one sentinel of the storage to etcd's error.
+// A translation maps a sentinel error of the storage packages to etcd's gRPC error.
 type translation struct{ storage, grpc error }
 
-// translations has a row for each exported sentinel below storage that a request can meet
-// (TestEverySentinelHasARow). The frequent ones come first.
+// translations has a row for each exported sentinel error of the storage packages that a request can return
+// (TestEverySentinelHasARow). The most frequent errors come first.
 var translations = [...]translation{
 	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
 	{mvcc.ErrFutureRevision, rpctypes.ErrGRPCFutureRev},

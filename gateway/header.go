@@ -20,8 +20,8 @@ func newHeaders(store Store) headers {
 	}
 }
 
-// fill completes h, which may be part of a larger allocation. revision must come from the store's answer
-// to this request, or be 0 for the current revision. Another one may not be safe to show.
+// fill completes h, which may be part of a larger allocation. revision must come from the store's answer to
+// this request, or be 0 for the current revision. Any other revision may not be safe to show to the client.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.revision()

@@ -13,11 +13,11 @@ import (
 )
 
 // maxHold bounds how long a list keeps its seats while its answer is sent, so that a client that does not
-// read cannot keep others out.
+// read cannot block other clients.
 const maxHold = 10 * time.Second
 
-// heldVisit is a visit that several goroutines may end. leave takes no lock, because freeing seats can
-// start other calls, and those can free this answer and call leave again.
+// heldVisit is a visit that any of several goroutines may end. leave takes no lock because it can be
+// reentered: freeing seats starts other calls, which may in turn free this answer.
 type heldVisit struct {
 	visit admission.Visit
 	left  atomic.Bool
@@ -38,16 +38,16 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r and appends an empty buffer as a mark. gRPC frees the mark when it has sent the
-// answer.
+// holdUntilSent encodes r and appends an empty buffer as a marker. gRPC frees the marker when it has sent
+// the answer, which releases the seats of v.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	mark := pool.Get(bufferpool.MinBytes) // gRPC does not return smaller ones.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC does not return smaller buffers to the pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// NB: when a connection breaks, gRPC does not free a message that it has begun to send. Only the timer
-	// frees the seats then.
+	// NB: when a connection breaks, gRPC does not free a message that it has begun to send. In that case
+	// the timer frees the seats.
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	return h
 }
@@ -55,7 +55,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool frees the seats of an answer when gRPC returns its mark.
+// markPool frees the seats of an answer when gRPC returns the answer's marker to the pool.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

@@ -22,11 +22,12 @@ import (
 const (
 	// maxHistories bounds the concurrent reads of the history, and so their memory.
 	maxHistories = 4
-	// maxHistoryWait is how long a further read waits for its turn.
+	// maxHistoryWait is how long a read beyond maxHistories waits for its turn.
 	maxHistoryWait = 15 * time.Second
 )
 
-// historyServer serves the History service, to users who may read the same keys now.
+// historyServer serves the History service. A user may read the history of the keys that the user may
+// currently read.
 type historyServer struct {
 	*Server
 	historypb.UnsafeHistoryServer
@@ -118,7 +119,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible
-	if r.Visible != nil { // It can only narrow what the caller sees.
+	if r.Visible != nil { // r.Visible can only narrow what the caller sees.
 		req.Visible = func(key []byte) (bool, error) {
 			if ok, err := r.Visible(key); !ok || err != nil {
 				return false, err

@@ -26,8 +26,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// initHTTP builds the two HTTP servers. The client ports have what etcd's have. The metrics listeners
-// have no JSON API, but more checks behind /readyz, and the pages of a Kubernetes component.
+// initHTTP builds the two HTTP servers. The client ports serve the same pages as etcd's. The metrics
+// listeners omit the JSON API, and add more checks behind /readyz and the pages of a Kubernetes component.
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
 	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
@@ -66,8 +66,8 @@ func (s *Server) initHTTP() {
 // Ops returns the pages of the metrics listeners. Pages may be added until ServeOps is called.
 func (s *Server) Ops() *pages.Mux { return s.opsPages }
 
-// CheckHost reports whether a request has TLS or a host of Config.HostWhitelist. If not, it answers
-// the request.
+// CheckHost reports whether a request uses TLS or names a host in Config.HostWhitelist. If it does neither,
+// CheckHost writes an error response.
 func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	return s.access.CheckHost(w, r)
 }
@@ -95,7 +95,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 
 // serveGRPCOverHTTP serves a gRPC call on a connection that connmux has given to net/http.
 func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
-	// grpc-go calls no tap on this path.
+	// grpc-go does not call the tap on this path, so call it here.
 	md := metadata.MD{}
 	for name, values := range r.Header {
 		md.Set(name, values...)
@@ -106,7 +106,7 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Grpc-Message", status.Convert(err).Message())
 		return
 	}
-	s.inner.ServeHTTP(w, r) // Not s.grpc: GracefulStop cannot drain such a call.
+	s.inner.ServeHTTP(w, r) // Use s.inner, because s.grpc.GracefulStop could not drain such a call.
 }
 
 // ignoresCommonName reports whether a JSON request has a certificate that would identify a user over

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// A call passes tap before it has a goroutine, and then Server.unary (unary_call.go) or
-// Server.stream (server_stream.go).
+// Every call first passes through tap, before it has a goroutine. It then passes through Server.unary
+// (unary_call.go) or Server.stream (server_stream.go), unless it becomes an asyncCall.
 
 // tap refuses calls because of their metadata, and counts the versions of clients. It runs on the
 // connection's reader and must not block.

@@ -49,7 +49,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// No client knows this ID, so the attempt that was lost with its leader has granted the lease.
+			// No client knows this ID, so the lease was granted by the earlier attempt, whose answer was
+			// lost in a leader change.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)
@@ -127,8 +128,8 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 
 // LeaseKeepAlive renews leases in the order of the requests, until the stream ends.
 func (s *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
-	// Recv cannot be interrupted, so it runs on its own goroutine. Returning from here ends the stream,
-	// and so that goroutine.
+	// Recv cannot be interrupted, so it runs on its own goroutine. Returning from this handler ends the
+	// stream, which unblocks that goroutine.
 	ended := make(chan error, 1)
 	go func() {
 		defer func() {

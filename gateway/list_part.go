@@ -13,7 +13,7 @@ import (
 const firstPart = 4 << 10
 
 // listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value
-// is copied once, from the store. With pool and most set, the zero value is an empty part.
+// is copied once, from the store. A listPart is ready to use once pool and most are set.
 type listPart struct {
 	pool *bufferpool.Pool
 	// most bounds the bytes of a part, unless it has only one key.
@@ -25,7 +25,7 @@ type listPart struct {
 	keys, bytes int64
 }
 
-// add appends kv. It returns false if the part is full; then call take first.
+// add appends kv. It returns false if the part is full; the caller must then call take and try again.
 func (p *listPart) add(kv *mvccpb.KeyValue) bool {
 	size := pbencode.SizeKV(kv)
 	n := pbencode.SizeField(size)
@@ -72,14 +72,14 @@ func (p *listPart) drop() {
 	}
 }
 
-// listEnd has the fields of a RangeResponse other than keys and values.
+// listEnd holds the fields of a RangeResponse other than keys and values.
 type listEnd struct {
 	header *pb.ResponseHeader // It may be nil.
 	more   bool
 	count  int64
 }
 
-// before appends the fields that precede the keys, and behind those that follow them.
+// before appends the fields that precede the keys. behind appends the fields that follow them.
 func (e *listEnd) before(b []byte) []byte { return appendAnswerHeader(b, e.header) }
 
 func (e *listEnd) behind(b []byte) []byte {

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service with the mutex of etcd's client library. So it also excludes
-// clients that use this mutex directly.
+// lockServer serves etcd's Lock service with the mutex of etcd's client library. Its locks therefore also
+// exclude clients that use that mutex directly.
 type lockServer struct {
 	*Server
 	lockpb.UnsafeLockServer
@@ -42,7 +42,8 @@ func (s *lockServer) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lock
 	})
 }
 
-// orphan returns a session for the client's lease, without keeping it alive. Lease 0 grants a new one.
+// orphan returns a session that uses the client's lease without keeping it alive. If lease is 0, it grants
+// a new lease.
 func orphan(ctx context.Context, client *clientv3.Client, lease int64) (*concurrency.Session, error) {
 	session, err := concurrency.NewSession(client,
 		concurrency.WithLease(clientv3.LeaseID(lease)), concurrency.WithContext(ctx))

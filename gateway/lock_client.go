@@ -13,7 +13,8 @@ import (
 )
 
 // callAs returns a client of this server that acts for the caller of ctx, until end is called. The client
-// outlives ctx, so that it can clean up after a cancelled call. bound ends with ctx, or when the server stops.
+// outlives ctx, so that it can clean up after a cancelled call. The context bound is cancelled when ctx
+// ends or the server stops.
 func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, end func(), err error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {
@@ -29,14 +30,15 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	end = func() {
 		stop()
 		cancel(nil)
-		_ = client.Close() // It only reports that its context has ended.
+		_ = client.Close() // Close only reports that the client's context has ended.
 		release()
 	}
 	return client, bound, end, nil
 }
 
-// detachedKV completes transactions even if the caller has left. A transaction takes the place in a lock's
-// queue, and the place can be given up only if its outcome is known. The server bounds the wait.
+// detachedKV completes transactions even if the caller has cancelled. A transaction enqueues the caller for
+// a lock, and the caller can be dequeued only if the outcome of that transaction is known. The server
+// bounds the wait.
 type detachedKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
@@ -44,17 +46,18 @@ func (kv detachedKV) Txn(ctx context.Context) clientv3.Txn {
 	return &retryingTxn{Txn: kv.KV.Txn(context.WithoutCancel(ctx))}
 }
 
-// maxPlaceTries bounds the attempts to take a place in a queue.
+// maxPlaceTries bounds the attempts to join the queue of a lock or an election.
 const maxPlaceTries = 3
 
-// retryingTxn tries again to take a place in a queue after a change of the leader. That is safe: a caller
-// that already has its place keeps it.
+// retryingTxn retries a transaction that joins a queue if the leader changes. The retry is safe, because a
+// caller that is already in the queue keeps its place.
 type retryingTxn struct {
 	clientv3.Txn
 	takesPlace bool
 }
 
-// If implements clientv3.Txn. Only a transaction that takes a place requires a key to be absent.
+// If implements clientv3.Txn. It recognizes a transaction that joins a queue by its condition that a key is
+// absent.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
@@ -103,7 +106,7 @@ func asCaller[R any](
 // callError translates the error of a call that callAs served. etcd's client strips the gRPC status from
 // errors, which makes them Unknown. Temporary errors get their code back, so that clients retry.
 func callError(bound context.Context, err error) error {
-	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is our own.
+	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped
 	}
 	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok &&

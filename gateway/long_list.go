@@ -17,22 +17,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// The answer to a Range is one message, and may be as large as the store. With gateway/transport, an
-// answer over maxAtOnce is sent while it is read. It then needs only a few buffers, and the client gets
-// the first keys while the last are read.
+// The answer to a Range is one message, and may be as large as the store. With gateway/transport, an answer
+// larger than maxAtOnce is sent while it is being read. It then needs only a few buffers, and the client
+// receives the first keys while the server still reads the last.
 //
-// A message begins with its length. So the store first walks over the keys without reading their values.
-// The resulting bound is a few bytes too high for each key. Padding fills the gap: repeated count fields,
-// of which protobuf keeps only the last.
+// A message begins with its length, so the store first walks over the keys without reading their values.
+// The resulting length is a few bytes too high for each key. The difference is padded with repeated count
+// fields, of which protobuf keeps only the last.
 
 // maxAtOnce bounds the bytes of keys and values in an answer that is built in memory.
 const maxAtOnce = 256 << 10
 
-// usualLimit is the default limit of gRPC clients on a message. etcd's clients take 2 GiB.
+// usualLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const usualLimit = 4 << 20
 
-// errPadded means that only its padding would make a list exceed usualLimit. Such a list is built in
-// memory.
+// errPadded means that a list fits into usualLimit without its padding, but not with it. Such a list is
+// built in memory.
 var errPadded = errors.New("gateway: a list is too long with padding")
 
 // mayBeLong reports whether a range can be sent while it is read. Sorting and filtering need the whole
@@ -44,12 +44,12 @@ func mayBeLong(r *pb.RangeRequest) bool {
 // longList is an answer to a Range that is sent while it is read.
 type longList struct {
 	server *Server
-	ctx    context.Context //nolint:containedctx // It is the call's.
+	ctx    context.Context //nolint:containedctx // It is the call's context.
 	share  *cpuShare
 	guard  stallGuard
 	part   listPart
 	out    *transport.Long
-	// left is the part of the announced length that remains for keys. missing counts the keys to come.
+	// left is the part of the announced length that remains for keys. missing counts the keys not yet read.
 	left, missing int64
 	end           listEnd
 	// waited is the time spent waiting for the client. keys and bytes count what was sent.
@@ -81,8 +81,8 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuSha
 	case err == nil:
 		err = l.finish()
 	case l.out != nil && status.Code(err) == codes.Unknown:
-		// The store failed in the middle. Make the client retry, perhaps at another member, as after a
-		// broken connection.
+		// The store failed after the answer had begun. Return Unavailable so that the client retries,
+		// perhaps at another member.
 		err = status.Error(codes.Unavailable, err.Error())
 	}
 	return l, err
@@ -179,7 +179,7 @@ func (l *longList) behind(b []byte) []byte {
 const (
 	// minPadding is the size of the smallest field.
 	minPadding = 2
-	// paddingPart is how much padding is made at a time.
+	// paddingPart bounds the bytes of padding that are appended at a time.
 	paddingPart = 16 << 10
 )
 

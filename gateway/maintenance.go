@@ -50,7 +50,8 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 }
 
 // Defragment only waits until the last compaction has freed its space, because the store reclaims space by
-// itself. So cron jobs for etcd keep working, and so does the sequence compact, defragment, disarm.
+// itself. Cron jobs written for etcd keep working, as does the usual sequence of compact, defragment and
+// alarm disarm.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -93,7 +94,7 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	}, nil
 }
 
-// MoveLeader transfers the leadership to another member. A transfer to the leader does nothing.
+// MoveLeader transfers the leadership to another member. A transfer to the current leader does nothing.
 func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err
@@ -115,8 +116,8 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade refuses, because another version cannot read this store in place. As in etcd, cancelling a
-// downgrade that has not begun is no error.
+// Downgrade refuses to downgrade, because another version cannot read this store in place. As in etcd,
+// cancelling a downgrade that has not begun is not an error.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return nil, err

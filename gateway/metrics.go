@@ -18,11 +18,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// maxClientVersions bounds the values of the label client_api_version, which clients choose. Further ones
-// count as "other".
+// maxClientVersions bounds the number of values of the label client_api_version, which clients choose.
+// Further values count as "other".
 const maxClientVersions = 32
 
-// maxClientVersion bounds the length of such a value. A longer one counts as "other" too.
+// maxClientVersion bounds the length of a client_api_version value. A longer value counts as "other".
 const maxClientVersion = 32
 
 // serverMetrics are the metrics of client traffic, with etcd's names where etcd has them. Counters are
@@ -52,7 +52,7 @@ type methodMetrics struct {
 	handled                 [codes.Unauthenticated + 1]prometheus.Counter
 	// handling is nil unless metrics are extensive.
 	handling prometheus.Observer
-	// request measures successful and failed requests. It is nil unless etcd measures the method.
+	// request measures the duration of requests. It is nil for methods that etcd does not measure.
 	request *requestSeconds
 	// readonly replaces request for a transaction that only reads.
 	readonly *requestSeconds
@@ -63,7 +63,7 @@ type methodMetrics struct {
 
 type requestSeconds struct{ failed, succeeded prometheus.Observer }
 
-// requestTypes has the methods whose duration etcd measures, and their labels.
+// requestTypes maps the methods whose duration etcd measures to their labels.
 var requestTypes = map[string]string{
 	"Range": "Range", "Put": "Put", "DeleteRange": "DeleteRange", "Txn": "Txn", "Compact": "Compaction",
 	"LeaseGrant": "LeaseGrant", "LeaseRevoke": "LeaseRevoke",
@@ -152,7 +152,7 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority
 	return m
 }
 
-// addMethods makes the counters of every method that g serves.
+// addMethods creates the counters of every method that g serves.
 func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 	auto := promauto.With(cfg.Registerer)
 	labels := []string{"grpc_type", "grpc_service", "grpc_method"}

@@ -27,8 +27,8 @@ const (
 	// maxMirrorBytes bounds one batch of a mirror, and so one revision. It must be less than
 	// peer.MaxPayloadBytes, because a batch may be forwarded.
 	maxMirrorBytes = 32 << 20
-	// maxMirrors bounds the concurrent mirrors, and so the memory of their batches. One is enough, but a
-	// new one may arrive before the server notices that the last has gone.
+	// maxMirrors bounds the concurrent Mirror streams, and so the memory of their batches. A migration
+	// needs only one, but it may reconnect before the server notices that the previous stream is broken.
 	maxMirrors = 4
 	// maxSourceName bounds the name of a source.
 	maxSourceName = 4 << 10
@@ -38,7 +38,7 @@ const (
 type migrationServer struct {
 	*Server
 	migrationpb.UnsafeMigrationServer
-	// mirrors has a token for each mirror that may begin.
+	// mirrors holds a token for each further Mirror stream that may begin.
 	mirrors chan struct{}
 }
 
@@ -54,12 +54,12 @@ func newMigrationServer(s *Server) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of its first snapshot.
+	// Base is the compacted revision of the migration's first snapshot.
 	Base int64 `json:"base"`
 	// Empty is set once the cluster is known to have been empty at the start. Nothing may be mirrored
 	// before that.
 	Empty bool `json:"empty,omitempty"`
-	// Revision is the revision at which it has finished.
+	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`
 }
 
@@ -127,7 +127,8 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 	return err
 }
 
-// retry calls do for an administrator, and again after each concurrent change of the migrations.
+// retry checks that the caller is an administrator, and calls do. It calls do again if the migrations were
+// changed concurrently.
 func (s *migrationServer) retry(ctx context.Context, do func(context.Context, migrations) error) error {
 	if err := s.permitted(ctx, users.Admin); err != nil {
 		return err
@@ -244,7 +245,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	return resp, nil
 }
 
-// mustBeFrom returns an error unless a migration from that cluster is running.
+// mustBeFrom returns an error unless a migration from the cluster clusterID is running.
 func (m *migrations) mustBeFrom(clusterID uint64) error {
 	switch {
 	case m.on == nil || !m.on.Empty:
@@ -258,7 +259,7 @@ func (m *migrations) mustBeFrom(clusterID uint64) error {
 
 // Mirror applies batches, one after another.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
-	// Check before the first batch is read, and again for each batch.
+	// Check the permission before the first batch is read, and again for each batch.
 	if err := s.permitted(stream.Context(), users.Admin); err != nil {
 		return err
 	}
@@ -345,8 +346,8 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	}
 }
 
-// Finish ends the migration. If it is interrupted after it has written the users, one of their
-// administrators must call it again.
+// Finish ends the migration. If it is interrupted after it has copied the source's users, an administrator
+// among those users must call it again.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {

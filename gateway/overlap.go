@@ -8,20 +8,22 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice. So a put is refused if another put of its key, or a delete
-// that covers it, can run with it, at any depth. The two branches of a nested transaction exclude each
-// other. Deletes may overlap: the second finds nothing.
+// A transaction may not change a key twice. A put is therefore refused if the same execution could also run
+// another put of its key, or a delete that covers the key, at any depth. The two branches of a nested
+// transaction never run together. Deletes may overlap, because the second delete finds nothing.
 //
-// The order of the operations does not matter here. etcd refuses a delete in one nested transaction before
-// a put in the next, but accepts the put before the delete. It also mistakes the open end "\x00" for a
-// key. In both cases it fails when it applies the transaction, and again at every restart.
+// The order of the operations does not matter here, unlike in etcd. etcd refuses a delete in one nested
+// transaction followed by a put in the next, but accepts the reverse order. It also mistakes the open range
+// end "\x00" for a key. In both cases etcd fails when it applies the transaction, and again at every
+// restart.
 
-// A span has the keys of a delete.
+// A span is the key range of a delete.
 type span struct {
 	start, end []byte
-	// point is set if the span is only start, and open if it has no end. In both cases end is nil.
+	// point is set if the span is the single key start. open is set if it has no upper bound. In both cases
+	// end is nil.
 	point, open bool
-	// owner is as in putKey.
+	// owner has the same meaning as putKey.owner.
 	owner int32
 }
 
@@ -73,18 +75,18 @@ func (s *span) farther(t *span) bool {
 // A putKey is the key of a put.
 type putKey struct {
 	key []byte
-	// owner is the index of the top-level operation that contains the put. Two changes of one owner need
-	// no check: they were checked already, or are in branches that exclude each other.
+	// owner is the index of the top-level operation that contains the put. Two changes with the same owner
+	// need no check: either they were checked already, or they are in branches that exclude each other.
 	owner int32
 }
 
-// changes has the puts and deletes of a list of operations.
+// changes holds the puts and deletes of a list of operations.
 type changes struct {
 	puts []putKey
 	dels []span
 }
 
-// smallTxn is the length up to which comparing all pairs is cheapest.
+// smallTxn is the number of operations up to which comparing all pairs is cheapest.
 const smallTxn = 8
 
 // checkOverlaps checks a branch of a transaction.
@@ -162,14 +164,14 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check sorts c, drops repeated keys of one owner, and looks for a put that
-// meets a change of another owner.
+// check sorts c and drops repeated keys of the same owner. It returns an error if a put overlaps a change
+// of another owner.
 func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Of the deletes that start at or before the key, far reaches farthest. next is the farthest one with
-	// a different owner.
+	// Among the deletes that start at or before the current key, far is the one that ends last. next is the
+	// one that ends last among those whose owner differs from far's.
 	var far, next *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -25,12 +25,12 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 	})
 }
 
-// permitted checks a call against the users that this member has applied.
+// permitted checks the caller against a rule, using the users and roles that this member has applied.
 func (s *Server) permitted(ctx context.Context, may users.Rule) error {
 	return toGRPC(s.users.Check(ctx, may))
 }
 
-// doAs runs a change, if the rule permits it.
+// doAs runs the write op for the caller by, if the rule permits it.
 func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	err = s.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
 		res, err = s.do(ctx, op, checked)

@@ -12,20 +12,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The bytes that a request is assumed to add besides its keys and values, as in etcd.
+// These are the bytes that a request is assumed to add besides its keys and values, as in etcd.
 const (
 	leaseOverhead = 64
 	keyOverhead   = 256
 )
 
-// quota bounds the size of all versions of keys, in the store and in single groups. A request that reaches
-// a quota raises an alarm. Until that is disarmed, the store or the group may not grow.
+// quota bounds the size of all versions of keys, in the whole store and in individual groups. A request
+// that reaches a quota raises an alarm. The store or the group may not grow until the alarm is disarmed.
 type quota struct {
 	store  Store
 	alarms *alarms
 	routes *route.Table
 	member uint64
-	// bytes is the quota of the store, or 0 for none. of has the quotas of groups.
+	// bytes is the quota of the store, or 0 for no limit. of maps groups to their quotas.
 	bytes int64
 	of    map[mvcc.GroupID]int64
 }
@@ -91,7 +91,7 @@ func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	return true, nil
 }
 
-// check refuses a request that does not fit, and waits until the alarm is raised.
+// check refuses a request that exceeds a quota. It raises the alarm before it returns.
 func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	ok, raise := q.fits(op)
 	if ok {
@@ -103,8 +103,8 @@ func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	return rpctypes.ErrGRPCNoSpace
 }
 
-// shortage returns why writes would soon be refused, and the remedy. It returns "" if a tenth of every
-// quota is free and no alarm NOSPACE is raised.
+// shortage describes why writes will soon be refused, and the remedy. It returns "" if a tenth of every
+// quota is free and no NOSPACE alarm is raised.
 func (q *quota) shortage() string {
 	const text = "%s takes %d bytes, over 90%% of its quota of %d: restart the members with a greater %s"
 	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }
@@ -131,7 +131,7 @@ func (q *quota) name(id mvcc.GroupID) string {
 	return ""
 }
 
-// grows returns the groups to which a request may add.
+// grows returns the groups to which a request may add data.
 func grows(op evaluate.Op, r *route.Table) (groups mvcc.GroupSet) {
 	switch op := op.(type) {
 	case *evaluate.Put:

@@ -41,18 +41,18 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	return &a.resp, nil
 }
 
-// mayList returns the rule for a range.
+// mayList returns the permission rule for reading the range r.
 func mayList(r *pb.RangeRequest) users.Rule {
 	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
 }
 
-// streamError marks an error of sending, so that it can be told from the store's own errors.
+// streamError wraps an error from sending to the client, to distinguish it from the store's errors.
 type streamError struct{ error }
 
 func (e streamError) Unwrap() error { return e.error }
 
-// RangeStream is Range in chunks. Only the last has the header, more and count, so the merged chunks equal
-// the answer of Range.
+// RangeStream is like Range, but sends the answer in chunks. Only the last chunk has the fields Header,
+// More and Count, so the merged chunks equal the answer of Range.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	if s.alarms.now.Load().corrupt {
 		return rpctypes.ErrGRPCCorrupt

@@ -13,8 +13,8 @@ import (
 // microseconds, but it may need the disk.
 const readDelayLimit = time.Millisecond
 
-// A readBatch has reads of one key each. One goroutine answers them in order. If that takes too long, the
-// finished answers are sent, and another goroutine takes over the remaining reads.
+// A readBatch is a list of single-key reads. One goroutine answers them in order. If that takes too long,
+// the finished answers are sent, and another goroutine takes over the remaining reads.
 type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
@@ -49,7 +49,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify passes on the seats of the answered reads.
+// notify hands the seats of the answered reads to waiting calls.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// SearchFunc answers a search from the keys that visible allows.
+// SearchFunc runs a search over the keys for which visible returns true.
 type SearchFunc func(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error)
 
 // searchServer serves the Search service.
@@ -34,7 +34,7 @@ func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searc
 	return s.server.Find(ctx, by, r)
 }
 
-// Find searches the keys that an authenticated caller may read. It returns errors of gRPC.
+// Find searches the keys that an authenticated caller may read. Its errors are gRPC statuses.
 func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
 	if s.cfg.Search == nil {
 		return nil, unimplemented("this server cannot search")

@@ -36,8 +36,8 @@ import (
 )
 
 const (
-	// streamWindow and connWindow bound what a client may send ahead, and so the memory of a connection.
-	// They are fixed. By default gRPC would send pings to estimate them, and grow them up to 16 MiB.
+	// streamWindow and connWindow are the flow control windows, which bound the memory of a connection.
+	// They are fixed, whereas by default gRPC estimates them with pings and grows them up to 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
@@ -46,7 +46,7 @@ const (
 type Server struct {
 	cfg   Config
 	store Store
-	// member is the store, if it takes the batches of asyncCalls.
+	// member is the store if that is a *member.Member, and otherwise nil. asyncCalls need it.
 	member  *member.Member
 	log     *slog.Logger
 	clock   clock.Clock
@@ -56,9 +56,9 @@ type Server struct {
 	codec   *codec
 
 	mux *connmux.Mux
-	// grpc serves clients, and inner serves the calls over loopback. inner has no limit on streams: all
-	// its calls share two connections, so waiting locks would keep out the rest. The clients' calls that
-	// they serve bound them.
+	// grpc serves clients, and inner serves the calls over loopback. inner does not limit streams: all its
+	// calls share two connections, so waiting Lock calls would block all other calls. Its load is still
+	// bounded, because each of its calls serves a client's call.
 	grpc     grpcServer
 	inner    *grpc.Server
 	loopback *loopback.Loopback
@@ -82,7 +82,7 @@ type Server struct {
 	leaderStreams leaderStreams
 	defragmented  sync.Once
 
-	// stopping is closed when the server begins to stop. Endless calls end then.
+	// stopping is closed when the server begins to stop. It ends long-lived calls, such as watches.
 	stopping chan struct{}
 	stopOnce sync.Once
 	// lifetime ends when stopping is closed.
@@ -135,7 +135,8 @@ func New(cfg Config, store Store) *Server {
 		backuppb.RegisterBackupServer(g, &backupServer{Server: s})
 		historypb.RegisterHistoryServer(g, s.history)
 		searchpb.RegisterSearchServer(g, searchServer{server: s})
-		// As in etcd, it knows only the empty service name, which stands for the server.
+		// As in etcd, the health service knows only the empty service name, which stands for the whole
+		// server.
 		healthpb.RegisterHealthServer(g, s.health)
 	}
 	s.metrics.addMethods(&cfg, s.grpc)
@@ -152,7 +153,8 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached reports whether an alarm NOSPACE is raised. Requests that free space should not wait then.
+// QuotaReached reports whether a NOSPACE alarm is raised. While it is, requests that free space should not
+// be delayed.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
 // grpcServer is a *transport.Server or a *grpc.Server.
@@ -222,7 +224,8 @@ func (s *Server) Serve(l net.Listener) error {
 	return s.serveGRPC(s.mux.Listener(l))
 }
 
-// ServeEither is Serve for a listener on which some clients speak TLS, with config, and others do not.
+// ServeEither is like Serve, but accepts both plaintext and TLS clients on l. TLS clients are served with
+// config.
 func (s *Server) ServeEither(l net.Listener, config *tls.Config) error {
 	return s.serveGRPC(s.mux.EitherListener(l, config))
 }
@@ -284,7 +287,7 @@ func (s *Server) beginStop() {
 	})
 }
 
-// streamFailed logs and counts the failure of a stream, unless its client has just left.
+// streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
 func (s *Server) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
 	if ctx.Err() != nil {
 		s.log.Debug("a client left its stream", slog.Any("error", err))

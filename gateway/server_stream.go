@@ -13,8 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is the number of election timeouts that a stream which requires a leader survives
-// without one. New calls are refused at once, but ending a stream costs its client more.
+// leaderlessTimeouts is how many election timeouts a stream that requires a leader survives without a
+// leader. New calls are refused at once; streams get this grace period because they are costlier to
+// restart.
 const leaderlessTimeouts = 3
 
 // stream is the interceptor of streaming calls. It keeps its state in the serverStream and not on the
@@ -37,7 +38,7 @@ type serverStream struct {
 	ctx     context.Context
 	began   time.Time
 	traced  *tracedCall
-	// cancel ends ctx when there is no leader. It is nil if the client requires none.
+	// cancel ends ctx when there is no leader. It is nil if the client does not require a leader.
 	cancel context.CancelCauseFunc
 }
 
@@ -62,8 +63,8 @@ func (ss *serverStream) end(err *error) {
 	if p := recover(); p != nil {
 		*err = s.panicError(ss.method, p)
 	}
-	// The handler saw only that its context had ended.
-	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is our own.
+	// The handler saw only that its context had ended, so return the real cause.
+	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is never wrapped.
 		*err = rpctypes.ErrGRPCNoLeader
 	}
 	ss.metrics.finish(codeOf(*err))
@@ -131,8 +132,8 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// watchLeader ends the streams that require a leader when there has been none
-// for too long. It returns when the server stops.
+// watchLeader ends the streams that require a leader when the cluster has had no leader for too long. It
+// returns when the server stops.
 func (s *Server) watchLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()

@@ -14,8 +14,8 @@ import (
 // loggedKeyBytes bounds the bytes of a key in a log line.
 const loggedKeyBytes = 256
 
-// logSlow logs a slow call, or counts it for the next line. When all calls are slow, a line for each would
-// slow them further.
+// logSlow logs a slow call. The log is rate-limited, because logging every call would further slow an
+// overloaded server. Each line reports how many calls were suppressed.
 func (s *Server) logSlow(method string, req any, took time.Duration, err error) {
 	if method == lockpb.Lock_Lock_FullMethodName || method == electionpb.Election_Campaign_FullMethodName {
 		return // These wait for other clients by design.

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
-// snapshotChunk bounds the bytes of a snapshot in one message. etcd sends half as much.
+// snapshotChunk bounds the bytes of a snapshot in one message. etcd's messages are half this size.
 const snapshotChunk = 64 << 10
 
 // Snapshot sends a backup in etcd's file format. As in etcd, the checksum at its end is a message of its
@@ -41,18 +41,18 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 	return nil
 }
 
-// snapshotSender sends what is written to it in messages.
+// snapshotSender is an io.Writer that sends its input to the stream in chunks.
 type snapshotSender struct {
 	stream  grpc.ServerStreamingServer[pb.SnapshotResponse]
 	version string
 	buf     []byte
 	// left counts the bytes that are still to be sent.
 	left int64
-	// inTime is from copyLimit.
+	// inTime returns an error once the copy has taken too long (see copyLimit).
 	inTime func() error
 }
 
-// snapshotSum is the length of the checksum at the end.
+// snapshotSum is the length of the checksum at the end of a snapshot.
 const snapshotSum = 32
 
 // Write implements io.Writer. It does not buffer data that fills a whole message.
@@ -91,7 +91,7 @@ func (s *snapshotSender) flush() error {
 	return err
 }
 
-// send sends a message. The codec copies it.
+// send sends blob as one message. The codec copies blob, so the caller may reuse it.
 func (s *snapshotSender) send(blob []byte) error {
 	if err := s.inTime(); err != nil {
 		return err

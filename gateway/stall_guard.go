@@ -19,13 +19,14 @@ import (
 // meanwhile. So the server waits only a limited time for a client that does not read.
 
 const (
-	// maxStall is the total time that such a call may wait for its client. Each message that the client
-	// takes adds stallCredit back, up to maxStall. So a slow client finishes, and a stalled one does not.
+	// maxStall is the total time that a call in holdsStore may wait for its client. Each message that the
+	// client reads restores stallCredit, up to maxStall. So a slow client can finish, but a stalled client
+	// is cut off.
 	maxStall    = time.Minute
 	stallCredit = 10 * time.Second
 )
 
-// holdsStore has the methods whose calls pin a state of the store.
+// holdsStore is the set of methods whose calls pin a state of the store.
 var holdsStore = map[string]bool{
 	pb.KV_RangeStream_FullMethodName:          true,
 	pb.Maintenance_Snapshot_FullMethodName:    true,
@@ -42,7 +43,8 @@ type stallGuard struct {
 	method string
 	// left is how much longer the call may wait.
 	left time.Duration
-	// stopping ends the wait too. It is nil for a call that a stopping server finishes.
+	// stopping aborts the wait when it is closed. It is nil for a call that may finish during a graceful
+	// stop.
 	stopping <-chan struct{}
 }
 
@@ -77,8 +79,8 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait runs do, which waits for the client. If that takes too long, wait returns without it. do then ends
-// when the handler returns, because gRPC ends the call.
+// wait runs do, which blocks on the client. If do takes too long, wait returns an error and leaves do
+// running. gRPC unblocks do when the handler returns.
 func (p *stallGuard) wait(do func() error) error {
 	done := make(chan error, 1)
 	start := p.server.clock.Now()
@@ -97,13 +99,13 @@ func (p *stallGuard) wait(do func() error) error {
 	}
 }
 
-// afterMessage returns the time that is left after a client has taken a message.
+// afterMessage returns the remaining stall allowance after the client has read a message.
 func afterMessage(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }
 
-// changedNothing reports whether an answer belongs to a call that has only read. For a client that is
-// behind, the transport repeats such a call instead of keeping its answer.
+// changedNothing reports whether answer belongs to a read-only call. If the client reads slowly, the
+// transport may discard such an answer and repeat the call later.
 func changedNothing(answer any) bool {
 	switch a := answer.(type) {
 	case *pb.RangeResponse, *heldAnswer:

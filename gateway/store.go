@@ -21,11 +21,11 @@ type Store interface {
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. The store bounds the wait of a
 	// linearizable read, and then returns group.ErrTimeout.
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
-	// RangeStream is Read that passes the keys of a range to w, in order. The Result has Revision, More
-	// and Count, but no KVs.
+	// RangeStream is like Read, but passes the keys of a range to w, in order. The Result has Revision,
+	// More and Count, but no KVs.
 	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked member.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
-	// Alive reads a key from the local state, and waits for no other member.
+	// Alive reads a key from the local state, without contacting other members.
 	Alive(key []byte) error
 	// ReadIndex waits until everything that was acknowledged before the call
 	// has been applied here.
@@ -34,13 +34,14 @@ type Store interface {
 	// WantProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
 	WantProgress(key []byte, revision int64)
 
-	// Revision is the greatest revision that may be shown. Closed is the greatest up to which every change
-	// can be read here. Compacted is the revision of the last compaction, or 0.
+	// Revision is the highest revision that may be shown to clients. Closed is the highest revision up to
+	// which every change can be read on this member. Compacted is the revision of the last compaction, or
+	// 0.
 	Revision() int64
 	Closed() int64
 	Compacted() int64
-	// Changes calls fn with every change of [key, end) from revision from to
-	// revision to, both included, in order. to must be closed.
+	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. The
+	// revision to must be closed.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
@@ -55,10 +56,10 @@ type Store interface {
 	auth.Members
 	HashKV(ctx context.Context, rev int64) (member.HashResult, error)
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
-	// Members returns the members as this one knows them. MembersNow is linearizable.
+	// Members returns this member's view of the membership. MembersNow is linearizable.
 	Members() []member.Info
 	MembersNow(ctx context.Context) ([]member.Info, error)
-	// These changes return the members after the change.
+	// These methods return the members after the change.
 	MemberAdd(ctx context.Context, peerURLs []string, learner bool) (added member.Info, members []member.Info, err error)
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
@@ -73,13 +74,14 @@ type Store interface {
 	// one group.
 	Bytes() int64
 	GroupBytes(group mvcc.GroupID) int64
-	// Snapshot calls begin with the size of a backup in etcd's file format, and writes the backup to the
-	// result. If a quorum can be reached, it has every write that was acknowledged before the call. The
-	// file records the two versions.
+	// Snapshot writes a backup in etcd's file format to the writer that begin returns. begin receives the
+	// size of the backup. If a quorum is reachable, the backup includes every write that was acknowledged
+	// before the call. The file records storageVersion and clusterVersion.
 	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
-	// Checkpoint pins the files of the state for a backup. It has the same writes as a Snapshot.
+	// Checkpoint pins the files of the state for a backup. It includes the same writes as a Snapshot would.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes the changes after a mark. CheckMark only checks that the history contains it.
+	// WriteChanges writes the changes after a mark to out. CheckMark only checks that the history contains
+	// the mark.
 	WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.
@@ -92,8 +94,8 @@ type Store interface {
 	CompactWait(ctx context.Context, rev int64) error
 }
 
-// raftStatus has the parts of raft's status that every call needs. A Store should implement it with atomic
-// loads. Otherwise each call asks for the whole Status.
+// raftStatus provides the parts of raft's status that every call needs. A Store should implement it with
+// atomic loads. Otherwise each call fetches the whole Status.
 type raftStatus interface {
 	Leader() uint64
 	Term() uint64

@@ -19,10 +19,10 @@ import (
 )
 
 // Unary calls and RangeStream may be traced. A traced call has a tracing.Request in its context, on which
-// each package marks its steps. When the call ends, it becomes a span with a child for each stretch
+// each package marks its steps. When the call ends, the marks become a span with a child for each interval
 // between steps. Other streams live as long as their clients, and are not traced.
 
-// tracer makes the spans. A nil tracer makes none.
+// tracer creates the spans of calls. A nil tracer means that tracing is off.
 type tracer struct {
 	tracer trace.Tracer
 	clock  clock.Clock
@@ -49,7 +49,8 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin starts the span of a call if it is sampled: by its client's trace context, or else at random.
+// begin starts the span of a call if the call is sampled. The client's trace context decides that; without
+// one, calls are sampled at random.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parents) > 0 && isUnwanted(parents[0]) {
@@ -64,7 +65,7 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 		trace.WithSpanKind(trace.SpanKindServer),
 		trace.WithTimestamp(t.clock.Now()),
 		trace.WithAttributes(
-			// Name and attributes are etcd's.
+			// The span's name and attributes match etcd's.
 			attribute.String("rpc.system.name", "grpc"),
 			attribute.String("rpc.method", name),
 		))
@@ -78,15 +79,15 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnwanted reports whether a traceparent says that the call is not sampled. Tracing clients send one
-// with every call, and most are not sampled, so this looks only at version and flags.
+// isUnwanted reports whether a traceparent header marks the call as not sampled. It checks only the version
+// and the flags, because tracing clients send the header with every call and most calls are not sampled.
 func isUnwanted(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
 }
 
-// withParent adds the client's span to ctx, from the W3C traceparent. It reports whether there is a valid
-// one.
+// withParent adds the client's span to ctx, from the W3C traceparent header. It reports whether the header
+// names a valid span.
 func (t *tracer) withParent(ctx context.Context, parents []string) (context.Context, bool) {
 	if len(parents) == 0 {
 		return ctx, false
@@ -99,9 +100,9 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// stretches are the child spans of a call. Each runs from the first step in from that the call has passed
-// to the first such step in to. If the call has passed none in to, it failed there, and the stretch ends
-// with the call.
+// stretches defines the child spans of a call. A span starts at the first step of the list from that the
+// call passed, and ends at the first step of the list to that it passed. If the call failed before any end
+// step, the span ends with the call.
 var stretches = []struct {
 	name     string
 	from, to []tracing.Step

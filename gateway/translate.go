@@ -9,8 +9,8 @@ import (
 // This file turns requests into the store's operations. Every request that has passed validate.go can be
 // translated. The operations share the request's bytes, which must not change afterwards.
 
-// toRange keeps a negative revision. It means the current one, but inside a transaction it counts as
-// compacted if there was any compaction.
+// toRange translates a range request. It preserves a negative revision, which normally means the current
+// revision, but inside a transaction counts as compacted once there has been a compaction.
 func toRange(r *pb.RangeRequest) evaluate.Range {
 	return evaluate.Range{
 		Key:        r.Key,
@@ -47,8 +47,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 // which have at most one comparison and one operation in each branch.
 type txnCall struct {
 	txn evaluate.Txn
-	// serializable is set if all ranges ask for it. A transaction with only comparisons is linearizable,
-	// unlike in etcd.
+	// serializable is set if all ranges are serializable. Unlike in etcd, a transaction with only
+	// comparisons is linearizable.
 	serializable bool
 
 	compares [1]evaluate.Compare
@@ -143,9 +143,9 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 
 // toCompare translates a comparison. holds is set if it is always true, and so needs no evaluation.
 //
-// Numbers outside the enums mean what they mean in etcd. An unknown target equals everything. An unknown
-// result always holds, except for the value of a key that does not exist. If the operand is missing or
-// belongs to another target, it is 0 or the empty value.
+// Values outside the enums behave as in etcd. An unknown target equals everything. An unknown result always
+// holds, except when it compares the value of a key that does not exist. An operand that is missing or
+// belongs to another target counts as 0 or as the empty value.
 func toCompare(c *pb.Compare) (cmp evaluate.Compare, holds bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
 	switch c.Target {

@@ -9,11 +9,11 @@ import (
 	"google.golang.org/grpc"
 )
 
-// unaryCall does the bookkeeping of a unary call: metrics, the trace, the log of slow calls, and the panic
-// barrier. Server.unary and asyncCall both use it.
+// unaryCall does the bookkeeping of a unary call: metrics, tracing, logging of slow calls, and recovery
+// from panics. Server.unary and asyncCall both use it.
 type unaryCall struct {
 	server  *Server
-	ctx     context.Context //nolint:containedctx // It is the call's.
+	ctx     context.Context //nolint:containedctx // It is the call's context.
 	metrics *methodMetrics
 	req     any
 	traced  *tracedCall

@@ -12,10 +12,10 @@ const (
 	// maxTxnDepth bounds the nesting of transactions. With etcd's default of 128 operations, the limit on
 	// operations is reached first.
 	maxTxnDepth = 128
-	// maxTxnTotal times Config.MaxTxnOps bounds the operations of a transaction, including nested ones.
-	// etcd bounds them only by the size of the request.
+	// maxTxnTotal multiplied by Config.MaxTxnOps is the limit on all operations of a transaction, including
+	// nested ones. etcd bounds their total only by the size of the request.
 	maxTxnTotal = 64
-	// maxLeaseTTL is etcd's, in seconds.
+	// maxLeaseTTL is etcd's limit on the TTL of a lease, in seconds.
 	maxLeaseTTL = 9_000_000_000
 	// logOverhead is the bytes that etcd's log entry adds to a request. etcd's limit applies to the entry.
 	logOverhead = 18
@@ -73,8 +73,8 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 	return nil
 }
 
-// checkTxn checks a transaction, including nested ones. One that passes changes no key twice, whichever
-// branches run.
+// checkTxn checks a transaction, including nested transactions. A transaction that passes changes no key
+// twice, whichever branches run.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	total := maxTxnTotal * maxOps
 	if err := checkTxnOps(r, maxOps, maxTxnDepth, &total); err != nil {
@@ -86,8 +86,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r by itself. As in etcd, a nested transaction may have maxOps
-// operations minus the longest list of its parent. total is the remaining budget for all operations.
+// checkTxnOps checks each operation of r in isolation. As in etcd, the limit for a nested transaction is
+// maxOps minus the length of its parent's longest list. total is the remaining budget for all operations.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, total *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*total -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -125,8 +125,8 @@ func checkOp(op *pb.RequestOp, maxOps, maxDepth int, total *int) error {
 	}
 }
 
-// checkLeaseGrant checks a LeaseGrant. A TTL below the minimum passes, even a negative one, and is raised
-// later. Any ID passes.
+// checkLeaseGrant checks a LeaseGrant request. It accepts any ID. It also accepts a TTL below the minimum,
+// even a negative one, which is later raised to the minimum.
 func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
 	if r.GetTTL() > maxLeaseTTL {
 		return rpctypes.ErrGRPCLeaseTTLTooLarge
@@ -143,10 +143,10 @@ func checkPutSize(r *pb.PutRequest, limit int) error {
 	return checkSize(r, limit)
 }
 
-// checkTxnSize is checkPutSize for a transaction.
+// checkTxnSize refuses a transaction whose log entry would be larger than limit.
 func checkTxnSize(r *pb.TxnRequest, limit int) error {
-	// An operation takes less than 128 bytes besides its keys and values. Nested transactions are
-	// measured.
+	// An operation takes less than 128 bytes besides its keys and values. A request with nested
+	// transactions is measured exactly.
 	bound := 64
 	for _, c := range r.Compare {
 		v, _ := c.TargetUnion.(*pb.Compare_Value)
@@ -175,7 +175,8 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 	return checkSize(r, limit)
 }
 
-// checkSize measures the encoding. It is for rare requests, and those near the limit.
+// checkSize computes the exact encoded size of r, and checks it against limit. It is used for rare requests
+// and for requests near the limit.
 func checkSize(r proto.Message, limit int) error {
 	if proto.Size(r)+logOverhead > limit {
 		return rpctypes.ErrGRPCRequestTooLarge

@@ -23,13 +23,13 @@ const (
 	// maxEndedIDs bounds the IDs of watches that the server has ended and their client has not cancelled.
 	maxEndedIDs = 1 << 16
 
-	// autoWatchID in a request asks the server to choose an ID. noWatchID in a response stands for no
-	// watch, or for all.
+	// autoWatchID in a request asks the server to choose an ID. noWatchID marks a response that concerns
+	// either no watch or all watches of the stream.
 	autoWatchID = 0
 	noWatchID   = -1
 )
 
-// etcd's reasons for refusing a watch that have no error code.
+// These are etcd's reasons for refusing a watch. They have no error code.
 const (
 	reasonEmptyRange  = "mvcc: watcher range is empty"
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -43,8 +43,8 @@ type watchServer struct {
 	pb.UnsafeWatchServer
 	interval                  time.Duration
 	receiveFailed, sendFailed prometheus.Counter
-	// largeResponse has room for the one response that is assembled without being measured first.
-	// measuredBytes bounds the others that are assembled (watch_large.go).
+	// largeResponse is a semaphore for the single response that may be assembled without being measured
+	// first. measuredBytes bounds the total size of all other assembled responses (watch_large.go).
 	largeResponse chan struct{}
 	measuredBytes *semaphore.Weighted
 
@@ -67,7 +67,7 @@ func newWatchServer(s *Server) pb.WatchServer {
 			slog.Duration("interval", ws.interval), slog.Duration("minimum", minProgressInterval))
 		ws.interval = minProgressInterval
 	}
-	// The keep-alives of leases have the same counter.
+	// LeaseKeepAlive shares this counter, so it may be registered already.
 	failures := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "etcd", Subsystem: "network", Name: "server_stream_failures_total",
 		Help: "The total number of stream failures from the local server.",
@@ -84,7 +84,8 @@ func newWatchServer(s *Server) pb.WatchServer {
 	return ws
 }
 
-// wakeOnStop wakes every stream when the server stops, so that streams need not select on that.
+// wakeOnStop wakes every stream when the server or the hub stops, so that streams need not select on those
+// channels.
 func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:
@@ -115,9 +116,9 @@ func (s *watchServer) remove(ws *watchStream) {
 // watchRPC is the server's end of a Watch call.
 type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 
-// Watch serves one stream. It needs a second goroutine for receiving only if the transport does not report
-// arrivals. While it waits for a client that does not read, its watchers fall behind at no cost, and catch
-// up later.
+// Watch serves one stream. It starts a second goroutine for receiving only if the transport cannot signal
+// incoming requests. While it is blocked on a client that does not read, its watchers fall behind at no
+// cost, and catch up later.
 func (s *watchServer) Watch(rpc watchRPC) error {
 	ws := &watchStream{
 		server:   s,

@@ -7,11 +7,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
-// aliasBytes is the size from which an event is passed to gRPC without a copy.
+// aliasBytes is the minimum size of an event that is passed to gRPC without a copy.
 const aliasBytes = 4 << 10
 
-// eventsMessage is a WatchResponse whose events are already encoded, once for all watchers. Sending it
-// only joins them. It may be reused after it is sent.
+// eventsMessage is a WatchResponse whose events are already encoded, once for all watchers. Sending it only
+// concatenates the events. The message may be reused after it is sent.
 type eventsMessage struct {
 	header   pb.ResponseHeader
 	id       int64

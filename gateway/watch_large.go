@@ -20,14 +20,14 @@ import (
 // read from the store. For other clients etcd's protocol requires one response with all events:
 //
 //  1. One such response at a time is assembled in memory, which reads the events once.
-//  2. Further responses do not wait for that one's client. They read the events twice: to measure the
-//     response, and to send it in parts.
+//  2. Further responses do not wait for the first response's client. They read the events twice: once to
+//     measure the response, and once to send it in parts.
 //  3. grpc-go, JSON and compression need a whole message. Such responses are measured, and assembled as
 //     soon as they fit into Config.MaxWatchResponseBytes together.
 //  4. A response that exceeds the limit of gRPC clients ends the watch, with a reason. The client then
 //     lists the keys again. With etcd it would ask for the same events forever.
 //
-// In all cases the call ends if the client does not read, as with a list (stall_guard.go).
+// In all cases the call is ended if the client stops reading, like a list (stall_guard.go).
 
 const (
 	// responseBufferBytes is the size of the parts of an assembled response.
@@ -43,7 +43,7 @@ var (
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response has changed while it was sent")
 )
 
-// deliverLarge sends the events of a revision that has very many.
+// deliverLarge sends the events of a very large revision.
 func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	send := ws.sendWhole
 	if w.fragment {
@@ -158,7 +158,7 @@ func (ws *watchStream) sendInParts(
 	var out *transport.Long
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		if out == nil { // Not earlier: the revision may have been compacted since it was measured.
+		if out == nil { // Start the message only now, because the revision may have been compacted since it was measured.
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
 			}
@@ -259,13 +259,13 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 type wholeResponse struct {
 	parts [][]byte
 	size  int
-	// taken gets a value for each part that gRPC has freed.
+	// taken receives a value for each part that gRPC has freed.
 	taken chan struct{}
 }
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add adds n bytes, which encode appends.
+// add calls encode to append n bytes to the response.
 func (m *wholeResponse) add(n int, encode func([]byte) []byte) {
 	m.size += n
 	last := len(m.parts) - 1

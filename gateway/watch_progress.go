@@ -15,11 +15,11 @@ import (
 //
 //  1. Range passes the root key and the revision to ProgressWanted, on this member and on all others,
 //     because etcd's client spreads its calls over all endpoints.
-//  2. ProgressWanted notes the revision in the resource's watches, and wakes their streams.
-//  3. A stream notifies a watch once it has sent it all events up to the revision, unless the last
-//     of them has that revision or a later one.
+//  2. ProgressWanted records the revision in the resource's watches, and wakes their streams.
+//  3. A stream sends a progress notification once the watch has received all events up to the revision. It
+//     skips the notification if the last event already had that revision or a later one.
 //
-// A lost note costs only time: kube-apiserver still asks.
+// If any step is lost, the read is merely slower, because kube-apiserver still asks for progress.
 
 // resourceWatches are the watches of whole resources that accept progress notifications.
 type resourceWatches struct {
@@ -28,12 +28,12 @@ type resourceWatches struct {
 	byRoot map[string]map[*watch]*watchStream
 }
 
-// watchProgress is the state of one of the resourceWatches.
+// watchProgress is the progress state of a watch in resourceWatches.
 type watchProgress struct {
 	// root is the root key of the resource; "" for other watches.
 	root string
-	// wanted is the greatest revision that a reader waits for, and reported the greatest that the
-	// client knows the watch to have reached.
+	// wanted is the highest revision that a reader waits for. reported is the highest revision that the
+	// client knows the watch has reached.
 	wanted, reported atomic.Int64
 }
 
@@ -46,7 +46,7 @@ func (s *Server) isRootKey(key []byte) bool {
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read health.
 }
 
-// maybeWantProgress is step 1, for a read that was answered at a revision.
+// maybeWantProgress implements step 1 above, for a read that was answered at revision.
 func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
 		s.store.WantProgress(r.Key, revision)
@@ -68,7 +68,7 @@ func (s *Server) ProgressWanted(root []byte, revision int64) {
 	}
 }
 
-// want raises wanted. It reports whether that makes a new notification due.
+// want raises p.wanted to revision. It reports whether a new notification is now due.
 func (p *watchProgress) want(revision int64) bool {
 	for {
 		before := p.wanted.Load()
@@ -112,13 +112,13 @@ func (all *resourceWatches) remove(w *watch) {
 	}
 }
 
-// pushProgress is step 3. A busy stream with n watches checks them only every n turns, so that a turn
-// takes constant time on average.
+// pushProgress implements step 3 above. A busy stream with n watches checks them only every n turns, so
+// that a turn takes constant time on average.
 func (ws *watchStream) pushProgress(idle bool) error {
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.notified)+1) != 0 {
 		return nil
 	}
-	ws.progressWanted.Store(false) // NB: reset it first. A later reader sets it again.
+	ws.progressWanted.Store(false) // NB: reset the flag before the loop, so that a concurrent reader can set it again.
 	for w := range ws.notified {
 		wanted := w.progress.wanted.Load()
 		if wanted <= w.progress.reported.Load() {

@@ -35,14 +35,14 @@ type watch struct {
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// below is the stream whose requests arrivals reports. It becomes nil when the client closes its side.
-	// If the transport reports no arrivals, receive puts the requests into requests, and its final error
-	// into received.
+	// below is the underlying stream, if the transport signals incoming requests through arrivals. It
+	// becomes nil when the client half-closes the stream. With other transports, the goroutine receive
+	// sends the requests to requests, and its final error to received.
 	below    *serverStream
 	arrivals transport.Arrivals
 	requests chan *pb.WatchRequest
 	received chan error
-	// corker gathers the responses to one publication into one write; nil with grpc-go.
+	// corker combines the responses to one publication into one write. It is nil with grpc-go.
 	corker transport.Corker
 
 	// woken is set if handlePending may have work; see wake.
@@ -57,8 +57,8 @@ type watchStream struct {
 	// ended has the IDs of the watches that the server has ended. As in etcd, such an ID stays in use
 	// until the client cancels it.
 	ended map[int64]struct{}
-	// notified has the watches with progress notifications. The first of them starts ticker, whose channel
-	// is ticks.
+	// notified holds the watches that want progress notifications. The first such watch starts ticker, and
+	// ticks is the ticker's channel.
 	notified map[*watch]struct{}
 	ticker   clock.Ticker
 	ticks    <-chan time.Time
@@ -74,8 +74,8 @@ func (ws *watchStream) wake() {
 	ws.events.Poke()
 }
 
-// connect arranges for wake to be called when a request arrives. It also uses the transport's corks, if it
-// has them.
+// connect arranges for wake to be called when a request arrives. It also enables corking, if the transport
+// supports it.
 func (ws *watchStream) connect() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {
@@ -111,7 +111,7 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 		ws.below.received(r)
 		return r, nil
 	case errors.Is(err, io.EOF):
-		ws.below = nil // The client goes on listening.
+		ws.below = nil // The client has no more requests, but still receives events.
 		return nil, nil
 	case err != nil:
 		ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
@@ -131,7 +131,7 @@ func (ws *watchStream) receive() {
 	for {
 		r, err := ws.rpc.Recv()
 		if errors.Is(err, io.EOF) {
-			return // The client has no more requests, and goes on listening.
+			return // The client has no more requests, but still receives events.
 		}
 		if err != nil {
 			ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
@@ -217,7 +217,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 	if !ws.woken.Load() {
 		return nil
 	}
-	ws.woken.Store(false) // NB: reset it first. A request that arrives later sets it again.
+	ws.woken.Store(false) // NB: reset the flag before the loop, so that a later request can set it again.
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
 			ws.wake() // Handle the remaining requests after the next delivery.
@@ -265,8 +265,8 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 	return nil
 }
 
-// create starts a watch. One without a start revision gets every event in its range after the revision in
-// the response's header.
+// create starts a watch. A watch without a start revision receives every event in its range after the
+// revision in the response's header.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	key, end := r.Key, r.RangeEnd
 	if len(key) == 0 {
@@ -349,7 +349,7 @@ func (ws *watchStream) forget(w *watch) {
 	ws.server.resourceWatches.remove(w)
 }
 
-// deliver sends a delivery of the hub.
+// deliver sends a delivery from the hub to the client.
 func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
 	if d.Watcher == nil {
 		for w := range ws.notified {
@@ -363,7 +363,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	}
 	if d.Large {
 		if ws.corker != nil {
-			ws.corker.Uncork() // This takes long.
+			ws.corker.Uncork() // A large delivery takes long, and must not hold up other streams.
 		}
 		return ws.deliverLarge(ctx, w, d)
 	}
@@ -372,10 +372,10 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	return ws.sendEvents(w, d)
 }
 
-// compacted tells the client that a compaction has ended a watch.
+// compacted ends w, and notifies the client that its revision was compacted.
 func (ws *watchStream) compacted(w *watch, revision int64) error {
 	ws.end(w)
-	// As in etcd, it gives no reason. Unlike in etcd, the header has a revision.
+	// As in etcd, the response has no CancelReason. Unlike in etcd, its header has a revision.
 	return ws.send(&pb.WatchResponse{
 		Header: ws.server.header(0), WatchId: w.id, Canceled: true, CompactRevision: revision,
 	})
@@ -424,7 +424,7 @@ func (ws *watchStream) encoded(w *watch, e *watchcache.Event) ([]byte, error) {
 	return ev, nil
 }
 
-// trim drops the events of m, and also the slice if it has grown very large.
+// trim empties m.events, and frees the slice if it has grown very large.
 func (ws *watchStream) trim(m *eventsMessage) {
 	const keep = 1024
 	clear(m.events)

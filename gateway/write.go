@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A write is a Put, a DeleteRange, or a Txn that may change keys. Each of its steps exists once:
+// A write is a Put, a DeleteRange, or a Txn that may change keys. Every write takes the same steps:
 //
 //  1. prepareWrite checks the request, identifies the caller and translates the request.
 //  2. users.Authority.CheckRequest checks the caller's permissions.
@@ -19,15 +19,16 @@ import (
 //  4. The store evaluates, logs and applies the operation.
 //  5. writeResponse builds the response.
 //
-// Most writes take these steps without a goroutine of their own (asyncCall). Server.write takes the
-// same steps and waits wherever one of them has to.
+// Most writes take these steps without a goroutine of their own (asyncCall). Server.write runs the same
+// steps synchronously, and blocks where necessary.
 
 // Put writes one key.
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	return typed[*pb.PutResponse](s.write(ctx, r))
 }
 
-// DeleteRange deletes keys, all at one revision. If there is nothing to delete, it takes no revision.
+// DeleteRange deletes keys, all at one revision. If there is nothing to delete, the revision does not
+// change.
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
 	return typed[*pb.DeleteRangeResponse](s.write(ctx, r))
 }
@@ -81,7 +82,8 @@ func (s *Server) prepareWrite(
 	return op, by, tooLarge
 }
 
-// writeResponse builds the response to a write. It is valid until reuse is passed in again.
+// writeResponse builds the response to a write. The response is valid until the next call with the same
+// reuse.
 func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
@@ -107,7 +109,7 @@ func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 	}
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
-	// A delete of a range may take as long as the store makes progress with it (storage/member).
+	// A range delete has no timeout here: it may run as long as the store makes progress (storage/member).
 	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(s.clock.Now()) > s.cfg.RequestTimeout) {
 		var cancel context.CancelFunc
 		bounded, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
@@ -118,7 +120,7 @@ func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 		return res, s.errMigrating()
 	}
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		// RequestTimeout has passed, and not the client's deadline.
+		// RequestTimeout has expired, but the client's deadline has not.
 		return res, rpctypes.ErrGRPCTimeout
 	}
 	return res, err

@@ -6,8 +6,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// A Class has seats and queues of its own, so that none can starve another. kube-apiserver calls
-// this a priority level.
+// A Class is a kind of request with its own seats and queues, so that no class can starve another.
+// kube-apiserver calls this a priority level.
 type Class uint8
 
 // The classes. The package comment explains them.
@@ -25,8 +25,8 @@ var classNames = [classes]string{"exempt", "leases", "mutating", "readonly", "li
 
 func (c Class) String() string { return classNames[c] }
 
-// kvService is the prefix of the KV service's methods. Other methods are exempt, unless classify names
-// them.
+// kvService is the prefix of the KV service's methods. Methods of other services are exempt, unless
+// classify lists their requests.
 const kvService = "/etcdserverpb.KV/"
 
 // call describes a request to the limiter.
@@ -79,7 +79,7 @@ func (l *Limiter) classify(method string, req any) call {
 	return call{class: Exempt}
 }
 
-// classifyTxn looks at both branches, because either may run.
+// classifyTxn classifies a transaction by both of its branches, because either may run.
 func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	var key []byte
 	if len(r.Compare) > 0 {

@@ -8,13 +8,14 @@ import (
 )
 
 const (
-	// queues and handSize are those of kube-apiserver's busier priority levels. The chance that two flows
-	// share all their queues is one in some billions.
+	// queues and handSize match kube-apiserver's busier priority levels. The chance that two flows share
+	// all their queues is one in several billion.
 	queues   = 64
 	handSize = 8
-	// queueLength bounds the requests in one queue. So one flow may have handSize*queueLength waiting.
+	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
+	// requests.
 	queueLength = 128
-	// firstGuess is the expected duration of a request until one has finished.
+	// firstGuess is the expected duration of a request until the first request has finished.
 	firstGuess = time.Millisecond
 )
 
@@ -49,19 +50,20 @@ type queue struct {
 }
 
 // fairQueues decide which request is next. They implement start-time fair queueing (P. Goyal, H. Vin, H.
-// Cheng: Start-Time Fair Queueing, SIGCOMM 1996, section 2), and share seats times time. As in
-// k8s.io/apiserver, a request is charged a guess when it starts, and the charge is corrected when it
-// leaves. Shuffle sharding deals each flow a hand of queues, and a request joins the shortest.
+// Cheng: Start-Time Fair Queueing, SIGCOMM 1996, section 2); the cost of a request is its seats multiplied
+// by its duration. As in k8s.io/apiserver, a request is charged an estimate when it starts, and the charge
+// is corrected when it finishes. Shuffle sharding deals each flow a hand of queues, and a request joins the
+// shortest of them.
 //
-// k8s.io/apiserver's own queues cost 25 µs of CPU for each waiting request, half as much as a whole put.
-// The lock of their gate guards the fairQueues.
+// k8s.io/apiserver's own queues are not used because they cost 25 µs of CPU for each waiting request, half
+// as much as a whole put. gate.mu guards the fairQueues.
 type fairQueues struct {
 	all [queues]queue
 	// busy has a bit for each queue that is not empty.
 	busy uint64
 	// now is the virtual time at which the last turn began.
 	now time.Duration
-	// latest is no less than the start of any queue.
+	// latest is an upper bound on the start of all queues.
 	latest time.Duration
 	// guess is how long a request is expected to hold its seats.
 	guess    time.Duration

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A flow is the requests of one client for one resource. Each flow gets a fair share. So a client's storm
-// of events delays neither other clients nor its own pods. A client is identified by its certificate's
-// common name, or else by its address without the port.
+// A flow is the requests of one client for one resource. Each flow gets a fair share, so a client that
+// floods the events resource delays neither other clients nor its own requests for pods. A client is
+// identified by its certificate's common name, or else by its address without the port.
 
 // clientOf returns the client of a call, or nil if it is not known.
 func clientOf(ctx context.Context) *peer.Peer {

@@ -105,7 +105,7 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow selects its queues. resource and client are for the debug page.
+	// flow is the hash that selects the request's queues. resource and client are shown on the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
@@ -149,8 +149,8 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	return true
 }
 
-// giveUpLocked stops counting a request as waiting. The free seats may be enough for the requests behind
-// it.
+// giveUpLocked stops counting a request as waiting. It then seats the next requests, because the free seats
+// may be enough for them.
 func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
 	g.seatLocked(g.clock.Now(), h)

@@ -16,7 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify moves the collected requests on, and reports those that are admitted or refused.
+// Notify advances the collected requests to their next gates, and reports those that are admitted or
+// refused.
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

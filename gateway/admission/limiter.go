@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The defaults of the flags, which are kube-apiserver's.
+// These are the defaults of the flags. They equal kube-apiserver's defaults.
 const (
 	DefaultMaxInflight         = 400
 	DefaultMaxMutatingInflight = 200
@@ -31,7 +31,7 @@ const maxLimit = 1 << 20
 // Passwords may use at most 1/passwordShare of the processors.
 const passwordShare = 4
 
-// defaultMaxWait is how long kube-apiserver's own requests wait at most.
+// defaultMaxWait equals the longest time that requests wait in kube-apiserver's queues.
 const defaultMaxWait = 15 * time.Second
 
 // Config configures a Limiter.
@@ -44,8 +44,8 @@ type Config struct {
 	Prefix route.Prefix
 	// MaxWait bounds the time that a request waits; 0 is the default.
 	MaxWait time.Duration
-	// QuotaReached reports whether the store may not grow. Requests that free space are exempt then. It
-	// may be nil.
+	// QuotaReached reports whether the store is out of quota. While it is, requests that free space are
+	// exempt. It may be nil.
 	QuotaReached func() bool
 
 	Registerer prometheus.Registerer // It may be nil.
@@ -69,7 +69,7 @@ const (
 	admitted
 )
 
-// reasonNames are kube-apiserver's.
+// reasonNames are the values of the label reason, modeled on kube-apiserver's.
 var reasonNames = [reasons]string{"queue-full", "bytes-full", "time-out", "cancelled"}
 
 // A Limiter decides when requests may run. All methods may be called concurrently.
@@ -88,7 +88,7 @@ type Limiter struct {
 	// computing has a token for each long list that uses a processor.
 	computing chan struct{}
 
-	// tickets has unused tickets for Visit.Wait.
+	// tickets is a pool of Tickets for Visit.Wait.
 	tickets sync.Pool
 
 	resources atomic.Pointer[map[string]*resource]

@@ -5,8 +5,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// The metrics are kube-apiserver's, with our prefix: its apiserver_x is our pebbledash_x, and its flow
-// schema is our resource. A scrape reads the limiter's own counters.
+// The metrics mirror kube-apiserver's: the prefix pebbledash_ replaces apiserver_, and the label resource
+// replaces flow_schema. A scrape reads the limiter's counters directly.
 
 const flowcontrol = "pebbledash_flowcontrol_"
 
@@ -67,10 +67,10 @@ func (c collector) Describe(to chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c collector) Collect(to chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, n int64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), labels...) //nolint:promlinter // It can not follow a parameter.
+		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), labels...) //nolint:promlinter // The linter cannot follow a parameter.
 	}
 	counter := func(d *prometheus.Desc, n int64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), labels...) //nolint:promlinter // It can not follow a parameter.
+		to <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), labels...) //nolint:promlinter // The linter cannot follow a parameter.
 	}
 	kinds := map[string]int64{"mutating": 0, "readOnly": 0}
 	for _, r := range c.all() {

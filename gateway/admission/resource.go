@@ -20,7 +20,7 @@ type resource struct {
 	name string
 	// gate is the resource's own limit; nil if it has none.
 	gate *gate
-	// whole is the estimate for lists of all its keys, and part for other lists.
+	// whole is the estimate for lists of the whole resource, and part is the estimate for all other lists.
 	whole, part estimate
 
 	counts [classes]counts
@@ -28,7 +28,7 @@ type resource struct {
 	swept int64
 }
 
-// counts are the requests of a resource and class.
+// counts holds the request counters of one resource and class.
 type counts struct {
 	executing, seats, waiting atomic.Int64
 	dispatched                atomic.Int64
@@ -49,7 +49,7 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 	return l.addResource(string(name), 0)
 }
 
-// addResource adds a resource, with a limit if there is one.
+// addResource adds a resource. If limit is positive, the resource gets its own gate.
 func (l *Limiter) addResource(name string, limit int) *resource {
 	l.mu.Lock()
 	defer l.mu.Unlock()

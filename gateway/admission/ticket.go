@@ -10,15 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket takes a request through the queues of its gates. It needs no goroutine: a request that
-// frees seats moves the next tickets on, through a Handoff. Visit.Wait is a ticket with a goroutine
-// that waits for it.
+// A Ticket takes a request through the queues of its gates. It needs no goroutine, because each request
+// that frees seats advances the next tickets through a Handoff. Visit.Wait is the blocking form, and uses a
+// Ticket internally.
 type Ticket struct {
-	// Caller identifies the request to the function that Enqueue was given.
+	// Caller identifies the request to the notify function of Enqueue.
 	Caller any
 
-	// notify receives the ticket when the request is admitted or refused. A ticket of Visit.Wait
-	// has done instead, and a timer.
+	// notify receives the ticket when the request is admitted or refused. Tickets of Visit.Wait use done
+	// and timer instead.
 	notify func([]*Ticket)
 	done   chan struct{}
 	timer  clock.Timer
@@ -36,8 +36,8 @@ type Ticket struct {
 // MaxWait returns how long a request may wait.
 func (l *Limiter) MaxWait() time.Duration { return l.maxWait }
 
-// Wait blocks until the request is admitted; then Leave must be called. Otherwise it returns the
-// error to answer with. ctx is the request's context, and identifies its client.
+// Wait blocks until the request is admitted or refused. If it returns nil, the caller must call Leave.
+// Otherwise it returns the error for the client. ctx is the request's context, and identifies its client.
 func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	l := v.limiter
 	t, ok := l.tickets.Get().(*Ticket)
@@ -75,9 +75,9 @@ func (v *Visit) Ticket(caller any) *Ticket {
 	return t
 }
 
-// Enqueue does not block. It calls notify when the request is admitted or refused, possibly before
-// it returns. Tickets that finish together share one call, so all tickets of a Limiter must have
-// the same notify. The caller enforces MaxWait with Cancel.
+// Enqueue queues the request without blocking. notify is called when the request is admitted or refused,
+// possibly before Enqueue returns. Tickets that finish together share one call, so all tickets of a Limiter
+// must have the same notify. The caller enforces MaxWait with Cancel.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -91,13 +91,12 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	h.Notify()
 }
 
-// Outcome returns the visit of an admitted request, on which Leave must be called, or the error to
-// answer with.
-// REQUIRES: the ticket was passed to notify.
+// Outcome returns the visit of an admitted request, or the error for the client. The caller must call Leave
+// on the visit. REQUIRES: the ticket was passed to notify.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
-// Cancel ends the wait because the request's context has ended, or because it has timed out. It
-// returns false if it comes too late: then notify has the ticket, or will get it.
+// Cancel ends the wait because the request's context has ended, or because the wait has timed out. It
+// returns false if the request was already admitted or refused; in that case notify receives the ticket.
 func (t *Ticket) Cancel(timedOut bool) bool {
 	var h Handoff
 	defer h.Notify()
@@ -117,7 +116,7 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.waited(t.began, why)
-	// If a Handoff has the ticket already, seated returns its seats.
+	// If the ticket is already in a Handoff, dequeue fails, and Ticket.seated releases the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)

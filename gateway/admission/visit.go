@@ -22,8 +22,8 @@ type Visit struct {
 	inside bool
 }
 
-// Arrive classifies a request, and admits it at once if seats are free and no request waits. Then Inside
-// is true, and Leave must be called. Otherwise Wait or Ticket must be called.
+// Arrive classifies a request, and admits it at once if seats are free and no request is waiting. If Inside
+// reports true, the caller must call Leave. Otherwise it must call Wait or Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}
@@ -63,8 +63,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates passes the remaining gates until one has no free seats. It reports whether the request
-// has passed them all; then it counts as executing.
+// tryGates passes the remaining gates until it reaches one without free seats. If the request has passed
+// all gates, tryGates counts it as executing and returns true.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -86,7 +86,7 @@ func (v *Visit) Leave() {
 	h.Notify()
 }
 
-// LeaveTo is Leave, but collects the requests that get the seats in h. The caller must call h.Notify.
+// LeaveTo is like Leave, but adds the requests that receive the seats to h. The caller must call h.Notify.
 func (v *Visit) LeaveTo(h *Handoff) {
 	if v.inside {
 		v.inside = false
@@ -103,10 +103,9 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // Long reports whether the request is a list that takes more than one seat.
 func (v *Visit) Long() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// Compute waits until a long list may use a processor. Lists get half of the processors, so that urgent
-// requests always find one. Rest gives the processor back, and a list calls it while it sends. If Compute
-// returns ctx's error, Rest must not be called.
-// REQUIRES: Long.
+// Compute waits until a long list may use a processor. Lists get only half of the processors, so that
+// urgent requests always find one free. The list must call Rest to release the processor before it sends,
+// unless Compute returned an error. REQUIRES: v.Long().
 func (v *Visit) Compute(ctx context.Context) error {
 	select {
 	case v.limiter.computing <- struct{}{}:

@@ -8,9 +8,9 @@ import (
 
 const (
 	// seatBytes is the size of an answer that one seat stands for. So the lists of a class take about
-	// seats times seatBytes of memory.
+	// seatBytes of memory per seat.
 	seatBytes = 256 << 10
-	// seatKeys is the number of keys that one seat counts without sending them.
+	// seatKeys is the number of keys that a count-only list may count per seat.
 	seatKeys = 10_000
 	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128
@@ -20,8 +20,8 @@ const (
 	listShare = 4
 )
 
-// estimate is the recent size of lists. It rises at once and falls slowly, because an estimate that is too
-// high costs only a wait, and one that is too low costs memory.
+// estimate is the recent size of lists. It rises at once and falls slowly, because an overestimate only
+// causes waiting, whereas an underestimate costs memory.
 type estimate struct {
 	// keys is the number of keys in the range, and bytes the average size of a key with its value. Both
 	// are zero until the first list.
@@ -56,7 +56,7 @@ func (v *Visit) Expected(r *pb.RangeRequest) int {
 // width returns the seats that a list needs, before the limits of the gates apply.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
-	// Clients may send any number.
+	// Clamp the limit, because clients may send any number.
 	limit := min(max(r.Limit, 0), maxLimit)
 	if keys == 0 {
 		if limit == 0 {

@@ -5,7 +5,7 @@ import "time"
 // MaxShort is the maximum size of an answer that Config.Short encodes.
 const MaxShort = 4 << 10
 
-// Limits per connection. doc.go describes what happens at each.
+// These limits apply to each connection. doc.go describes what happens when a limit is reached.
 const (
 	// streamWindow and connWindow are the receive windows of a stream and of the connection.
 	streamWindow = 256 << 10
@@ -17,15 +17,15 @@ const (
 	// maxUnfinished limits the memory of all incomplete messages.
 	maxUploads    = 64
 	maxUnfinished = 128 << 20
-	// shortReserve is memory beyond maxUnfinished for messages no longer than a frame.
+	// shortReserve is extra memory, beyond maxUnfinished, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// turnTicks is the number of ticks after which an upload that has not sent a full frame loses
-	// its turn. It is two because the first tick may come at once.
+	// turnTicks is the number of ticks after which an upload that has not sent a full frame loses its turn.
+	// It is two because the first tick may occur immediately.
 	turnTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
-	// maxPages bounds the requests other than gRPC, whose handlers may each buffer a body. net/http
-	// allows as many.
+	// maxPages bounds the concurrent non-gRPC requests, because each handler may buffer a body. net/http
+	// has the same limit.
 	maxPages = 250
 	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
@@ -35,7 +35,7 @@ const (
 	// most maxCharge, so that a single large list delays no other call.
 	maxUntaken = 64 << 20
 	maxCharge  = maxUntaken / 8
-	// maxOverdrawn is how far calls that cannot be repeated may fill a budget.
+	// maxOverdrawn is the hard limit of a budget. Only calls that cannot be repeated can reach it.
 	maxOverdrawn = 4 * maxUntaken
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

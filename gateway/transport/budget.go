@@ -7,15 +7,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The length of an answer is not known before its handler has run, and a client may start thousands
-// of calls at once. So the bound on unread answers is enforced when an answer is ready: a read
-// whose answer finds no room drops it, waits, and runs once more with room reserved.
+// The length of an answer is not known before its handler has run, and a client may start thousands of
+// calls at once. So the bound on unread answers is enforced when an answer is ready. If the answer to a
+// read does not fit, it is dropped, and the read runs a second time once room has been reserved for it.
 
 // A budget bounds one kind of a connection's unread unary answers. conn.mu guards it.
 //
 // Invariant: while the connection lives, waiting is empty unless the budget is full.
 type budget struct {
-	// bytes is the sum of the charges of calls that have an answer queued, or run for the second time.
+	// bytes is the total charge of the calls that have an answer queued or are running for the second time.
 	bytes   int
 	waiting list.List // of *Call
 }
@@ -27,14 +27,15 @@ func (b *budget) full() bool { return b.bytes >= maxUntaken }
 const (
 	// keptAnswers are short, or come from calls that cannot be repeated. New calls wait for this budget.
 	keptAnswers = iota
-	// fittingReads fit their stream's window, and so wait only for the connection.
+	// fittingReads fit into their stream's window, and so wait only for the connection's window.
 	fittingReads
-	// wideReads wait until the client reads their stream.
+	// wideReads exceed their stream's window, and so wait until the client reads that stream.
 	wideReads
 	answerKinds
 )
 
-// errUnread must not have the code of a refusal, after which callers repeat a write.
+// errUnread replaces a dropped answer. Its code must not suggest a refusal, or clients would retry the
+// write.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the call was carried out, but its answer was dropped: the connection has too many unread answers")
 
@@ -58,7 +59,7 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 // sent, because one byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
-// chargeLocked counts an answer against b, in place of the call's reservation.
+// chargeLocked charges an answer to b. The charge replaces the call's reservation, if it has one.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge

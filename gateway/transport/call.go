@@ -22,8 +22,8 @@ import (
 // messagePrefix is the size of gRPC's message prefix: a compression flag and a length.
 const messagePrefix = 5
 
-// Call is a gRPC call and its HTTP/2 stream. Each request allocates one, so small fields are kept
-// adjacent.
+// Call is a gRPC call and its HTTP/2 stream. Every request allocates a Call, so small fields are grouped to
+// avoid padding.
 type Call struct {
 	callContext
 	conn    *conn
@@ -38,17 +38,18 @@ type Call struct {
 	body []byte
 	// received counts the bytes of DATA without padding. window is the remaining receive window.
 	received, window int
-	// refusal, if set, is the answer, and no method is called.
+	// refusal, if set, is sent as the answer instead of calling the method.
 	refusal *status.Status
 	// incoming buffers the messages of a stream. It is nil for a unary call.
 	incoming *incoming
-	// compressor is for answers; nil if they are not compressed.
+	// compressor compresses answers. It is nil if they are sent uncompressed.
 	compressor encoding.Compressor
 
 	// conn.mu guards the remaining fields. Until the call is in conn.calls, the reader owns them.
 
-	// complete is set when the client has sent everything, over when nothing more will be sent to
-	// it, running while a handler has the call, and expired when the deadline has passed.
+	// complete is set when the client has sent the whole request. over is set when the server will send
+	// nothing more. running is set while a handler runs the call. expired is set when the deadline has
+	// passed.
 	complete, over, running, expired bool
 	// lined is set while the call is in conn.line, and large while it holds a turn of conn.large.
 	lined, large bool
@@ -64,9 +65,10 @@ type Call struct {
 	// allocations.
 	first  [2]piece
 	prefix [messagePrefix]byte
-	// repeated is set if the first answer found no room and was dropped.
+	// repeated is set if the call's first answer exceeded its budget and was dropped.
 	repeated bool
-	// The call either holds charge bytes of budget, or waits for them as the element postponed.
+	// The call either holds charge bytes of budget, or waits for them. While it waits, postponed is its
+	// element in budget.waiting.
 	budget    *budget
 	postponed *list.Element
 	charge    int32
@@ -78,19 +80,19 @@ type Call struct {
 	// request or the queue last made progress.
 	sent  int64
 	moved uint32
-	// held is the memory reserved for an incomplete request. need is the window that the client
-	// needs for it and has not been granted. place is the call's element in conn.large.waiting.
+	// held is the memory reserved for an incomplete request. need is the window that the request still
+	// needs and has not been granted. place is the call's element in conn.large.waiting.
 	held  int32
 	need  int
 	place *list.Element
-	// drained is signaled when the queue shrinks or the call is over. Only streams and Longs have
-	// it.
+	// drained is signaled when the queue shrinks or the call is over. It is nil except for streams and
+	// calls that send a Long.
 	drained *sync.Cond
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool
 	// long is the latest message begun with SendLong.
 	long *Long
-	// ended is the callback of OnEnd. It is called once, no later than late.
+	// ended is the callback passed to OnEnd. It is called at most once, no later than the time late.
 	ended func(error)
 	late  time.Time
 }
@@ -110,7 +112,7 @@ func (s *Call) keep() {
 	}
 }
 
-// checkBody returns an error status unless the body is exactly one message of at most most bytes.
+// checkBody returns an error status unless the body is exactly one message within the size limit most.
 func (s *Call) checkBody(most int) *status.Status {
 	switch b := s.body; {
 	case len(b) == 0:
@@ -258,7 +260,7 @@ func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 	s.conn.sendQueueLocked(s)
 }
 
-// sendPartLocked is sendLocked for a part of a message that has begun.
+// sendPartLocked is like sendLocked, but continues a message that has already begun.
 func (s *Call) sendPartLocked(part mem.Buffer) {
 	s.beginQueueLocked()
 	s.queuePiece(piece{data: part.ReadOnlyData(), buffer: part})
@@ -320,7 +322,7 @@ func (s *Call) finishLocked() {
 		out.b = c.encoder.trailer(out.b, s, true)
 	}
 	if !s.complete {
-		// The client may stop sending.
+		// Tell the client that it may stop sending.
 		out.b = appendReset(out.b, s.id, codeNone)
 		c.forgotten.add(s.id)
 	}

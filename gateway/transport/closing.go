@@ -19,7 +19,7 @@ const closingPatience = 5 * time.Second
 // closing is the state of a graceful close. conn.mu guards it.
 type closing struct {
 	step closingStep
-	// last is the last stream that was accepted.
+	// last is the ID of the last stream that was accepted.
 	last uint32
 	// since is the tick at which the step began, or at which the client last had output to read.
 	since uint32
@@ -72,9 +72,9 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 		return
 	}
 	if c.writing || c.unreached > 0 {
-		cl.since = now // conn.tick limits this wait.
+		cl.since = now // conn.tick limits how long the client may take to read.
 	}
-	if now-cl.since >= c.server.inTicks(2*lingerTime) { // The first tick may come at once.
+	if now-cl.since >= c.server.inTicks(2*lingerTime) { // Double the time, because the first tick may occur immediately.
 		go c.close(errDrained)
 	}
 }

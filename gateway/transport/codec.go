@@ -54,7 +54,7 @@ func compress(data mem.BufferSlice, by encoding.Compressor) (mem.BufferSlice, er
 	return mem.BufferSlice{mem.SliceBuffer(out.Bytes())}, nil
 }
 
-// decode decodes a message of a call with the header r. m does not alias data.
+// decode decodes data into m, for a call with the header r. m does not alias data.
 func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	switch compressed {
 	case 0:
@@ -75,7 +75,7 @@ func (s *Server) decode(r *request, compressed byte, data []byte, m any) error {
 	return nil
 }
 
-// decompress stops after most bytes, because a small input can expand enormously.
+// decompress fails if the result exceeds the limit most, because a small input can expand enormously.
 func decompress(data []byte, by encoding.Compressor, most int) ([]byte, error) {
 	r, err := by.Decompress(bytes.NewReader(data))
 	if err == nil {

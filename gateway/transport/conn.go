@@ -27,18 +27,18 @@ type conn struct {
 	server *Server
 	nc     net.Conn
 	// base is the parent context of all calls. It carries the peer.
-	base context.Context //nolint:containedctx // Calls are made of it.
+	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
 	// copies is set if the output is copied into one buffer, because a layer such as TLS would
 	// write the pieces separately.
 	copies bool
-	// heard is the tick of the last input.
+	// heard is the tick at which input last arrived.
 	heard atomic.Uint32
 
 	// The reader goroutine owns the fields from here to mu (receive.go).
 	in      input
 	decoder decoder
 	known   [knownRequests]*request
-	// settled is set once the first SETTINGS have arrived.
+	// settled is set once the client's first SETTINGS frame has arrived.
 	settled bool
 	block   headerBlock
 	// lastID is the last stream opened. neverOpened is the last stream that was reset without being
@@ -54,7 +54,7 @@ type conn struct {
 	pings            pings
 	// opened holds the calls that the last read opened, and ready those that can be started.
 	opened, ready []*Call
-	// heardClosing is set when the client has answered closingPing.
+	// heardClosing is set when the client has acknowledged closingPing.
 	heardClosing bool
 
 	// mu guards the fields below and some fields of Call. No other lock is taken while it is held.
@@ -77,7 +77,7 @@ type conn struct {
 	closing    closing
 	// pinged is the tick of the outstanding keepalive ping, or 0.
 	pinged uint32
-	// gathered is the last Answers that added an answer and has not flushed it.
+	// gathered is the last Answers that added an answer to this connection and has not flushed it yet.
 	gathered *Answers
 
 	sender
@@ -139,7 +139,7 @@ func (c *conn) serve(ready func()) {
 	c.in.release()
 }
 
-// close closes the connection. Any goroutine may call it, more than once.
+// close closes the connection. Any goroutine may call it, any number of times.
 func (c *conn) close(err error) {
 	if err == nil {
 		err = io.EOF
@@ -259,8 +259,8 @@ func (s *Call) giveUp(err error) {
 	s.tellEnded(err)
 }
 
-// recentStreams holds the streams that the server ended last. Late frames for them are not a
-// protocol error.
+// recentStreams holds the IDs of the streams that the server ended most recently. Late frames for these
+// streams are not a protocol error.
 type recentStreams struct {
 	ids  [64]uint32
 	next int

@@ -11,11 +11,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// callContext is a call's context. It is embedded in Call and allocates lazily, because most calls
-// end before anything waits on Done. The connection cancels it, also at the deadline (deadline.go).
+// callContext is a call's context. It is embedded in Call and allocates lazily, because most calls end
+// before anything waits on Done. The connection cancels it and enforces its deadline (deadline.go).
 type callContext struct {
-	// base has peer and metadata.
-	base     context.Context //nolint:containedctx // It is one.
+	// base carries the peer and the metadata.
+	base     context.Context //nolint:containedctx // callContext is itself a context.
 	deadline time.Time
 	call     *Call
 
@@ -108,7 +108,7 @@ func (x *callContext) end(err error) {
 
 // keyProbe captures the private key under which gRPC looks up the transport stream in a context.
 type keyProbe struct {
-	context.Context //nolint:containedctx // It is one.
+	context.Context //nolint:containedctx // keyProbe is itself a context.
 	key             any
 }
 

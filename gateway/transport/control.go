@@ -98,7 +98,8 @@ func (c *conn) takeSettings(flags byte, p []byte) error {
 	return nil
 }
 
-// setInitialWindowLocked also adjusts the windows of open streams.
+// setInitialWindowLocked sets the send window of new streams, and adjusts the windows of open streams to
+// match.
 func (c *conn) setInitialWindowLocked(n int64) error {
 	grown := n - c.initialWindow
 	c.initialWindow = n
@@ -141,7 +142,7 @@ func (c *conn) takeReset(stream uint32, p []byte) error {
 // drop ends a call that either side has reset.
 func (c *conn) drop(s *Call) {
 	if c.isNew(s) {
-		s.over = true // Only the reader knows the call.
+		s.over = true // The call is not registered yet, so no other goroutine can see it.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.releaseLocked(s)
@@ -190,7 +191,7 @@ func (c *conn) sendResetLocked(stream uint32, code errorCode) {
 	c.forgotten.add(stream)
 }
 
-// resetLocked is reset for callers that hold mu. NB: it releases mu briefly.
+// resetLocked is like reset, for callers that hold mu. NB: it releases mu briefly.
 func (c *conn) resetLocked(stream uint32, code errorCode) {
 	c.mu.Unlock()
 	c.reset(stream, code)

@@ -2,19 +2,20 @@ package transport
 
 import "time"
 
-// corkPatience bounds the time for which a message waits for those of other streams.
+// corkPatience bounds how long a message is held back for the messages of other streams.
 const corkPatience = 5 * time.Millisecond
 
-// Corker is implemented by a Server's streams. It lets the messages that one event causes on many streams
-// of a connection leave in one write.
+// Corker is implemented by a Server's streams. When one event causes messages on many streams of a
+// connection, corking combines them into one write.
 type Corker interface {
 	// UseCorks makes SendMsg hold a small message back while any stream of the connection is corked, and
 	// write it at once otherwise.
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
-	// Cork announces messages on the stream. Any goroutine may call it, also after the stream has ended.
+	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has
+	// ended.
 	Cork()
-	// Uncork ends the announcement, if there is one. The last of a connection writes the messages.
+	// Uncork undoes Cork. When the last stream of a connection is uncorked, the held messages are written.
 	Uncork()
 }
 
@@ -24,7 +25,8 @@ var _ Corker = (*serverStream)(nil)
 type corks struct {
 	// count is the number of corked calls.
 	count int
-	// holding is set while messages wait in the output. Then timer runs, and writes them.
+	// holding is set while messages are held back in the output. timer writes them after corkPatience at
+	// the latest.
 	holding bool
 	timer   *time.Timer
 }
@@ -40,7 +42,7 @@ func (ss *serverStream) Cork() {
 	}
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
-	// A stream that waits for its client will send nothing soon.
+	// Do not cork a stream that is blocked on its client, because it will not send anything soon.
 	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}
@@ -68,7 +70,7 @@ func (c *conn) uncorkLocked(s *Call) {
 	}
 }
 
-// holdLocked reports whether the message that s has just sent is to wait in the output.
+// holdLocked reports whether the message that s has just sent should be held back in the output.
 func (c *conn) holdLocked(s *Call) bool {
 	if s.queued > 0 {
 		c.uncorkLocked(s)

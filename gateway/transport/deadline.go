@@ -17,10 +17,10 @@ type deadlines struct {
 }
 
 // now returns the system time, which contexts and sockets use for deadlines.
-func now() time.Time { return time.Now() } //nolint:forbidigo // They know no other clock.
+func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// lookTime is the pause between two scans, per call. It is several times the cost of scanning a
-// call, so the lock is mostly free however many calls have deadlines.
+// lookTime, multiplied by the number of calls, is the minimum pause between two scans. It is several times
+// the cost of scanning one call, so the lock is mostly free however many calls have deadlines.
 const lookTime = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed, and reports ErrLate to those past their OnEnd
-// time.
+// expire ends the calls whose deadline has passed. It also reports ErrLate to the calls that have exceeded
+// the time passed to OnEnd.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -66,7 +66,7 @@ func (c *conn) expire() {
 		case passed(s.deadline) && s.running:
 			s.expired = true
 			expired = append(expired, s)
-		case passed(s.deadline): // No handler has the call.
+		case passed(s.deadline): // No handler is running the call.
 			s.expired = true
 			s.endLocked(status.FromContextError(context.DeadlineExceeded))
 		default:

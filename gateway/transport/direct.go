@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Direct registers handle for the given methods. It receives all their calls from one read as a
-// batch, without a goroutine per call. handle usually runs on the connection's reader and must not
-// block. It must pass each call to Call.Serve, or have it answered exactly once through Answers,
-// which any goroutine may do later. REQUIRES: Server.Serve has not been called.
+// Direct registers handle for the given methods. handle receives all calls of these methods from one socket
+// read as a batch, without a goroutine per call. It usually runs on the connection's reader and must not
+// block. It must either pass each call to Call.Serve, or arrange for it to be answered exactly once through
+// Answers, possibly later and on another goroutine. REQUIRES: Server.Serve has not been called.
 func (s *Server) Direct(handle func(calls []*Call), methods ...string) {
 	s.direct = handle
 	for _, name := range methods {
@@ -26,16 +26,16 @@ func (s *Call) Message() []byte {
 // Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
-// Serve gives a call of a Direct handler to the registered service.
-// REQUIRES: it was not answered, and the handler has not returned.
+// Serve passes a call from a Direct handler on to the registered service. REQUIRES: the call was not
+// answered, and the Direct handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
 // ErrLate reports that a call has outlasted the time passed to OnEnd.
 var ErrLate = errors.New("transport: the call takes too long")
 
-// OnEnd arranges for ended to be called at most once. If the call is or has been canceled, or its
-// deadline passes, ended receives the context's error. If the time late comes first, it receives
-// ErrLate, and the context stays valid. ended may run while the call is being answered.
+// OnEnd arranges for ended to be called at most once. If the call is or has been canceled, or its deadline
+// passes, ended receives the context's error. If the time late is reached first, ended receives ErrLate,
+// and the context stays valid. ended may run while the call is being answered.
 func (s *Call) OnEnd(ended func(error), late time.Time) {
 	c := s.conn
 	c.mu.Lock()
@@ -49,7 +49,7 @@ func (s *Call) OnEnd(ended func(error), late time.Time) {
 
 func (s *Call) tellEnded(err error) {
 	s.conn.mu.Lock()
-	if err == ErrLate && !s.late.IsZero() { //nolint:errorlint // It is our own.
+	if err == ErrLate && !s.late.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
 		return // OnEnd has been called again with another time.
 	}
@@ -61,7 +61,7 @@ func (s *Call) tellEnded(err error) {
 	}
 }
 
-// Flush writes the answers that any Answers has added to the call's connection. It does not block.
+// Flush writes the answers that are pending on the call's connection, from any Answers. It does not block.
 func (s *Call) Flush() { s.conn.flushBeside() }
 
 // Answers batches the answers to Direct calls, so that each connection needs one write. It is not

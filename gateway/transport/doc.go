@@ -41,16 +41,16 @@
 // These limits apply to each connection (bounds.go):
 //
 //  1. A header block: 64 KiB, both encoded and decoded. A larger one ends the connection or the call.
-//  2. Concurrent calls: Config.MaxStreams; more are refused. While 1,000 canceled calls are still running, the
-//     connection is not read.
+//  2. Concurrent calls: Config.MaxStreams; more are refused. While 1,000 canceled calls are still running,
+//     the server stops reading from the connection.
 //  3. Incomplete messages: one stream window each, except for 64 larger uploads at a time. Past 128 MiB in total, a
 //     call is reset.
-//  4. Unread unary answers: three budgets of 64 MiB (budget.go). Calls that have begun and cannot be repeated may fill
-//     theirs to 256 MiB; past that, a long answer is replaced by an error. A stream queues one message. Past 64 MiB for
-//     all streams, stalled ones are reset.
-//  5. Unwritten output: 1 MiB, past which the connection is not read. The connection is closed if the client reads
-//     nothing for Config.WriteTimeout. A slow client stays, because the socket's send queue shows its progress
-//     (keepalive.go).
+//  4. Unread unary answers: three budgets of 64 MiB (budget.go). Running calls that cannot be repeated may
+//     overdraw their budget up to 256 MiB; past that, a long answer is replaced by an error. A stream
+//     queues one message. When all streams together queue more than 64 MiB, the stalled streams are reset.
+//  5. Unwritten output: 1 MiB; past that, the server stops reading from the connection. The connection is
+//     closed if the client reads nothing for Config.WriteTimeout. A slow client stays connected, because
+//     the socket's send queue shows its progress (keepalive.go).
 //  6. Frames that make no progress: 1,000 in a row within a minute; canceling a call does not count. Pings: two that
 //     follow the previous one within Config.KeepaliveMinTime, unless the server sent something in between.
 //
@@ -59,9 +59,9 @@
 // # Waits
 //
 // Every wait has an event that ends it, and no call waits while nothing is queued
-// (TestNoCallWaitsForNothing). A reset, the call's deadline and the end of the connection end each wait
-// of a call that is not answered yet. "Late" is after Config.WriteTimeout without progress, and "early"
-// after a twelfth of it (stall.go).
+// (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its
+// deadline passes, or the connection ends. Below, "late" means after Config.WriteTimeout without progress,
+// and "early" means after a twelfth of that time (stall.go).
 //
 //  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts it. If the client
 //     never reads, see 3. TestPostponedCallsResume.

@@ -23,8 +23,8 @@ type encoder struct {
 	// inserted counts the entries in the client's table. typeAt and okAt are the numbers of the entries for the content
 	// type and the OK status, or 0.
 	inserted, typeAt, okAt int
-	// plain is set if the client's table is too small for the entries. tell is set until the encoder has announced a
-	// table size of zero.
+	// plain is set if the client's table is too small for these entries. tell is set while the encoder
+	// still has to announce a table size of zero.
 	plain, tell bool
 }
 
@@ -127,12 +127,12 @@ func (e *encoder) page(b []byte, stream uint32, status int, fields metadata.MD) 
 	return endBlock(b, at)
 }
 
-// ownFields is the most that the transport's own fields add to a header list, without the values of
-// content type and message.
+// ownFields is the maximum size that the transport's own fields add to a header list, excluding the values
+// of content-type and grpc-message.
 const ownFields = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many more bytes the client accepts in a header list with md. Some clients close the
-// connection when they get more (RFC 9113, section 6.5.2).
+// headerRoomLocked returns how many bytes can be added to a header list with md before it exceeds the
+// client's limit. Some clients close the connection if the limit is exceeded (RFC 9113, section 6.5.2).
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFields - len(s.request.contentType)
 	for name, values := range md {
@@ -210,7 +210,8 @@ func appendStatus(b []byte, st *status.Status, room int) []byte {
 	return b
 }
 
-// encodeMessage percent-encodes a text for a field of at most room bytes. It cuts between characters.
+// encodeMessage percent-encodes text for a field of at most room bytes. It truncates at a character
+// boundary.
 func encodeMessage(text string, room int) string {
 	escaped := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }
 	if len(text) <= min(room, maxText) && !strings.ContainsFunc(text, escaped) {

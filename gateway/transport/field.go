@@ -134,7 +134,7 @@ func parseTimeout(s string) time.Duration {
 	return n * unit
 }
 
-// binarySuffix ends the names of metadata whose values are bytes.
+// binarySuffix is the suffix of metadata keys that have binary values.
 const binarySuffix = "-bin"
 
 // decodeValue returns a field's value as handlers see it.

@@ -114,7 +114,7 @@ func appendFrame(b []byte, length int, kind, flags byte, stream uint32) []byte {
 		byte(stream>>24), byte(stream>>16), byte(stream>>8), byte(stream))
 }
 
-// setLength sets the length of the frame that begins at b[at] and ends with b.
+// setLength sets the length field of the frame that occupies b[at:].
 func setLength(b []byte, at int) {
 	n := len(b) - at - frameHeader
 	b[at], b[at+1], b[at+2] = byte(n>>16), byte(n>>8), byte(n)

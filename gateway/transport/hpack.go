@@ -28,7 +28,7 @@ const (
 
 var (
 	errMalformedBlock = errors.New("transport: malformed header block")
-	// errLargeList leaves the table in sync with the client's.
+	// errLargeList rejects a header list. The dynamic table stays in sync with the client's.
 	errLargeList = errors.New("transport: the header list is too large")
 )
 
@@ -75,7 +75,7 @@ func (d *decoder) at(i uint64) *field {
 	return d.table[(d.newest-int(i-staticEntries-1))&(tableSlots-1)]
 }
 
-// shrink removes the oldest entries until the others take no more than size.
+// shrink evicts the oldest entries until the table takes at most size bytes.
 func (d *decoder) shrink(size int) {
 	for d.size > size {
 		oldest := (d.newest - d.entries + 1) & (tableSlots - 1)
@@ -135,7 +135,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 		}
 		begun = true
 		if list += f.size(); list > maxList {
-			continue // Later fields may still change the table.
+			continue // Keep decoding, because later fields may change the table.
 		}
 		if f.kind == fieldTimeout {
 			d.timeout = f
@@ -212,7 +212,7 @@ func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
 	return 0, nil, errMalformedBlock
 }
 
-// readString reads a string as it is encoded, with its length (RFC 7541, 5.2).
+// readString returns the next string still encoded, including its length prefix (RFC 7541, 5.2).
 func readString(b []byte) (raw, rest []byte, err error) {
 	if len(b) == 0 {
 		return nil, nil, errMalformedBlock
@@ -224,7 +224,7 @@ func readString(b []byte) (raw, rest []byte, err error) {
 	return b[:len(b)-len(rest)+int(n)], rest[n:], nil
 }
 
-// decodeString decodes the result of readString. It grows by a factor of at most 8/5.
+// decodeString decodes the result of readString. The decoded string is at most 8/5 times as long.
 func decodeString(raw []byte) (string, error) {
 	n, text, err := readNumber(raw, 7)
 	if err != nil || n != uint64(len(text)) {

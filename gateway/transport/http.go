@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A proxy sends gRPC calls and other requests over one connection. Config.HTTP serves the others, as
-// streams whose bytes are not divided into messages.
+// A proxy may send gRPC calls and plain HTTP requests over one connection. Config.HTTP serves the plain
+// requests ("pages"), as streams whose bytes are not divided into messages.
 
 func (s *Call) isPage() bool { return s.request != nil && s.request.http }
 
@@ -81,7 +81,7 @@ type responseWriter struct {
 	// status and fields are set by WriteHeader, and sent with the first bytes of the body.
 	status int
 	fields metadata.MD
-	// head is set if the body is omitted, and sent once sendHeader has run.
+	// head is set for a HEAD request, whose response has no body. sent is set once sendHeader has run.
 	head, sent bool
 	// err is why the header could not be sent.
 	err error
@@ -127,7 +127,7 @@ func (w *responseWriter) sendHeader(body []byte) {
 	}
 }
 
-// Write implements http.ResponseWriter. It waits for the client as a stream's SendMsg does.
+// Write implements http.ResponseWriter. Like a stream's SendMsg, it blocks while the client is behind.
 func (w *responseWriter) Write(b []byte) (n int, err error) {
 	if w.sendHeader(b); w.err != nil {
 		return 0, w.err

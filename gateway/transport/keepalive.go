@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have been silent
-// for long.
+// Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have
+// been silent for a long time.
 
-// maxStrikes limits the pings that may come too early.
+// maxStrikes limits the pings that may arrive too early.
 const maxStrikes = 2
 
-// ackPatience is how long the answer to a ping waits for other output. Clients ping after nearly every answer to size
-// their windows, and a separate write would cost as much as a call.
+// ackPatience is how long a ping ack is held back to be sent with other output. Clients ping after nearly
+// every response to size their windows, and a separate write would cost as much as a call.
 const ackPatience = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -64,9 +64,10 @@ func (c *conn) takePing(flags byte, p []byte) error {
 	return nil
 }
 
-// grpc-go sends windowProbe whenever data comes and its last probe is answered. It widens its windows if 42 KiB
-// arrive before the answer. With small calls every answer would cause a probe, which wakes both sides as
-// often as the call does. So the answer waits until probeBytes were sent, or for the next tick.
+// windowProbe is the payload of the ping that grpc-go sends whenever it receives data and has no probe
+// outstanding. grpc-go widens its windows if 42 KiB arrive before the ack. With small calls every response
+// would trigger a probe, which doubles the wake-ups on both sides. So the ack is delayed until probeBytes
+// have been sent, or until the next tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10
@@ -83,7 +84,8 @@ func (c *conn) answerProbeLocked() {
 	c.probed, c.probedAt = false, c.given+int64(out.len())
 }
 
-// flushBatch flushes the output that one read has caused. If it holds only answers to pings, the flush is delayed.
+// flushBatch flushes the output that one read has caused. If the output holds only ping acks, the flush is
+// delayed.
 func (c *conn) flushBatch() {
 	c.mu.Lock()
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes
@@ -96,7 +98,7 @@ func (c *conn) flushBatch() {
 	}
 	c.mu.Unlock()
 	if !wait {
-		c.flushBeside() // A client that does not read may still be sending.
+		c.flushBeside() // Do not block: a client that does not read may still be sending.
 	}
 }
 

@@ -12,11 +12,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Long is a message that is sent while it is being produced. The response that a unary handler
-// returns after SendLong is ignored. If the handler returns an error, the call ends after the parts
-// already sent. After Unavailable the client may retry by itself, so the call must have changed
-// nothing. A stream may send any of its messages this way; it is reset if its handler returns in
-// the middle of one. Only Wait may be called concurrently.
+// Long is a message that is sent while it is being produced. Only Wait may be called concurrently.
+//
+// The response that a unary handler returns after SendLong is ignored. If the handler returns an error, the
+// call ends after the parts already sent. The client may automatically retry after Unavailable, so a call
+// that returns this code must have changed nothing.
+//
+// A stream may send any of its messages as a Long. It is reset if its handler returns in the middle of a
+// message.
 type Long struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -55,7 +58,7 @@ func SendLong(ctx context.Context, size int) (*Long, error) {
 	return s.long, nil
 }
 
-// Send sends the next part, which it frees. It does not wait for the client.
+// Send sends the next part, and takes ownership of it. It does not wait for the client.
 func (l *Long) Send(part mem.Buffer) error {
 	if l.left -= part.Len(); l.left < 0 {
 		part.Free()
@@ -64,7 +67,7 @@ func (l *Long) Send(part mem.Buffer) error {
 	return l.call.sendPart(part)
 }
 
-// sendPart sends bytes of an answer that has begun, and frees them.
+// sendPart continues an answer that has begun. It takes ownership of part.
 func (s *Call) sendPart(part mem.Buffer) error {
 	c := s.conn
 	c.mu.Lock()
@@ -84,8 +87,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether the client has read nearly everything. Parts sent before that are buffered
-// in memory.
+// Ready reports whether the client has read nearly everything. Parts that are sent while it is false are
+// buffered in memory.
 func (l *Long) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()
@@ -121,7 +124,7 @@ func (s *Call) endedErr() error {
 	return status.FromContextError(err).Err()
 }
 
-// endLongLocked ends a call with a Long.
+// endLongLocked ends a unary call that has used SendLong.
 func (s *Call) endLongLocked(err error) {
 	if err == nil && s.long.left > 0 {
 		err = status.Error(codes.Internal, "transport: the message is shorter than announced")
@@ -130,8 +133,8 @@ func (s *Call) endLongLocked(err error) {
 		// The queued parts are useless now.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// The client ends the call itself, with the right error. If our reset came first, it
-			// would report a broken message.
+			// Send no reset. The client will end the call itself with the right error, whereas an earlier
+			// reset would make it report a broken message.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return
@@ -143,9 +146,9 @@ func (s *Call) endLongLocked(err error) {
 	s.endLocked(nil)
 }
 
-// resetCode returns the HTTP/2 error code that clients map to code, or the nearest. A call that
-// fails within a message needs a reset, because clients ignore a status there and report a broken
-// message.
+// resetCode returns the HTTP/2 error code that clients map to code, or to the closest gRPC code. A call
+// that fails in the middle of a message needs a reset, because clients would ignore a status and report a
+// broken message.
 func resetCode(code codes.Code) errorCode {
 	switch code {
 	case codes.Unavailable:

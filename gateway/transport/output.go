@@ -2,15 +2,15 @@ package transport
 
 import "google.golang.org/grpc/mem"
 
-// A connection buffers its output and writes it at once: the answers to a batch of calls, or all
-// that arrived during the previous write. Small pieces are copied into the buffer. Larger ones are
-// referenced until they are written.
+// A connection buffers its output and sends it in one write: either the answers to a batch of calls, or
+// everything that accumulated during the previous write. Small pieces are copied into the buffer. Larger
+// pieces are referenced until they are written.
 
 const (
 	// copiedBytes is the size up to which a piece is copied.
 	copiedBytes = 512
-	// keptOutput is the largest capacity of a buffer that is reused. A full write fits, even if all
-	// pieces are copied.
+	// keptOutput is the largest capacity of a buffer that is reused. It is enough for a full write, even if
+	// all pieces are copied.
 	keptOutput = 2 * maxOutput
 )
 
@@ -53,8 +53,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add adds a piece and takes ownership of its buffer. If copies is set, it copies pieces of any
-// size. An empty piece only frees its buffer once the preceding data is written.
+// add adds a piece and takes ownership of its buffer. If copies is set, it copies pieces of any size. An
+// empty piece sends nothing; its buffer is freed once the preceding data is written.
 func (o *output) add(p piece, copies bool) {
 	if len(p.data) > 0 && (copies || len(p.data) <= copiedBytes && !p.divided) {
 		o.b = append(o.b, p.data...)

@@ -35,7 +35,7 @@ func (c *conn) read(ready func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // All streams opened before the answer are registered now.
+		if c.heardClosing { // All streams opened before the ping ack are registered now.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -132,7 +132,7 @@ func (c *conn) takeFrame(kind, flags byte, stream uint32, p []byte) error {
 		case framePing:
 			return c.takePing(flags, p)
 		}
-		return c.countIdle() // Clients send GOAWAY when they leave.
+		return c.countIdle() // Clients send GOAWAY when they disconnect.
 	case framePushPromise:
 		return errPush
 	}
@@ -168,7 +168,7 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether the call is known only to the reader.
+// isNew reports whether the call was opened by the current read, and so is visible only to the reader.
 func (c *conn) isNew(s *Call) bool { return len(c.opened) > 0 && s.id >= c.opened[0].id }
 
 func living(s *Call) *Call {
@@ -374,7 +374,7 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Added late, so that all SETTINGS of this read count.
+	s.sendWindow += c.initialWindow // Added only now, so that all SETTINGS of this read count.
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():

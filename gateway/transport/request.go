@@ -22,15 +22,15 @@ type request struct {
 	fields []*field
 	method *method
 	tap    tap.Info
-	// base has the client's peer and the metadata.
-	base context.Context //nolint:containedctx // Calls are made of it.
+	// base carries the client's peer and the metadata.
+	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
 	// contentType is the content type of the answer. encoding names the compression of messages.
 	contentType, encoding string
 	// length is the content-length, or -1 if there is none.
 	length int
 
-	// malformed is set if the fields are not a valid request. If there is no method to call, the
-	// answer is httpStatus for a request other than gRPC, and refusal otherwise.
+	// malformed is set if the fields are not a valid request. If there is no method to call, a non-gRPC
+	// request is answered with httpStatus, and a gRPC request with refusal.
 	malformed  bool
 	httpStatus int
 	refusal    *status.Status
@@ -135,8 +135,8 @@ func (c *conn) newRequest(fields []*field) *request {
 	return r
 }
 
-// answerType returns the answer's content type for a request's. It returns false if the request is
-// not gRPC.
+// answerType returns the content type of the answer, given the request's content-type field. It returns
+// false if the request is not gRPC.
 func answerType(f *field) (string, bool) {
 	if f == nil {
 		return "", false

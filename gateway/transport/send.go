@@ -10,7 +10,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it takes turns with others.
 	firstFrames = 4
-	// mostRounds limits the consecutive writes of a goroutine that has other work, when others keep adding output.
+	// mostRounds limits the consecutive writes of a goroutine that has other work, while other goroutines
+	// keep adding output.
 	mostRounds = 4
 )
 
@@ -24,8 +25,8 @@ type sender struct {
 	// ended is set once the sending side is shut down. A further write would fail, and close the connection before the
 	// client has read everything.
 	ended bool
-	// wrote is the last tick at which output made progress. backlog measures the socket's send queue, and unreached is
-	// its last result.
+	// wrote is the last tick at which output made progress. backlog measures the socket's send queue, and
+	// unreached is the most recent measurement.
 	wrote     uint32
 	backlog   backlog
 	unreached int64
@@ -33,8 +34,8 @@ type sender struct {
 	// the last DATA frame ends, and moved the tick at which that frame was added.
 	given, flushed, sent int64
 	moved                uint32
-	// acks counts the answers to pings in out. If out holds nothing else, the timer later flushes them. busy is set if
-	// a call has sent anything since the last ping.
+	// acks counts the ping acks in out. If out holds nothing else, they are flushed by the timer named
+	// later. busy is set if a call has sent anything since the last ping.
 	acks  int
 	later *time.Timer
 	busy  bool
@@ -44,14 +45,14 @@ type sender struct {
 	probedAt int64
 	corks    corks
 
-	// sendWindow is the connection's send window, initialWindow that of a new stream, and maxFrame the largest frame to
-	// send.
+	// sendWindow is the connection's send window. initialWindow is the send window of a new stream.
+	// maxFrame is the largest frame to send.
 	sendWindow, initialWindow int64
 	maxFrame                  int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line holds the calls that wait only for the connection. They send in round-robin order, and turn is the index of
-	// the next. queued is the total size of all calls' queues.
+	// line holds the calls that wait only for the connection. They send in round-robin order, and turn is
+	// the index of the next call. queued is the total size of all calls' queues.
 	line   []*Call
 	turn   int
 	queued int
@@ -153,7 +154,8 @@ func (c *conn) leaveLineLocked(at int) {
 	c.line = c.line[:last]
 }
 
-// sentLocked wakes a call's sender if the queue is short, and finishes an ending call if it is empty.
+// sentLocked wakes a call's sender if its queue is short, and finishes an ending call if its queue is
+// empty.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -167,7 +169,8 @@ func (c *conn) sentLocked(s *Call) {
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
 		if p := &s.queue[0]; p.divided && !c.copies && (c.writing || c.out != nil) {
-			// An earlier part of the buffer may still be in the output, so free it after that.
+			// An earlier part of the buffer may still be in the output, so free the buffer after that
+			// output is written.
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
@@ -180,8 +183,8 @@ func (c *conn) dropQueueLocked(s *Call) {
 	}
 }
 
-// flushSoon is flush for a handler's goroutine. The first caller yields before it writes, so that other handlers can
-// add their answers to the same write.
+// flushSoon is like flush, for a handler's goroutine. The first caller yields before it writes, so that
+// other handlers can add their answers to the same write.
 func (c *conn) flushSoon() {
 	c.mu.Lock()
 	if c.promised || c.writing {
@@ -295,7 +298,7 @@ func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 // written cleans up after a write, successful or not. It returns with mu held.
 func (c *conn) written(out *output, err error) {
 	out.release()
-	clear(c.parts) // They would pin the sent buffers.
+	clear(c.parts) // Stale entries would pin the sent buffers.
 	c.server.outputs.Put(out)
 	if err != nil {
 		c.close(err)

@@ -30,8 +30,8 @@ type Config struct {
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing, if set, decodes a request without copying. The request may alias the message, which
-	// is never overwritten. To fall back to Codec, it returns false and leaves the request empty.
+	// Sharing, if set, decodes a request without copying. The request may alias the message, which is never
+	// overwritten. To fall back to Codec, Sharing returns false and leaves the request empty.
 	Sharing func(message []byte, request any) bool
 	// Short, if set, appends an encoded answer of at most MaxShort bytes, or returns false to fall
 	// back to Codec. It runs with the connection locked.
@@ -41,8 +41,9 @@ type Config struct {
 	Tap    tap.ServerInHandle
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable reports whether the unary call with this answer has changed nothing. If the answer
-	// finds no room, it is dropped and the call runs once more later. nil repeats no call.
+	// Repeatable reports whether the unary call that produced answer has changed nothing. If such an answer
+	// exceeds its budget, it is dropped and the call runs again later. If Repeatable is nil, no call is
+	// repeated.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client neither reads nor
 	// sends. It must not block.
@@ -92,16 +93,17 @@ func or[T comparable](field *T, value T) {
 	}
 }
 
-// Server serves gRPC. It has the methods of a grpc.Server that services and programs need.
+// Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
+// need.
 type Server struct {
-	// corkPatience is the constant of that name, except in tests.
+	// corkPatience equals the constant corkPatience, unless a test overrides it.
 	corkPatience time.Duration
 
 	cfg Config
 	// services and methods do not change after Serve is called.
 	services map[string]*service
 	methods  map[string]*method
-	// direct takes calls of some methods; see Direct.
+	// direct is the handler registered with Direct.
 	direct func([]*Call)
 	// streamKey is gRPC's key for the transport's stream in a context.
 	streamKey any
@@ -113,10 +115,9 @@ type Server struct {
 
 	inputs, outputs sync.Pool
 
-	// handlers counts the running handlers, and accepting the goroutines that may still add
-	// connections.
+	// handlers counts the running handlers. accepting counts the goroutines that may still add connections.
 	handlers, accepting sync.WaitGroup
-	// stopping is closed when the server begins to stop, stopped when it has.
+	// stopping is closed when the server begins to stop, and stopped when it has finished stopping.
 	stopping, stopped chan struct{}
 	stopOnce          sync.Once
 	begin             sync.Once
@@ -144,7 +145,7 @@ type method struct {
 	direct bool
 }
 
-// New returns a server without services. Stop ends it.
+// New returns a server without services. The caller must call Stop or GracefulStop.
 func New(cfg Config) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{
@@ -165,9 +166,8 @@ func (s *Server) inTicks(d time.Duration) uint32 {
 	return uint32(min((d-1)/s.tickLength+1, math.MaxInt32))
 }
 
-// RegisterService implements grpc.ServiceRegistrar. It panics where a grpc.Server would end
-// the process.
-// REQUIRES: Serve was not called yet.
+// RegisterService implements grpc.ServiceRegistrar. On an invalid registration it panics, whereas a
+// grpc.Server exits the process. REQUIRES: Serve was not called yet.
 func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	if impl != nil && !reflect.TypeOf(impl).Implements(reflect.TypeOf(desc.HandlerType).Elem()) {
 		panic(fmt.Sprintf("transport: %T does not implement %s", impl, desc.ServiceName))
@@ -205,8 +205,8 @@ func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo {
 	return all
 }
 
-// Serve serves the connections of a listener, and closes it at the end. It returns nil once the
-// server has stopped, and grpc.ErrServerStopped if it was already stopped.
+// Serve serves the connections of l, and closes l before it returns. It returns nil once the server has
+// stopped, and grpc.ErrServerStopped if the server was already stopped.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.isStopping() {

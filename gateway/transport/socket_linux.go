@@ -78,7 +78,7 @@ func (s *socket) tryRead(fd uintptr) bool {
 // backlog measures the bytes that were written to a socket and have not reached the client.
 type backlog struct{ raw syscall.RawConn }
 
-// newBacklog finds the socket of a connection, also below TLS.
+// newBacklog finds the socket of a connection, even beneath TLS.
 func newBacklog(nc net.Conn) backlog {
 	for {
 		if sc, ok := nc.(syscall.Conn); ok {
@@ -110,7 +110,7 @@ func (b backlog) bytes() (n int64) {
 // maxParts is the kernel's IOV_MAX.
 const maxParts = 1024
 
-// send writes parts. Unless wait is set, it returns those that would block.
+// send writes parts. Unless wait is set, it returns the parts that it cannot write without blocking.
 func (s *socket) send(parts [][]byte, wait bool) (left [][]byte, err error) {
 	s.parts, s.wait, s.writeErr = parts, wait, nil
 	err = s.raw.Write(s.writeFunc)

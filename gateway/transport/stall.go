@@ -2,7 +2,8 @@ package transport
 
 import "context"
 
-// crowdedShare divides Config.WriteTimeout for a stalled call that holds memory which others need.
+// crowdedShare shortens the timeout of a stalled call to Config.WriteTimeout/crowdedShare, if other calls
+// need its memory.
 const crowdedShare = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
@@ -42,7 +43,8 @@ func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 	return stalled
 }
 
-// streamedLocked returns the bytes that the queue of a stream or a Long counts for.
+// streamedLocked returns how many queued bytes of a stream or a Long count against the limit for all
+// streams.
 func (s *Call) streamedLocked() int {
 	if s.budget != nil {
 		return 0
@@ -55,7 +57,7 @@ func (s *Call) streamedLocked() int {
 // before it has received that data.
 func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	sent, moved := s.sent, s.moved
-	if s.lined { // The connection's window is shut, or others have their turn.
+	if s.lined { // The connection's window is closed, or other calls are sending.
 		sent, moved = c.sent, max(s.moved, c.moved)
 	}
 	if sent > reached {

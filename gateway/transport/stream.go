@@ -18,7 +18,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// taken holds the data moved out of come, and taken[at:] is unread. The handler owns both.
+	// taken holds the data that the handler has moved out of the field come. taken[at:] is unread. The
+	// handler owns both fields.
 	taken []byte
 	at    int
 
@@ -29,8 +30,8 @@ type incoming struct {
 	err  error
 	// told is called when data arrives or the stream ends; see Arrivals.
 	told func()
-	// window is the remaining receive window. owed counts the consumed bytes that have not been
-	// granted again.
+	// window is the remaining receive window. owed counts the consumed bytes that no WINDOW_UPDATE has
+	// returned to the client yet.
 	window, owed int
 }
 
@@ -69,7 +70,7 @@ func (in *incoming) end() { in.close(io.EOF) }
 
 func (in *incoming) close(err error) {
 	in.mu.Lock()
-	if in.err == nil || in.err == io.EOF { //nolint:errorlint // It is our own.
+	if in.err == nil || in.err == io.EOF { //nolint:errorlint // The sentinel is never wrapped.
 		in.err = err
 	}
 	in.tellAndUnlock()
@@ -78,8 +79,8 @@ func (in *incoming) close(err error) {
 // errNothing reports that a non-blocking read found no complete message.
 var errNothing = errors.New("transport: no message has come")
 
-// next returns the next message, which is valid until the next call, and whether it is
-// compressed. Unless wait is set it returns errNothing where it would wait.
+// next returns the next message and its compression flag. The message is valid until the following call of
+// next. Unless wait is set, next returns errNothing instead of blocking.
 func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		if rest := in.taken[in.at:]; len(rest) >= messagePrefix {
@@ -108,14 +109,14 @@ func (in *incoming) take(wait bool) error {
 		case in.err == nil && !wait:
 			return errNothing
 		case in.err == nil:
-		case in.err == io.EOF && rest > 0: //nolint:errorlint // It is our own.
+		case in.err == io.EOF && rest > 0: //nolint:errorlint // The sentinel is never wrapped.
 			return status.Error(codes.Internal, io.ErrUnexpectedEOF.Error())
 		default:
 			return in.err
 		}
 		in.news.Wait()
 	}
-	if in.err != nil && in.err != io.EOF { //nolint:errorlint // It is our own.
+	if in.err != nil && in.err != io.EOF { //nolint:errorlint // The sentinel is never wrapped.
 		return in.err
 	}
 	if rest == 0 {
@@ -156,8 +157,8 @@ func (s *Call) serveStream() {
 	s.endStream(err, s.long != nil && s.long.left != 0)
 }
 
-// endStream ends a stream whose handler has returned. broken is set if the handler stopped within a
-// message, where clients do not look for a status.
+// endStream ends a stream whose handler has returned. broken is set if the handler stopped in the middle of
+// a message, where clients would ignore a status.
 func (s *Call) endStream(err error, broken bool) {
 	c := s.conn
 	c.mu.Lock()
@@ -167,10 +168,10 @@ func (s *Call) endStream(err error, broken bool) {
 		c.removeLocked(s)
 	}
 	s.endLocked(statusOf(err))
-	s.drained.Broadcast() // Wake blocked senders,
+	s.drained.Broadcast() // Wake blocked senders.
 	c.mu.Unlock()
 	s.end(context.Canceled)
-	s.incoming.close(status.FromContextError(context.Canceled).Err()) // and blocked receivers.
+	s.incoming.close(status.FromContextError(context.Canceled).Err()) // Wake blocked receivers.
 	c.flushSoon()
 }
 
@@ -204,7 +205,7 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 	_ = transportStream{ss.call}.SetTrailer(md)
 }
 
-// SendMsg implements grpc.ServerStream. It waits while more is queued than streamQueue.
+// SendMsg implements grpc.ServerStream. It blocks while at least streamQueue bytes are queued.
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
 	if ss.behind {
@@ -266,7 +267,7 @@ func (ss *serverStream) receive(m any, wait bool) error {
 	}
 	compressed, message, err := s.incoming.next(srv.cfg.MaxMessageBytes, wait)
 	one := !s.request.method.stream.ClientStreams
-	if err == io.EOF && one { //nolint:errorlint // It is our own.
+	if err == io.EOF && one { //nolint:errorlint // The sentinel is never wrapped.
 		return status.Error(codes.Internal, "cardinality violation: received no request message from non-client-streaming RPC")
 	}
 	if err != nil {
@@ -280,7 +281,7 @@ func (ss *serverStream) receive(m any, wait bool) error {
 		switch _, _, err := s.incoming.next(srv.cfg.MaxMessageBytes, true); {
 		case err == nil:
 			return status.Error(codes.Internal, "cardinality violation: received multiple request messages for non-client-streaming RPC")
-		case err != io.EOF: //nolint:errorlint // It is our own.
+		case err != io.EOF: //nolint:errorlint // The sentinel is never wrapped.
 			return err
 		}
 	}
@@ -290,8 +291,8 @@ func (ss *serverStream) receive(m any, wait bool) error {
 // Arrivals is implemented by a Server's streams. It lets a handler receive messages without a
 // goroutine that blocks in RecvMsg.
 type Arrivals interface {
-	// OnArrival registers told, which is called whenever TryRecvMsg may have a new result. told
-	// must not block. It may run on any goroutine, even after the handler has returned.
+	// OnArrival registers the callback told, which runs whenever TryRecvMsg may have a new result. The
+	// callback must not block. It may run on any goroutine, even after the handler has returned.
 	OnArrival(told func())
 	// TryRecvMsg is like RecvMsg, but returns false instead of blocking. REQUIRES: the method is
 	// client-streaming.
@@ -311,7 +312,7 @@ func (ss *serverStream) OnArrival(told func()) {
 // TryRecvMsg implements Arrivals.
 func (ss *serverStream) TryRecvMsg(m any) (bool, error) {
 	err := ss.receive(m, false)
-	if err == errNothing { //nolint:errorlint // It is our own.
+	if err == errNothing { //nolint:errorlint // The sentinel is never wrapped.
 		return false, nil
 	}
 	return err == nil, err

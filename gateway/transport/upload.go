@@ -13,8 +13,8 @@ func (c *conn) takeData(stream uint32, flags byte, p []byte) error {
 		return errIdleStream
 	}
 	length, end := len(p), flags&flagEndStream != 0
-	// The connection's window is reopened at once, so that an unread stream does not block the
-	// others. Its own window limits it.
+	// The connection's window is reopened at once, so that an unread stream does not block other streams.
+	// Each stream is still limited by its own window.
 	if c.window -= length; c.window < 0 {
 		return errOverrun
 	}
@@ -98,8 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.kept = append(s.body, p...), true
-	// Grant one byte more than the message needs. Otherwise a second message would wait forever,
-	// undetected.
+	// Grant one byte more than the message needs. Otherwise an illegal second message would block on flow
+	// control forever, instead of being detected.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.window {
 		return true
@@ -123,7 +123,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	return true
 }
 
-// lengthOf returns the length of the message that begins with b and p, or 0 if the prefix is
+// lengthOf returns the length of the message whose first bytes are b followed by p, or 0 if the prefix is
 // incomplete.
 func lengthOf(b, p []byte) int {
 	var prefix [messagePrefix]byte
@@ -133,12 +133,12 @@ func lengthOf(b, p []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// ahead limits a message's buffer to this multiple of the bytes received. A client may announce a
+// ahead limits a message's buffer to this multiple of the bytes received, because a client may announce a
 // long message and never send it.
 const ahead = 8
 
-// makeRoom grows the buffer to hold n bytes of a message of size whole. It returns false if the
-// call has ended.
+// makeRoom grows the buffer to hold the first n bytes of a message whose total size is whole. It returns
+// false if the call has ended.
 func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	c.mu.Lock()
 	if s.over {
@@ -169,8 +169,8 @@ func (c *conn) makeRoom(s *Call, n, whole int) bool {
 	return true
 }
 
-// uploads limits the concurrent requests that are larger than a stream's window, so that a
-// connection does not buffer one for each stream.
+// uploads limits the concurrent requests that are larger than a stream's window, so that a connection does
+// not buffer a large request for every stream.
 type uploads struct {
 	coming  int
 	waiting list.List // of *Call
@@ -200,7 +200,7 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked gives a call's turn, if it has one, to the next. The call keeps its window.
+// endTurnLocked passes the upload turn of s, if it has one, to the next waiting call. s keeps its window.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if !s.large {
 		return

@@ -13,19 +13,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// One revision may delete any number of keys. Such a bulk delete is published as the spans of the
-// deleted keys, without events. The events are read from the store only for the watchers that want
-// them, while the others proceed:
+// One revision may delete any number of keys. Such a bulk delete is published as the spans of the deleted
+// keys, without events. The events are read from the store only for the watchers that want them, and other
+// watchers are not delayed:
 //
 //  1. If there are watchers, the publisher pins a view of the revision's changes, which compaction
 //     cannot affect. The revision gets its own segment of the window.
-//  2. The hub ends the watched spans that overlap the deleted ones, so their watchers are behind.
-//     If there are any, a goroutine loads the events from the view. Otherwise the view is released.
+//  2. The hub ends the watched spans that overlap the deleted spans, so their watchers fall behind. If
+//     there are such watchers, a goroutine loads the events from the view. Otherwise the view is released.
 //  3. A watcher that reaches the segment and wants its events waits until they are loaded, while
 //     its stream serves other watchers. All watchers share the events until the segment leaves the
 //     window.
-//  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads its
-//     own from the store (large.go).
+//  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads the events
+//     that it needs from the store (large.go).
 
 // view is a view of the changes of one revision; see Source.ChangesAt.
 type view struct {
@@ -59,7 +59,7 @@ type bulk struct {
 	// view is held until the events are loaded or known to be unwanted.
 	view    *view
 	loading bool
-	// waiting are woken when ready is set.
+	// waiting holds the streams to wake when ready is set.
 	waiting []*Stream
 }
 
@@ -130,7 +130,7 @@ func (h *Hub) decide() {
 	if !h.mustDecide.Load() {
 		return
 	}
-	h.mustDecide.Store(false) // Before reading the list, so that no addition is missed.
+	h.mustDecide.Store(false) // Reset the flag before reading the list, so that no addition is missed.
 	h.undecidedMu.Lock()
 	all := h.undecided
 	h.undecided = nil
@@ -170,8 +170,8 @@ func (b *bulk) letGoLocked() {
 	}
 }
 
-// load starts loading the events of b, unless that has begun. If s is not nil, it is woken when
-// they are loaded.
+// load starts loading the events of b, unless loading has already begun. If s is not nil, it is woken when
+// the events are loaded.
 func (h *Hub) load(b *bulk, s *Stream) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -241,7 +241,7 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete that the batches of seg consist of, or nil.
+// bulkOf returns the bulk delete of seg. It returns nil if seg has none, or if batches is empty.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	if len(batches) == 0 {
 		return nil

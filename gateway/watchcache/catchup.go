@@ -13,8 +13,8 @@ import (
 // compacted revision that ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
-	// A watch that begins below the compacted revision is refused, as in etcd, even if the window
-	// could still serve it. A watch that has begun continues.
+	// As in etcd, a watch that begins below the compacted revision is refused, even if the window could
+	// still serve it. A watch that is already running is not affected.
 	if !w.begun {
 		if compacted = h.source.Compacted(); w.next < compacted {
 			s.Remove(w)
@@ -79,8 +79,8 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether an event at revision belongs to the next chunk. last is the revision of
-// the preceding event.
+// fullAt reports whether the chunk is full, so that an event at revision must go into the next chunk. last
+// is the revision of the preceding event.
 func (s *Stream) fullAt(revision, last int64) bool {
 	return revision != last && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }

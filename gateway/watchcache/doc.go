@@ -39,8 +39,8 @@
 //  4. Hub.fanned is raised to R after all watchers with events at or below R are queued. So if
 //     fanned is loaded first, and a watcher is then neither queued nor behind, the watcher has
 //     received everything up to fanned.
-//  5. Next returns a progress notification with revision R only after all events at or below R of
-//     the watchers concerned. R is not below any revision that the stream has shown.
+//  5. Next returns a progress notification with revision R only after it has delivered all events at or
+//     below R to the watchers concerned. R is not below any revision that the stream has shown.
 //  6. Publish waits only for short look-ups in the window or in a history, and for updates of
 //     objects.
 //  7. A history holds every event of its resource above its start, up to published, in order. An

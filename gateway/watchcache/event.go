@@ -21,14 +21,14 @@ type Event struct {
 	wire []byte
 	// bytes is the approximate memory of the event.
 	bytes int
-	// single is set if the event belongs to one watcher.
+	// single is set if only one watcher uses the event.
 	single bool
 
-	// prev is the key's previous version, if it is known and full has not been built.
+	// prev is the key's previous version, if it is known. It is cleared when the field full is set.
 	prev atomic.Pointer[mvccpb.KeyValue]
 	// full caches the encoded event with PrevKv. It is wire if the key did not exist before.
 	full atomic.Pointer[[]byte]
-	// attached is the size that attachments counts for prev and full. attachments.mu guards it.
+	// attached is the memory of prev and full, as counted by attachments. attachments.mu guards it.
 	attached int64
 }
 
@@ -41,8 +41,8 @@ type plainEvent struct {
 // noPrevious stands for a key that did not exist.
 var noPrevious = &mvccpb.KeyValue{}
 
-// newEvent encodes an event, once for all watchers. It copies the key and the value, so that the
-// event does not pin the log entry that they came in.
+// newEvent encodes an event, once for all watchers. It copies the key and the value, so that the event does
+// not pin the log entry that contains them.
 func newEvent(ev *mvccpb.Event) *Event {
 	encoded, kv := pbencode.Event(ev)
 	e := &Event{
@@ -70,9 +70,9 @@ func (e *Event) creates() bool {
 // wait for one read.
 const previousLocks = 64
 
-// WithPrevious returns the event as Wire does, and with PrevKv if the key existed
-// before and its previous value has not been compacted. The previous value is read
-// from the store once for all watchers, if the hub does not remember it.
+// WithPrevious is like Event.Wire, but includes PrevKv if the key existed before and its previous value has
+// not been compacted. If the hub has not cached the previous value, it is read from the store, once for all
+// watchers.
 func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	// NB: check for compaction even if the value is cached. The answer must not depend on the state
 	// of the cache.

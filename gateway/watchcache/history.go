@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// history holds the recent events of one resource, in order. It outlasts the window when other
-// resources flood that with events.
+// history holds the recent events of one resource, in order. It retains them even when other resources
+// flood the window with events.
 type history struct {
 	maxEvents int
-	// total counts the bytes of all resources, and allEvents those of their events.
+	// total counts the bytes of all resources. allEvents counts the bytes of all histories.
 	total, allEvents *atomic.Int64
 
 	// mu guards the fields below; end and bytes may also be loaded without it. It is held only
@@ -111,7 +111,8 @@ func (h *history) fromLocked(revision int64) (at int, ok bool) {
 	return h.head + sort.Search(len(rest), func(i int) bool { return rest[i].revision >= revision }), true
 }
 
-// read appends up to n events with revisions of at least revision.
+// read appends to the slice up to n events, starting at revision. ok is false if some of them have been
+// dropped.
 func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -122,7 +123,8 @@ func (h *history) read(revision int64, n int, to []*Event) (events []*Event, ok 
 	return append(to, h.events[at:min(at+n, len(h.events))]...), true
 }
 
-// since appends the events from number on. ok is false if some of them have been dropped.
+// since appends to the slice all events, starting with the given number. ok is false if some of them have
+// been dropped.
 func (h *history) since(number int64, to []*Event) (events []*Event, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

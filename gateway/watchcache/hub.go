@@ -12,8 +12,8 @@ import (
 
 // Source is the store as the hub sees it. All methods may be called concurrently.
 type Source interface {
-	// Revision returns the greatest revision that may be shown, and Closed the greatest up to which
-	// every change can be read. Compacted returns the compacted revision, or 0.
+	// Revision returns the highest revision that may be shown to clients. Closed returns the highest
+	// revision up to which every change can be read. Compacted returns the compacted revision, or 0.
 	Revision() int64
 	Closed() int64
 	Compacted() int64
@@ -26,8 +26,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. each
-	// iterates over them as Changes does, and done releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. The function
+	// each iterates over the changes like Changes, and done releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -38,9 +38,9 @@ type Config struct {
 	// WindowBytes and WindowEvents limit the window. The defaults are 64 MiB and 100,000. A small
 	// store keeps less; see recent.
 	WindowBytes, WindowEvents int64
-	// PreloadRevisions is the number of past revisions that Start reads into the window, up to an
-	// eighth of WindowBytes. It saves watchers that reconnect after a restart from each reading the
-	// store. The default is 10,000; a negative value disables it.
+	// PreloadRevisions is the number of past revisions that Start reads into the window, up to an eighth of
+	// WindowBytes. Watchers that reconnect after a restart then need not all read the store. The default is
+	// 10,000; a negative value disables preloading.
 	PreloadRevisions int64
 	// PreviousBytes limits the recent events that are remembered as the PrevKv of their key's next
 	// event. Most of them are in the window anyway. The default is 16 MiB; a small store keeps
@@ -106,9 +106,9 @@ func orDefault[T int | int64](v *T, def T) {
 
 // Errors of a Stream.
 var (
-	// ErrClosed ends a Stream: the hub was closed.
+	// ErrClosed is returned by a Stream after the hub was closed.
 	ErrClosed = errors.New("watchcache: closed")
-	// ErrTooManyWatchers refuses a watcher: Config.MaxWatchers is reached.
+	// ErrTooManyWatchers is returned by Stream.Add when Config.MaxWatchers is reached.
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
@@ -162,10 +162,10 @@ type Hub struct {
 	at       position
 	appended int64
 	index    index
-	// passing is set from the moment a pass has changed the spans until it has woken all streams.
+	// passing is set from the time a pass changes the spans until it has woken all streams.
 	passing bool
-	// previousWanted counts the watchers that want PrevKv, and previous is kept
-	// while there are any.
+	// previousWanted counts the watchers that want PrevKv. previous is maintained only while the count is
+	// positive.
 	previousWanted int
 	previous       previousValues
 	// logs[logsAt:] lists, once each, the spans whose logs may hold events. dropOldLocked visits
@@ -235,16 +235,16 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// NB: Publish stores the batch and then loads watchers, and Add does the reverse, so one of
-	// them sees the other. Even without watchers the hub must advance now and then, because its
-	// position pins all later segments.
+	// NB: Publish stores the batch and then loads h.watchers, while Stream.Add does the reverse, so at
+	// least one of them observes the other's write. Even without watchers the hub must advance now and
+	// then, because its position pins all later segments.
 	if extended || h.watchers.Load() > 0 {
 		h.rouse()
 	}
 }
 
-// Restored tells the hub that the store has jumped to revision without publishing the events in
-// between, as it does after a snapshot. Watchers read those events from the store.
+// Restored notifies the hub that the store has jumped to revision without publishing the events in between,
+// for example after a snapshot. Watchers read those events from the store.
 func (h *Hub) Restored(revision int64) {
 	h.publishMu.Lock()
 	h.resetLocked(max(revision, h.window.published.Load()))
@@ -277,8 +277,8 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// Read backwards in small steps. The sizes are unknown, and events that do not fit should not
-	// be read.
+	// Read backwards in small steps, because the sizes are unknown and events that do not fit should not be
+	// read.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
@@ -450,7 +450,7 @@ func (h *Hub) advance() (more bool) {
 	return h.at.more()
 }
 
-// tell is the second half: it wakes the streams, and then raises fanned.
+// tell is the second half of a pass. It wakes the streams, and then raises fanned.
 func (h *Hub) tell() {
 	h.announce()
 	for i, c := range h.calls {
@@ -605,8 +605,8 @@ func notify(idle []*Watcher, from int64) {
 	}
 }
 
-// await arranges for s to be woken when fanned reaches revision. If s already waits for a lower
-// revision, that one stays.
+// await arranges for s to be woken when fanned reaches revision. If s already waits for a lower revision,
+// await has no effect.
 func (h *Hub) await(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
@@ -686,8 +686,8 @@ func (h *Hub) leaveLocked(w *Watcher) {
 	}
 }
 
-// countPrevious adds delta to the number of watchers that want PrevKv. The hub remembers values
-// only while there are any.
+// countPrevious adds delta to the number of watchers that want PrevKv. The hub remembers previous values
+// only while that number is positive.
 func (h *Hub) countPrevious(delta int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -16,8 +16,8 @@ type index struct {
 
 type rangeKey struct{ key, end string }
 
-// node is a node of a treap: a search tree by (key, end) that is a heap by priority. Each node
-// knows the greatest end below it, so that stab can skip subtrees that end before a key.
+// node is a node of a treap: a search tree by (key, end) that is also a heap by priority. Each node stores
+// the greatest end in its subtree, so that stab can skip subtrees that end before a key.
 type node struct {
 	span        *span
 	maxEnd      []byte // nil is infinity
@@ -81,7 +81,7 @@ func (n *node) stab(key []byte, found []*span) []*span {
 	for n != nil && (n.maxEnd == nil || bytes.Compare(key, n.maxEnd) < 0) {
 		found = n.left.stab(key, found)
 		if bytes.Compare(key, n.span.key) < 0 {
-			return found // nor is key in the right subtree
+			return found // all spans in the right subtree start after key too
 		}
 		if upper := n.span.upper(); upper == nil || bytes.Compare(key, upper) < 0 {
 			found = append(found, n.span)
@@ -126,7 +126,7 @@ func split(n *node, sp *span) (left, right *node) {
 	return left, n
 }
 
-// merge joins two trees, all of a before all of b.
+// merge joins two trees. All nodes of a must sort before all nodes of b.
 func merge(a, b *node) *node {
 	switch {
 	case a == nil:

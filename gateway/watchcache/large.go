@@ -7,10 +7,10 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A revision may be too large for memory: deleting ten million keys makes several gigabytes of
-// events. The watcher then gets a Delivery without events, and reads them from the store in chunks.
+// A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
+// The watcher then gets a Delivery without events, and reads the events from the store in chunks.
 
-// giveLarge delivers w's next revision as a large one.
+// giveLarge fills d with a Large delivery of w's next revision.
 func (s *Stream) giveLarge(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.shown = max(s.shown, w.large)
@@ -28,7 +28,7 @@ func (s *Stream) Each(ctx context.Context, d *Delivery, fn func([]*Event) error)
 	})
 }
 
-// Preview is Each without counting the events as sent.
+// Preview is like Each, but does not count the events as sent.
 func (s *Stream) Preview(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
 	var some []*Event

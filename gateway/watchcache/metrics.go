@@ -79,8 +79,8 @@ func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// maxTold limits the resources that have their own metrics. A time series costs an operator more
-// than a resource costs the cache.
+// maxTold limits the resources that have their own metrics. It is lower than maxResources because time
+// series are expensive for operators.
 const maxTold = 200
 
 var (
@@ -104,7 +104,7 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	for _, r := range m.reported() {
 		hits, misses := r.hits.Load(), r.misses.Load()
 		tell := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
-			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // It can't see what d is.
+			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // The linter cannot follow a parameter.
 		}
 		objects, size, lag := r.objects.count()
 		tell(descHits, prometheus.CounterValue, hits)
@@ -116,8 +116,8 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// reported returns the resources that have metrics, the same in every scrape: Kubernetes' own
-// first, then custom resources, each in the order of their first use.
+// reported returns the resources that have metrics, in a stable order: built-in resources first, then
+// custom resources, each in the order of their first use.
 func (m *resourceMetrics) reported() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {

@@ -17,8 +17,8 @@ import (
 const (
 	// objectOverhead is the memory of a cached object without its key and value.
 	objectOverhead = 150
-	// maxUndo limits how many changes a view may lie in the past. Older views are read from the
-	// store.
+	// maxUndo limits the number of changes that are undone to serve a past revision. Older revisions are
+	// read from the store.
 	maxUndo = 1024
 	// stepsPerCheck is the number of keys between two checks of a scan's context.
 	stepsPerCheck = 1024
@@ -62,7 +62,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree that was read at revision. ok is false if later events have been dropped.
+// fill installs a tree that was read at revision. ok is false if the history has already dropped later
+// events.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -170,8 +171,8 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// undoLocked returns the events after revision, in order, and the version that each replaced. ok is
-// false if those are not all known. REQUIRES: takeInLocked has succeeded.
+// undoLocked returns the events after revision, in order, and the version that each event replaced. ok is
+// false if some of them are no longer cached. REQUIRES: takeInLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.history.numberAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
@@ -188,8 +189,8 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 	return changed, o.old[number-o.oldest:], true
 }
 
-// get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot
-// tell. REQUIRES: revision is published.
+// get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot answer.
+// REQUIRES: revision is published.
 func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool) {
 	if !o.isFull() {
 		return nil, false
@@ -253,7 +254,7 @@ type undone struct {
 
 // cursor iterates over a view: the tree, with recent changes undone. It implements mvcc.Cursor.
 type cursor struct {
-	ctx  context.Context //nolint:containedctx // The caller's, who has the cursor.
+	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error
 	span mvcc.Span
 	// steps counts the keys between checks of ctx.

@@ -14,8 +14,8 @@ import (
 // It has two generations: a key that has not changed while a whole generation
 // filled up is forgotten.
 type previousValues struct {
-	// maxBytes bounds the events that the two generations have seen. It counts replaced versions
-	// too, because a value may pin the whole entry that it came in.
+	// maxBytes bounds the total size of the events in the two generations. Replaced versions count too,
+	// because a value may pin the whole entry that contained it.
 	maxBytes int64
 	recent   *recent
 	bytes    int64
@@ -65,8 +65,8 @@ func (p *previousValues) note(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recent
-	// bytes is their memory, including the events that they pin. total counts all memory outside
-	// the window.
+	// bytes is the memory of the attachments, including the events that they pin. total counts all memory
+	// outside the window.
 	bytes atomic.Int64
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
@@ -82,7 +82,7 @@ type attachments struct {
 
 func (a *attachments) limit() int64 { return a.recent.limit(a.maxBytes) }
 
-// setPrevious attaches the previous version to e, unless e has it.
+// setPrevious attaches the previous version to e, unless it is already attached.
 func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -102,7 +102,8 @@ func (a *attachments) setFull(e *Event, full []byte) {
 	a.countLocked(e, int64(len(full)))
 }
 
-// countLocked records that e's attachment has n bytes, and evicts older ones over the limit.
+// countLocked records that e's attachment takes n bytes, and evicts older attachments while the limit is
+// exceeded.
 func (a *attachments) countLocked(e *Event, n int64) {
 	if e.attached == 0 {
 		a.events = append(a.events, e)
@@ -110,7 +111,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// Keep the last one, which is about to be used.
+	// Keep the newest attachment, which is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

@@ -4,15 +4,15 @@ package watchcache
 // to R. The client may resume from R. So R must not be above an event that a watcher still lacks,
 // nor below a revision that the client has seen (Stream.shown).
 //
-// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load no R
-// may ever satisfy both bounds: one watcher has received revision 15 while another has 11 waiting,
-// and when that is delivered the first has 17. So a request that cannot be answered sets a barrier
-// at 15. No watcher receives anything above it until all have reached it, which is quick unless one
-// is behind.
+// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however,
+// there may never be an R within both bounds. For example, watcher A has received revision 15 while 11 is
+// pending for B, and by the time B has received 11, A is at 17. So a request that cannot be answered sets a
+// barrier, here at 15. No watcher receives anything above the barrier until all have reached it, which is
+// quick unless a watcher is behind.
 
-// RequestProgress asks for a progress Delivery at or above the current revision. Pending requests
-// share one answer. As in etcd, the request is dropped if the stream has no watchers, or if one
-// starts in the future.
+// RequestProgress asks for a progress Delivery at or above the current revision. Pending requests share one
+// answer. As in etcd, the request is dropped if the stream has no watchers, or if a watcher starts at a
+// future revision.
 func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
@@ -22,10 +22,10 @@ func (s *Stream) RequestProgress() {
 	}
 }
 
-// allBegun reports whether the stream has watchers, and none with a start above revision.
+// allBegun reports whether the stream has watchers and all of them start at or below revision.
 func (s *Stream) allBegun(revision int64) bool {
 	if s.latestStart > revision {
-		s.latestStart = 0 // It may belong to a removed watcher.
+		s.latestStart = 0 // Recompute it, because it may belong to a removed watcher.
 		for _, w := range s.watchers {
 			s.latestStart = max(s.latestStart, w.start)
 		}
@@ -36,7 +36,7 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	fanned := s.hub.fanned.Load() // first: invariant 4
+	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4.
 	s.mu.Lock()
 	queued := w.queued
 	s.mu.Unlock()
@@ -66,7 +66,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.need, s.shown)
-	fanned := s.hub.fanned.Load() // first: invariant 4
+	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4.
 	if fanned < need {
 		s.hub.await(s, need)
 		fanned = s.hub.fanned.Load()

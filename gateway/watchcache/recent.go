@@ -9,12 +9,12 @@ const (
 	minRecentBytes = 4 << 20
 )
 
-// recent is the memory limit that follows the store's size. It applies separately to the window, to
-// all histories together, and to the previous values.
+// recent is a memory limit that scales with the store's size. It applies separately to the window, to all
+// histories together, and to the previous values.
 type recent struct{ bytes atomic.Int64 }
 
 // follow updates the limit for the store's size.
 func (r *recent) follow(storeBytes int64) { r.bytes.Store(max(storeBytes/recentShare, minRecentBytes)) }
 
-// limit returns the current limit, capped at most.
+// limit returns the smaller of the current limit and most.
 func (r *recent) limit(most int64) int64 { return min(r.bytes.Load(), most) }

@@ -25,18 +25,18 @@ const (
 	// maxResources limits the cached resources. Further resources, and keys outside any, are read
 	// from the store.
 	maxResources = 4096
-	// loadAfter is the number of lists from the store after which a resource's objects are cached.
-	// A single list may never be repeated.
+	// loadAfter is the number of lists from the store after which a resource's objects are cached. It is
+	// above one because a first list might not be repeated.
 	loadAfter = 2
 	// retryAfter is the number of lists before another attempt, if the objects did not fit.
 	retryAfter = 100
-	// The objects of one resource are loaded only if they fit in 1/objectsShare of the memory for
-	// all, and may then grow to twice that. Larger lists are read from the store, whose block cache
-	// holds the same data more compactly. Caching them here would save a third of a list's CPU, but
-	// cost more memory than all the rest of a small store.
+	// The objects of one resource are loaded only if they fit in 1/objectsShare of Config.MaxBytes, and may
+	// then grow to twice that size. Larger lists are read from the store, whose block cache holds the same
+	// data more compactly. Caching them here would save a third of a list's CPU time, but would more than
+	// double the memory of a small store.
 	objectsShare = 8
-	// restful is the number of reads of other resources after which unread objects may be evicted
-	// for a load.
+	// restful is how many reads of other resources must occur before a resource counts as unused. Only then
+	// may its objects be evicted to load another resource.
 	restful = 100
 )
 
@@ -62,17 +62,17 @@ type resource struct {
 
 // resources holds the caches of all resources, and limits their total memory.
 type resources struct {
-	of       Resources // nil if there are none
+	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recent
-	// events is the default size of a history, which sizes overrides by path. Zero disables the
-	// cache.
+	// events is the default size of a history. sizes overrides it for individual paths. A size of zero
+	// disables the cache.
 	events int
 	sizes  map[string]int
 
 	// store serves the reads that miss. Through sets it.
 	store evaluate.Reader
-	// published is the window's.
+	// published points to window.published.
 	published *atomic.Int64
 	bytes     atomic.Int64
 	// eventBytes is the histories' part of bytes.
@@ -88,9 +88,10 @@ type resources struct {
 	// created counts the resources that were created.
 	created int64
 
-	// ctx ends with the hub, and loads tracks its goroutines. loadsMu is held to start one. loadMu
-	// lets one load run at a time, because its memory is counted only when it finishes.
-	ctx             context.Context //nolint:containedctx // The hub's life.
+	// ctx is canceled when the hub closes, and loads tracks the loading goroutines. loadsMu is held while
+	// one is started. loadMu serializes loads, because the memory of a load is counted only when it
+	// finishes.
+	ctx             context.Context //nolint:containedctx // It is the hub's lifetime.
 	cancel          context.CancelFunc
 	loads           sync.WaitGroup
 	loadsMu, loadMu sync.Mutex
@@ -262,7 +263,7 @@ func (rs *resources) oldest(except *resource) (oldest *resource) {
 	return oldest
 }
 
-// reset drops everything up to revision, which was not published. Only the publisher calls it.
+// reset drops all cached data after the store has jumped to revision. Only the publisher calls it.
 func (rs *resources) reset(revision int64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

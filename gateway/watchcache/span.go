@@ -26,8 +26,8 @@ type span struct {
 	log  []*Event
 	head int
 	base int64
-	// idle are the watchers that have read the whole log. round is the number
-	// of times that it was emptied at once.
+	// idle holds the watchers that have read the whole log. round counts the calls of takeIdleLocked, each
+	// of which empties idle.
 	idle  []*Watcher
 	round uint64
 	// watchers counts the span's watchers.

@@ -45,9 +45,9 @@ type Watcher struct {
 	begun bool
 	// idle is set if the watcher has read its span's log. queued overrides it.
 	idle bool
-	// waits is the bulk delete whose events must be loaded first, or nil.
+	// waits is the bulk delete whose events must be loaded before the watcher can continue, or nil.
 	waits *bulk
-	// large is the next revision if that is too large for memory, or 0.
+	// large is the watcher's next revision if that revision is too large for memory, and otherwise 0.
 	large int64
 
 	// cursor numbers the next event in the span's log. While the watcher is
@@ -119,14 +119,14 @@ type Stream struct {
 	watchers []*Watcher
 	// behind counts the watchers that are in no span.
 	behind int
-	// work[workAt:] is the rest of this cycle, and again is the next cycle. Together with inbox they hold every watcher
-	// that is not idle, once.
+	// work[workAt:] holds the watchers left in this cycle, and again holds those of the next cycle. Every
+	// watcher that is not idle appears exactly once in work, again or inbox.
 	work   []*Watcher
 	workAt int
 	again  []*Watcher
 
-	// shown is the greatest revision that the stream has shown; latestStart is
-	// not below the start of any watcher.
+	// shown is the highest revision that the stream has shown to its client. latestStart is an upper bound
+	// on the start revisions of all watchers.
 	shown, latestStart int64
 	// need is the revision of a pending progress request, or 0. asked is set until Next has first tried to answer it.
 	need  int64
@@ -161,12 +161,12 @@ func (h *Hub) NewStream() *Stream {
 	return &Stream{hub: h, wake: make(chan struct{}, 1)}
 }
 
-// OnFanOut registers announce, which is called when events are about to wake this stream and many others, before the
-// first of them wakes. announce must not block, and may be called after Close. REQUIRES: the stream has had no watcher
-// yet.
+// OnFanOut registers the callback announce. When events are about to wake this stream and many others, the
+// hub calls announce before it wakes any of them. announce must not block, and may be called after Close.
+// REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether Next has more live watchers to serve at once.
+// InCycle reports whether the current cycle has another live watcher for Next to serve.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.
@@ -198,7 +198,7 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 		h.watchers.Add(-1)
 		return nil, 0, ErrTooManyWatchers
 	}
-	// Publish may not have caught up with what the store has acknowledged.
+	// The published revision may lag behind the revision that the store has acknowledged.
 	revision = max(h.window.published.Load(), h.source.Revision())
 	w = &Watcher{
 		stream: s, key: watch.Key, end: watch.End, start: watch.Start, next: watch.Start,
@@ -377,7 +377,8 @@ func (s *Stream) collectLocked() {
 	s.inbox = s.inbox[:0]
 }
 
-// beginCycle starts the next cycle and reports whether it has work. If not, the hub will wake the stream.
+// beginCycle starts the next cycle and reports whether it has work. If it has none, the stream sleeps until
+// the hub wakes it.
 func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -403,7 +404,7 @@ func (s *Stream) beginCycle() bool {
 // read fills the chunk from the log of w's span. It returns the revision of the last event added.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	fanned := s.hub.fanned.Load() // before the log: invariant 4
+	fanned := s.hub.fanned.Load() // Load fanned before reading the log; see invariant 4.
 	sp.mu.Lock()
 	if w.cursor < sp.base {
 		sp.mu.Unlock()

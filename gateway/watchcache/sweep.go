@@ -12,7 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The events of the resources that had no place were not kept, and they may get one now.
+		// The events of resources beyond maxResources were not kept. Such resources may be cached from now
+		// on.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -20,7 +21,8 @@ func (h *Hub) Sweep() {
 			r.swept, kept[path] = now, r
 			continue
 		}
-		// A later resource of this path starts at origin, and lacks the events that are dropped here.
+		// A resource that is later created for this path starts at origin, and lacks the events that are
+		// dropped here.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.empty()
 	}
@@ -30,8 +32,8 @@ func (h *Hub) Sweep() {
 // activity counts the events and reads of r.
 func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.history.end.Load() }
 
-// retire drops all events, and returns a revision that is not below the last of them. Readers that
-// still hold the history get no answer from it, because it misses all later events.
+// retire drops all events, and returns a revision at or above the last dropped event. Readers that still
+// hold the history get no answers from it, because it will not receive later events.
 func (h *history) retire() (last int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

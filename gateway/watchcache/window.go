@@ -23,22 +23,22 @@ type batch struct {
 // segment is a piece of the window. The publisher appends to it. Readers that have found it read
 // it, and the following segments, without a lock.
 type segment struct {
-	// base is below the revision of every event in the segment and not below
-	// that of any event before it.
+	// base separates the segment from its predecessors: its events are above base, and all earlier events
+	// are at or below base.
 	base    int64
 	batches [segmentBatches]batch
-	// n is how many batches may be read. Once next is set it does not change.
+	// n is the number of batches that may be read. It does not change once next is set.
 	n    atomic.Int32
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment's only batch is a bulk delete. The batch then holds the revision's
-	// other events. bulk may be read once the batch may.
+	// bulk is set if the segment's only batch is a bulk delete. The batch then holds the revision's other
+	// events. bulk may be read once n is positive.
 	bulk *bulk
-	// bytes and events count the segment's contents. The publisher writes them, and so does grow
-	// for a bulk delete.
+	// bytes and events count the segment's contents. The publisher writes them; for a bulk delete,
+	// window.grow does too.
 	bytes, events int64
 }
 
@@ -109,8 +109,8 @@ func (k keyedEvents) find(start, end []byte, to []keyed) []keyed {
 
 // window holds the recent batches in order.
 type window struct {
-	// maxBytes and maxEvents limit the window, except for its last segments. Events up to fanned,
-	// which the hub has read, are dropped earlier, at the limit of recent.
+	// maxBytes and maxEvents limit the window, except for its last segments. Events up to fanned have been
+	// read by the hub, and are already dropped at the lower limit that recent sets.
 	maxBytes, maxEvents int64
 	recent              *recent
 	fanned              *atomic.Int64
@@ -121,7 +121,7 @@ type window struct {
 	published atomic.Int64
 	// Invariant: the window has every event with a revision above start.
 	start atomic.Int64
-	// last is where the publisher appends.
+	// last is the segment to which the publisher appends.
 	last *segment
 	// keep, if set, is called with events before they are published.
 	keep func(events []*Event)
@@ -184,7 +184,7 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, deleted *bulk) 
 // limit returns the window's size limit while the hub keeps up.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
-// isFullLocked reports whether the segment that ends at a revision is to be dropped.
+// isFullLocked reports whether the segment that ends at revision end should be dropped.
 func (w *window) isFullLocked(end int64) bool {
 	size := w.bytes.Load()
 	// NB: if fanned equals end, the hub may still be in the segment.
