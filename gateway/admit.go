@@ -50,7 +50,7 @@ func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
 	} else if ctx.Err() == nil {
-		s.logRefusal("too many requests wait for a seat", slog.String("request", fmt.Sprintf("%T", req)))
+		s.logRefusal("too many requests are waiting for a seat", slog.String("request", fmt.Sprintf("%T", req)))
 	}
 }
 

@@ -81,12 +81,12 @@ func (a *alarms) load() {
 	}
 	for _, al := range next.list {
 		if !slices.Contains(before.list, al) {
-			a.log.Warn("an alarm is raised", slog.String("alarm", al.Row()))
+			a.log.Warn("raised an alarm", slog.String("alarm", al.Row()))
 		}
 	}
 	for _, al := range before.list {
 		if !slices.Contains(next.list, al) {
-			a.log.Info("an alarm is disarmed", slog.String("alarm", al.Row()))
+			a.log.Info("disarmed an alarm", slog.String("alarm", al.Row()))
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	s.log.Info("authentication is on")
+	s.log.Info("enabled authentication")
 	return &pb.AuthEnableResponse{Header: s.header(0)}, nil
 }
 
@@ -41,7 +41,7 @@ func (s *authServer) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) 
 	if err := s.changeAuth(ctx, (*auth.State).Disable); err != nil {
 		return nil, err
 	}
-	s.log.Info("authentication is off")
+	s.log.Info("disabled authentication")
 	return &pb.AuthDisableResponse{Header: s.header(0)}, nil
 }
 

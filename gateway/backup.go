@@ -102,7 +102,7 @@ func (b *backupSender) sendAll() error {
 		last := -1
 		for _, w := range wanted.Wanted {
 			if uint64(w) >= uint64(announced) || int(w) <= last {
-				return status.Errorf(codes.InvalidArgument, "pebbledash: the client requests file %d of %d after file %d", w, announced, last)
+				return status.Errorf(codes.InvalidArgument, "pebbledash: the requested file index %d must be below %d and above the previous index %d", w, announced, last)
 			}
 			last = int(w)
 			if err := b.send(files[w]); err != nil {
@@ -142,7 +142,7 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 		}
 		n, err := io.ReadFull(file, b.buf[:min(left, backupChunk)])
 		if err != nil {
-			return fmt.Errorf("%s ends %d bytes too early: %w", f.Name, left, err)
+			return fmt.Errorf("cannot read the last %[2]d bytes of %[1]s: %[3]w", f.Name, left, err)
 		}
 		// Send copies the chunk, so b.buf can be reused.
 		if err := b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Chunk{Chunk: b.buf[:n]}}); err != nil {

@@ -48,7 +48,7 @@ func (s *Server) compareMembers(ctx context.Context) {
 	c, err := s.store.Compare(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			s.log.Warn("cannot compare the members", slog.Any("error", err))
+			s.log.Warn("cannot compare the data of the members", slog.Any("error", err))
 		}
 		return
 	}

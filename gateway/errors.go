@@ -21,8 +21,8 @@ import (
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
 // errAnswerTooLong refuses a request whose answer exceeds a limit.
-var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answer is too long for this member, and nothing was changed: "+
-	"the limit is 64 MiB of keys and values; ask the leader, or request less")
+var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the answer is too long for this member: its keys and values exceed the limit of 64 MiB; "+
+	"nothing was changed; send the request to the leader, or request fewer keys")
 
 // errMirroring refuses a write during a migration whose source is not known.
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; other writes are refused until it ends")
@@ -49,9 +49,9 @@ var translations = [...]translation{
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},
 	{group.ErrTooManyRequests, rpctypes.ErrGRPCRequestTooManyRequests},
 	{group.ErrStopped, rpctypes.ErrGRPCStopped},
-	{group.ErrTooLarge, status.Error(codes.InvalidArgument, "pebbledash: request is too large: keys and values of 1 GiB "+
+	{group.ErrTooLarge, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 1 GiB of keys and values "+
 		"may be changed at once; delete a smaller range")},
-	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: keys and values of 48 MiB "+
+	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 48 MiB of keys and values "+
 		"may be changed at once until all members have been upgraded; delete a smaller range")},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // The member usually retries instead.

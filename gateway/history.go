@@ -177,7 +177,7 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 		return member.Moment{}, nil
 	}
 	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
-		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: a moment must be a revision, or a time since 1970")
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: a moment must be a non-negative revision, or a time not before 1970")
 	}
 	at := member.Moment{Revision: m.GetRevision()}
 	if _, ok := m.At.(*historypb.Moment_Time); ok {

@@ -155,7 +155,7 @@ func (p probeTarget) Read(ctx context.Context, serializable bool) error {
 		select {
 		case <-p.cfg.Serving:
 		default:
-			return errors.New("the member does not serve clients yet")
+			return errors.New("the member is not serving clients yet")
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.RequestTimeout)

@@ -33,7 +33,7 @@ const usualLimit = 4 << 20
 
 // errPadded means that a list fits into usualLimit without its padding, but not with it. Such a list is
 // built in memory.
-var errPadded = errors.New("gateway: a list is too long with padding")
+var errPadded = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
 // mayBeLong reports whether a range can be sent while it is read. Sorting and filtering need the whole
 // range, and a range without values is not long.
@@ -140,7 +140,7 @@ func (l *longList) send() error {
 }
 
 // errMeasured means that the keys of a list do not match the store's measurement.
-var errMeasured = status.Error(codes.Internal, "pebbledash: the size of a list has changed while it was sent")
+var errMeasured = status.Error(codes.Internal, "pebbledash: the size of a list changed while it was being sent")
 
 // finish sends the rest. It fails if keys are missing, so that no client mistakes a part for the whole
 // list.

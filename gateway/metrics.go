@@ -115,7 +115,7 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority
 	}
 	m.largeWatchBytes = auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "pebbledash", Subsystem: "gateway", Name: "large_watch_bytes",
-		Help: "Bytes of the watch responses in memory that are made of revisions with very many events.",
+		Help: "Bytes of memory held by watch responses for very large revisions.",
 	})
 	m.stalledStreams = counter("pebbledash", "gateway", "stalled_streams_total",
 		"Calls that were ended because their clients did not read or send.").WithLabelValues()
@@ -148,7 +148,7 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Entrance, authority
 	}
 	count("refused_connections_total", "Client connections that were closed because there were too many.", conns.Refused)
 	count("dropped_connections_total",
-		"Client connections with an unknown protocol that were closed to make room.", conns.Dropped)
+		"Client connections that were closed before their protocol was known, to make room for new connections.", conns.Dropped)
 	return m
 }
 
@@ -177,7 +177,7 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 
 	byResource := auto.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "gateway", Name: "requests_total",
-		Help: "Requests by method and resource; those of resources without a route are other. A request belongs to the first key that it names.",
+		Help: "Requests by method and by the resource of their first key. Resources without a route are counted as other.",
 	}, []string{"method", "resource"})
 	routed := cfg.Routes.Resources()
 

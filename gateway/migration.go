@@ -362,7 +362,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			err = status.Errorf(codes.FailedPrecondition, "pebbledash: the cluster is at revision %d, not at %d", revision, r.Revision)
 		}
 		if why := s.quota.shortage(); err == nil && why != "" {
-			err = status.Error(codes.ResourceExhausted, "pebbledash: no room: "+why)
+			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
 			err = s.takeUsers(ctx, r.Users)
@@ -375,7 +375,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		if err := s.writeRow(ctx, m, finishedRow, &end); err != nil {
 			return err
 		}
-		s.log.Info("the migration is finished", slog.String("source", end.Name), slog.Int64("revision", revision))
+		s.log.Info("finished a migration", slog.String("source", end.Name), slog.Int64("revision", revision))
 		return nil
 	})
 	if err != nil {

@@ -106,7 +106,7 @@ func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 // shortage describes why writes will soon be refused, and the remedy. It returns "" if a tenth of every
 // quota is free and no NOSPACE alarm is raised.
 func (q *quota) shortage() string {
-	const text = "%s takes %d bytes, over 90%% of its quota of %d: restart the members with a greater %s"
+	const text = "%s uses %d bytes, over 90%% of its quota of %d: restart the members with a higher %s"
 	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }
 	if used := q.store.Bytes(); short(used, q.bytes) {
 		return fmt.Sprintf(text, "the store", used, q.bytes, "--quota-backend-bytes")

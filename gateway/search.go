@@ -37,7 +37,7 @@ func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searc
 // Find searches the keys that an authenticated caller may read. Its errors are gRPC statuses.
 func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
 	if s.cfg.Search == nil {
-		return nil, unimplemented("this server cannot search")
+		return nil, unimplemented("search is not enabled on this server")
 	}
 	if s.alarms.now.Load().corrupt {
 		return nil, rpctypes.ErrGRPCCorrupt

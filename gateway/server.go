@@ -290,7 +290,7 @@ func (s *Server) beginStop() {
 // streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
 func (s *Server) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
 	if ctx.Err() != nil {
-		s.log.Debug("a client left its stream", slog.Any("error", err))
+		s.log.Debug("a client disconnected from its stream", slog.Any("error", err))
 		return
 	}
 	s.log.Warn("a stream failed", slog.Any("error", err))

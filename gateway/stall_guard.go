@@ -124,7 +124,7 @@ func changedNothing(answer any) bool {
 func (s *Server) countStall(method string) {
 	s.metrics.stalledStreams.Inc()
 	if skipped, ok := s.stalledCalls.Allow(s.clock.Now()); ok {
-		s.log.Warn("ended a call whose client does not read or send",
+		s.log.Warn("ended a call because its client stopped reading or sending",
 			slog.String("method", method), slog.Int("suppressed", skipped))
 	}
 }

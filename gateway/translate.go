@@ -125,7 +125,7 @@ func (c *txnCall) op(op *pb.RequestOp) evaluate.Op {
 		}
 	default:
 		// validate.go refuses a request without an operation.
-		panic("gateway: an unchecked operation")
+		panic("gateway: a transaction has an operation that was not validated")
 	}
 }
 

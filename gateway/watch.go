@@ -63,7 +63,7 @@ func newWatchServer(s *Server) pb.WatchServer {
 		largeResponse: make(chan struct{}, 1), measuredBytes: semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes)),
 	}
 	if ws.interval < minProgressInterval {
-		s.log.Warn("the interval of progress notifications is too short, using the minimum",
+		s.log.Warn("the progress notification interval is too short; using the minimum",
 			slog.Duration("interval", ws.interval), slog.Duration("minimum", minProgressInterval))
 		ws.interval = minProgressInterval
 	}

@@ -40,7 +40,7 @@ var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
 	// errResponseChanged means that a compaction has removed previous values since the response was
 	// measured. The client resumes its watches.
-	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response has changed while it was sent")
+	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
 // deliverLarge sends the events of a very large revision.

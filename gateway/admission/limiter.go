@@ -137,7 +137,7 @@ func New(cfg Config) (*Limiter, error) {
 	for _, limit := range cfg.Resources {
 		path := strings.TrimSuffix(limit.Path, "/")
 		if path == other {
-			return nil, fmt.Errorf("admission: %q can have no limit of its own: the name stands for all untracked resources", other)
+			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name stands for all untracked resources", other)
 		}
 		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
 			return nil, fmt.Errorf("admission: %s has two limits", path)

@@ -646,11 +646,11 @@ func TestMetricsAndDump(t *testing.T) {
 		})
 		synctest.Wait()
 		require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
-# HELP pebbledash_current_inflight_requests Requests that are executed now, by kind.
+# HELP pebbledash_current_inflight_requests Requests that are currently executing, by kind.
 # TYPE pebbledash_current_inflight_requests gauge
 pebbledash_current_inflight_requests{request_kind="mutating"} 1
 pebbledash_current_inflight_requests{request_kind="readOnly"} 0
-# HELP pebbledash_flowcontrol_current_inqueue_requests Requests that wait for seats now.
+# HELP pebbledash_flowcontrol_current_inqueue_requests Requests that are currently waiting for seats.
 # TYPE pebbledash_flowcontrol_current_inqueue_requests gauge
 pebbledash_flowcontrol_current_inqueue_requests{priority_level="mutating",resource="events"} 1
 `), "pebbledash_current_inflight_requests", "pebbledash_flowcontrol_current_inqueue_requests"))
@@ -705,7 +705,7 @@ func TestResourceCalledOther(t *testing.T) {
 	limits, err := ParseResourceLimits("other#3")
 	require.NoError(t, err)
 	_, err = New(Config{Resources: limits})
-	require.ErrorContains(t, err, "\"other\" can have no limit of its own")
+	require.ErrorContains(t, err, "\"other\" cannot have its own limit")
 }
 
 // A huge limit does not overflow the width of a list.

@@ -188,6 +188,6 @@ func (s *Call) joinLocked(to *metadata.MD, md metadata.MD) error {
 }
 
 var (
-	errHeaderSent = status.Error(codes.Internal, "transport: the header was sent, or the call has ended")
+	errHeaderSent = status.Error(codes.Internal, "transport: the header was already sent, or the call has ended")
 	errHeaderList = status.Error(codes.Internal, "transport: the metadata is larger than the client accepts")
 )

@@ -31,7 +31,7 @@ func (s *Call) Len() int { return len(s.body) - messagePrefix }
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
 // ErrLate reports that a call has outlasted the time passed to OnEnd.
-var ErrLate = errors.New("transport: the call takes too long")
+var ErrLate = errors.New("transport: the call exceeded its time limit")
 
 // OnEnd arranges for ended to be called at most once. If the call is or has been canceled, or its deadline
 // passes, ended receives the context's error. If the time late is reached first, ended receives ErrLate,

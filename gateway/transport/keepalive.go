@@ -149,6 +149,6 @@ func (c *conn) reachedLocked(now uint32) int64 {
 }
 
 var (
-	errStalled = errors.New("transport: the client does not read")
+	errStalled = errors.New("transport: the client has stopped reading")
 	errSilent  = errors.New("transport: the client does not answer pings")
 )

@@ -77,7 +77,7 @@ func (in *incoming) close(err error) {
 }
 
 // errNothing reports that a non-blocking read found no complete message.
-var errNothing = errors.New("transport: no message has come")
+var errNothing = errors.New("transport: no complete message is available")
 
 // next returns the next message and its compression flag. The message is valid until the following call of
 // next. Unless wait is set, next returns errNothing instead of blocking.

@@ -162,7 +162,7 @@ func insert(n, add *node) *node {
 func remove(n *node, sp *span) *node {
 	switch {
 	case n == nil:
-		panic("watchcache: a span that is not in the index")
+		panic("watchcache: the span to remove is not in the index")
 	case n.span == sp:
 		return merge(n.left, n.right)
 	case less(n.span, sp):

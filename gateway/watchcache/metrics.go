@@ -58,17 +58,17 @@ func (h *Hub) register(reg prometheus.Registerer) {
 		"How often the window dropped events before they were fanned out, so that all watchers had to catch up.",
 		&h.overruns, nil)
 	count("previous_reads_total", "Previous values read from the store for events.", &h.previousRead, nil)
-	const catchup = "Chunks of events that watchers behind the others have read, by source."
+	const catchup = "Chunks of events that lagging watchers have read to catch up, by source."
 	count("catchup_chunks_total", catchup, &h.caughtUpWindow, prometheus.Labels{"source": "window"})
 	count("catchup_chunks_total", catchup, &h.caughtUpHistory, prometheus.Labels{"source": "history"})
 	count("catchup_chunks_total", catchup, &h.caughtUpStore, prometheus.Labels{"source": "store"})
-	count("evicted_objects_total", "How often the objects of a resource made room for others.", &h.resources.evicted, nil)
-	our("previous_bytes", "Bytes of events with their previous values in memory, for watchers that want those.", h.attachments.bytes.Load)
+	count("evicted_objects_total", "Times that the cached objects of a resource were evicted to free memory.", &h.resources.evicted, nil)
+	our("previous_bytes", "Bytes of cached events that include their previous values, for watchers with prev_kv.", h.attachments.bytes.Load)
 	our("previous_limit_bytes", "Limit of previous_bytes.", h.attachments.limit)
 	count("dropped_previous_total", "Previous values that were dropped to make room. Watchers read them from the store.",
 		&h.attachments.dropped, nil)
 	our("bytes", "Bytes of recent events, their previous values, and objects of all resources in memory.", h.resources.bytes.Load)
-	our("limit_bytes", "Limit of bytes.", func() int64 { return h.cfg.MaxBytes })
+	our("limit_bytes", "Limit of pebbledash_watchcache_bytes.", func() int64 { return h.cfg.MaxBytes })
 	reg.MustRegister(&resourceMetrics{&h.resources})
 }
 
@@ -85,7 +85,7 @@ const maxTold = 200
 
 var (
 	descHits    = resourceDesc("hits_total", "Reads that were answered from memory.")
-	descMisses  = resourceDesc("misses_total", "Reads of keys of a resource that were answered from the store.")
+	descMisses  = resourceDesc("misses_total", "Reads that missed the cache and were answered from the store.")
 	descBytes   = resourceDesc("bytes", "Bytes of recent events and objects in memory.")
 	descEvents  = resourceDesc("events", "Recent events in memory.")
 	descObjects = resourceDesc("objects", "Objects in memory, as of the last applied event.")
