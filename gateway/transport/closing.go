@@ -29,7 +29,7 @@ type closingStep uint8
 
 const (
 	stepOpen closingStep = iota
-	stepTold
+	stepAnnounced
 	stepRefusing
 	stepEmpty
 )
@@ -42,18 +42,18 @@ func (cl *closing) refuses() bool { return cl.step >= stepRefusing }
 func (c *conn) drain() {
 	c.mu.Lock()
 	if c.closing.step == stepOpen {
-		c.closing.step, c.closing.since = stepTold, c.server.ticks.Load()
+		c.closing.step, c.closing.since = stepAnnounced, c.server.ticks.Load()
 		out := c.outLocked()
 		out.b = appendGoAway(out.b, maxStreamID, codeNone, "")
 		out.b = appendPing(out.b, 0, []byte(closingPing))
 	}
 	c.mu.Unlock()
-	c.flushBeside()
+	c.flushAsync()
 }
 
 // refuseLocked stops accepting streams.
 func (cl *closing) refuseLocked(c *conn) {
-	if cl.step != stepTold {
+	if cl.step != stepAnnounced {
 		return
 	}
 	cl.step = stepRefusing
@@ -65,7 +65,7 @@ func (cl *closing) refuseLocked(c *conn) {
 }
 
 func (cl *closing) tickLocked(c *conn, now uint32) {
-	if cl.step == stepTold && now-cl.since >= c.server.inTicks(closingPatience) {
+	if cl.step == stepAnnounced && now-cl.since >= c.server.inTicks(closingPatience) {
 		cl.refuseLocked(c)
 	}
 	if cl.step != stepEmpty {

@@ -52,7 +52,7 @@ func testLastAnswer(t *testing.T, read bool) {
 			return c.closing.step == step
 		}
 	}
-	require.Eventually(t, reached(stepTold), patience, tickly)
+	require.Eventually(t, reached(stepAnnounced), patience, tickly)
 	_, err = r.write(appendPing(nil, flagAck, []byte(closingPing)))
 	require.NoError(t, err)
 	require.Eventually(t, reached(stepEmpty), patience, tickly)

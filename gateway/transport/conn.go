@@ -122,7 +122,7 @@ func (c *conn) serve(ready func()) {
 	err := c.read(ready)
 	var broken *connError
 	if errors.As(err, &broken) {
-		c.tellEnd(broken)
+		c.sendGoAway(broken)
 	}
 	c.close(err)
 	c.mu.Lock()
@@ -157,8 +157,8 @@ func (c *conn) close(err error) {
 	_ = c.nc.Close()
 }
 
-// tellEnd sends GOAWAY and gives the client a moment to read it.
-func (c *conn) tellEnd(why *connError) {
+// sendGoAway sends GOAWAY and gives the client a moment to read it.
+func (c *conn) sendGoAway(why *connError) {
 	c.mu.Lock()
 	out := c.outLocked()
 	out.b = appendGoAway(out.b, c.lastID, why.code, why.reason)
@@ -256,7 +256,7 @@ func (s *Call) giveUp(err error) {
 	if s.incoming != nil {
 		s.incoming.close(status.FromContextError(err).Err())
 	}
-	s.tellEnded(err)
+	s.notifyEnded(err)
 }
 
 // recentStreams holds the IDs of the streams that the server ended most recently. Late frames for these

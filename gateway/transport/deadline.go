@@ -19,9 +19,9 @@ type deadlines struct {
 // now returns the system time, which contexts and sockets use for deadlines.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// lookTime, multiplied by the number of calls, is the minimum pause between two scans. It is several times
+// scanPause, multiplied by the number of calls, is the minimum pause between two scans. It is several times
 // the cost of scanning one call, so the lock is mostly free however many calls have deadlines.
-const lookTime = 500 * time.Nanosecond
+const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
 	if at.Before(d.rest) {
@@ -78,7 +78,7 @@ func (c *conn) expire() {
 			wait(s.late)
 		}
 	}
-	c.deadlines.rest = now().Add(time.Duration(len(c.calls)) * lookTime)
+	c.deadlines.rest = now().Add(time.Duration(len(c.calls)) * scanPause)
 	if !next.IsZero() {
 		c.deadlines.addLocked(c, next)
 	}
@@ -92,7 +92,7 @@ func (c *conn) expire() {
 		s.giveUp(context.DeadlineExceeded)
 	}
 	for _, s := range late {
-		s.tellEnded(ErrLate)
+		s.notifyEnded(ErrLate)
 	}
-	c.flushBeside()
+	c.flushAsync()
 }

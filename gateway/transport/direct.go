@@ -43,11 +43,11 @@ func (s *Call) OnEnd(ended func(error), late time.Time) {
 	c.deadlines.addLocked(c, late)
 	c.mu.Unlock()
 	if err := s.Err(); err != nil {
-		s.tellEnded(err)
+		s.notifyEnded(err)
 	}
 }
 
-func (s *Call) tellEnded(err error) {
+func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrLate && !s.late.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
@@ -62,7 +62,7 @@ func (s *Call) tellEnded(err error) {
 }
 
 // Flush writes the answers that are pending on the call's connection, from any Answers. It does not block.
-func (s *Call) Flush() { s.conn.flushBeside() }
+func (s *Call) Flush() { s.conn.flushAsync() }
 
 // Answers batches the answers to Direct calls, so that each connection needs one write. It is not
 // safe for concurrent use.
@@ -89,7 +89,7 @@ func (a *Answers) Send() {
 			c.gathered = nil
 		}
 		c.mu.Unlock()
-		c.flushBeside()
+		c.flushAsync()
 		a.conns[i] = nil
 	}
 	a.conns = a.conns[:0]

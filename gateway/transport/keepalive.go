@@ -98,7 +98,7 @@ func (c *conn) flushBatch() {
 	}
 	c.mu.Unlock()
 	if !wait {
-		c.flushBeside() // Do not block: a client that does not read may still be sending.
+		c.flushAsync() // Do not block: a client that does not read may still be sending.
 	}
 }
 
@@ -132,8 +132,8 @@ func (c *conn) tick(now uint32) {
 	}
 	stalled := c.resetStalledLocked(reached, now)
 	c.mu.Unlock()
-	c.tellStalled(stalled)
-	c.flushBeside()
+	c.reportStalled(stalled)
+	c.flushAsync()
 }
 
 // reachedLocked returns the output offset that the client has received, and records progress. A slow client may need

@@ -207,8 +207,8 @@ func (c *conn) flush() { c.write(false) }
 // flushAll is like flush, but blocks if the client does not read.
 func (c *conn) flushAll() { c.write(true) }
 
-// flushBeside is like flush, but never blocks.
-func (c *conn) flushBeside() {
+// flushAsync is like flush, but never blocks.
+func (c *conn) flushAsync() {
 	if c.in.socket != nil {
 		c.write(false)
 		return

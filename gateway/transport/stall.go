@@ -7,7 +7,7 @@ import "context"
 const crowdedShare = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them for
-// tellStalled. reached is the result of reachedLocked.
+// reportStalled. reached is the result of reachedLocked.
 func (c *conn) resetStalledLocked(reached int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/crowdedShare, turnTicks)
@@ -67,8 +67,8 @@ func (c *conn) unreadForLocked(s *Call, reached int64, now uint32) uint32 {
 	return now - moved
 }
 
-// tellStalled cancels the calls that resetStalledLocked has reset, and reports them.
-func (c *conn) tellStalled(stalled []*Call) {
+// reportStalled cancels the calls that resetStalledLocked has reset, and reports them.
+func (c *conn) reportStalled(stalled []*Call) {
 	for _, s := range stalled {
 		s.giveUp(context.Canceled)
 		if tell := c.server.cfg.Stalled; tell != nil && s.request.method != nil {

@@ -18,18 +18,18 @@ import (
 type incoming struct {
 	call *Call
 
-	// taken holds the data that the handler has moved out of the field come. taken[at:] is unread. The
+	// taken holds the data that the handler has moved out of arrived. taken[at:] is unread. The
 	// handler owns both fields.
 	taken []byte
 	at    int
 
 	// mu guards the fields below; conn.mu may be taken while it is held.
-	mu   sync.Mutex
-	news sync.Cond
-	come []byte
-	err  error
-	// told is called when data arrives or the stream ends; see Arrivals.
-	told func()
+	mu      sync.Mutex
+	news    sync.Cond
+	arrived []byte
+	err     error
+	// onArrival is called when data arrives or the stream ends; see Arrivals.
+	onArrival func()
 	// window is the remaining receive window. owed counts the consumed bytes that no WINDOW_UPDATE has
 	// returned to the client yet.
 	window, owed int
@@ -49,19 +49,19 @@ func (in *incoming) put(p []byte, length int) bool {
 	in.window -= length
 	in.owed += length - len(p)
 	if in.err == nil {
-		in.come = append(in.come, p...)
+		in.arrived = append(in.arrived, p...)
 	}
 	ok := in.window >= 0
-	in.tellAndUnlock()
+	in.notifyAndUnlock()
 	return ok
 }
 
-func (in *incoming) tellAndUnlock() {
-	told := in.told
+func (in *incoming) notifyAndUnlock() {
+	onArrival := in.onArrival
 	in.news.Broadcast()
 	in.mu.Unlock()
-	if told != nil {
-		told()
+	if onArrival != nil {
+		onArrival()
 	}
 }
 
@@ -73,14 +73,14 @@ func (in *incoming) close(err error) {
 	if in.err == nil || in.err == io.EOF { //nolint:errorlint // The sentinel is never wrapped.
 		in.err = err
 	}
-	in.tellAndUnlock()
+	in.notifyAndUnlock()
 }
 
-// errNothing reports that a non-blocking read found no complete message.
-var errNothing = errors.New("transport: no complete message is available")
+// errNoMessage reports that a non-blocking read found no complete message.
+var errNoMessage = errors.New("transport: no complete message is available")
 
 // next returns the next message and its compression flag. The message is valid until the following call of
-// next. Unless wait is set, next returns errNothing instead of blocking.
+// next. Unless wait is set, next returns errNoMessage instead of blocking.
 func (in *incoming) next(most int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		if rest := in.taken[in.at:]; len(rest) >= messagePrefix {
@@ -104,10 +104,10 @@ func (in *incoming) take(wait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	rest := len(in.taken) - in.at
-	for len(in.come) == 0 {
+	for len(in.arrived) == 0 {
 		switch {
 		case in.err == nil && !wait:
-			return errNothing
+			return errNoMessage
 		case in.err == nil:
 		case in.err == io.EOF && rest > 0: //nolint:errorlint // The sentinel is never wrapped.
 			return status.Error(codes.Internal, io.ErrUnexpectedEOF.Error())
@@ -120,17 +120,17 @@ func (in *incoming) take(wait bool) error {
 		return in.err
 	}
 	if rest == 0 {
-		in.taken, in.come = in.come, in.taken[:0]
+		in.taken, in.arrived = in.arrived, in.taken[:0]
 	} else {
 		if in.at > 0 {
 			in.taken = append(in.taken[:0], in.taken[in.at:]...)
 		}
-		in.taken = append(in.taken, in.come...)
-		in.come = in.come[:0]
+		in.taken = append(in.taken, in.arrived...)
+		in.arrived = in.arrived[:0]
 	}
 	in.at = 0
-	if cap(in.come) > 2*streamWindow {
-		in.come = nil
+	if cap(in.arrived) > 2*streamWindow {
+		in.arrived = nil
 	}
 	in.owed += len(in.taken) - rest
 	if in.owed >= streamWindow/4 && in.err == nil {
@@ -291,9 +291,9 @@ func (ss *serverStream) receive(m any, wait bool) error {
 // Arrivals is implemented by a Server's streams. It lets a handler receive messages without a
 // goroutine that blocks in RecvMsg.
 type Arrivals interface {
-	// OnArrival registers the callback told, which runs whenever TryRecvMsg may have a new result. The
+	// OnArrival registers onArrival, which runs whenever TryRecvMsg may have a new result. The
 	// callback must not block. It may run on any goroutine, even after the handler has returned.
-	OnArrival(told func())
+	OnArrival(onArrival func())
 	// TryRecvMsg is like RecvMsg, but returns false instead of blocking. REQUIRES: the method is
 	// client-streaming.
 	TryRecvMsg(m any) (bool, error)
@@ -302,17 +302,17 @@ type Arrivals interface {
 var _ Arrivals = (*serverStream)(nil)
 
 // OnArrival implements Arrivals.
-func (ss *serverStream) OnArrival(told func()) {
+func (ss *serverStream) OnArrival(onArrival func()) {
 	in := ss.call.incoming
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.told = told
+	in.onArrival = onArrival
 }
 
 // TryRecvMsg implements Arrivals.
 func (ss *serverStream) TryRecvMsg(m any) (bool, error) {
 	err := ss.receive(m, false)
-	if err == errNothing { //nolint:errorlint // The sentinel is never wrapped.
+	if err == errNoMessage { //nolint:errorlint // The sentinel is never wrapped.
 		return false, nil
 	}
 	return err == nil, err

@@ -113,7 +113,7 @@ func TestLongStreamMessage(t *testing.T) {
 	part := make([]byte, minMaxFrame)
 	began := now()
 	for range 64 << 20 / len(part) {
-		in.come = append(in.come, part...)
+		in.arrived = append(in.arrived, part...)
 		require.NoError(t, in.take(true))
 	}
 	require.Len(t, in.taken, 64<<20)

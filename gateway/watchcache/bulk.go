@@ -91,7 +91,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.mustDecide.Store(true)
 	select {
 	case <-h.stop:
-		b.letGo() // Close may have emptied the list already.
+		b.releaseView() // Close may have emptied the list already.
 	default:
 	}
 	h.publishMu.Lock()
@@ -146,7 +146,7 @@ func (h *Hub) decide() {
 		case b.touched:
 			h.load(b, nil)
 		default:
-			b.letGo()
+			b.releaseView()
 		}
 	}
 	if len(later) > 0 {
@@ -157,13 +157,13 @@ func (h *Hub) decide() {
 	}
 }
 
-func (b *bulk) letGo() {
+func (b *bulk) releaseView() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.letGoLocked()
+	b.releaseViewLocked()
 }
 
-func (b *bulk) letGoLocked() {
+func (b *bulk) releaseViewLocked() {
 	if b.view != nil && !b.loading {
 		b.view.done()
 		b.view = nil
@@ -187,13 +187,13 @@ func (h *Hub) load(b *bulk, s *Stream) {
 	b.loading = true
 	if !h.resources.begin(func(ctx context.Context) { h.loadNow(ctx, b) }) {
 		b.loading = false // the hub is being closed
-		b.letGoLocked()
+		b.releaseViewLocked()
 	}
 }
 
 func (h *Hub) loadNow(ctx context.Context, b *bulk) {
 	events, size, err := h.readBulk(ctx, b)
-	large := errors.Is(err, errMuch)
+	large := errors.Is(err, errEventsTooLarge)
 	if large {
 		events, size, err = nil, 0, nil
 	}
@@ -234,7 +234,7 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 		e := newEvent(ev)
 		events = append(events, e)
 		if size += e.bytes; size > h.cfg.MaxRevisionBytes {
-			return errMuch
+			return errEventsTooLarge
 		}
 		return nil
 	})

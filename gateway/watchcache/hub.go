@@ -283,7 +283,7 @@ func (h *Hub) preload() {
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
 		part, partSize, err := h.changes(first, last, 2*budget)
-		if errors.Is(err, errMuch) {
+		if errors.Is(err, errEventsTooLarge) {
 			if step == 1 {
 				break // one revision alone does not fit
 			}
@@ -312,11 +312,11 @@ func (h *Hub) preload() {
 	}
 }
 
-// errMuch reports that events exceed their memory limit.
-var errMuch = errors.New("watchcache: the events are too large")
+// errEventsTooLarge reports that events exceed their memory limit.
+var errEventsTooLarge = errors.New("watchcache: the events are too large")
 
 // changes reads the events of [from, to] from the store and returns them with their size. It
-// returns errMuch if the size exceeds most.
+// returns errEventsTooLarge if the size exceeds most.
 func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, err error) {
 	err = h.source.Changes(context.Background(), []byte{0}, []byte{0}, from, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
@@ -327,7 +327,7 @@ func (h *Hub) changes(from, to int64, most int) (revisions []batch, size int, er
 		e := newEvent(ev)
 		b.events = append(b.events, e)
 		if size += e.bytes; size > most {
-			return errMuch
+			return errEventsTooLarge
 		}
 		return nil
 	})
@@ -373,7 +373,7 @@ func (h *Hub) Close() {
 	h.undecidedMu.Lock()
 	defer h.undecidedMu.Unlock()
 	for _, b := range h.undecided {
-		b.letGo()
+		b.releaseView()
 	}
 	h.undecided = nil
 }
@@ -428,7 +428,7 @@ func (h *Hub) skipToTailLocked() {
 func (h *Hub) pass() (more bool) {
 	h.recent.follow(h.source.Bytes())
 	more = h.advance()
-	h.tell()
+	h.wakeStreams()
 	h.decide()
 	return more
 }
@@ -450,8 +450,8 @@ func (h *Hub) advance() (more bool) {
 	return h.at.more()
 }
 
-// tell is the second half of a pass. It wakes the streams, and then raises fanned.
-func (h *Hub) tell() {
+// wakeStreams is the second half of a pass. It wakes the streams, and then raises fanned.
+func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.calls {
 		notify(c.idle, c.from)

@@ -688,7 +688,7 @@ func TestProgressInsidePass(t *testing.T) {
 	r.put("a=2")
 	r.hub.advance()
 	notYet(1)
-	r.hub.tell()
+	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
 	// The same when the hub was overrun, although a watcher joins meanwhile.
@@ -700,7 +700,7 @@ func TestProgressInsidePass(t *testing.T) {
 	r.add(other, "b", "", 0)
 	notYet(2)
 	r.put("a=43")
-	r.hub.tell()
+	r.hub.wakeStreams()
 	r.pass()
 	got := r.drain(s)
 	require.Equal(t, "progress 43", got[len(got)-1])

@@ -79,9 +79,9 @@ func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// maxTold limits the resources that have their own metrics. It is lower than maxResources because time
+// maxReported limits the resources that have their own metrics. It is lower than maxResources because time
 // series are expensive for operators.
-const maxTold = 200
+const maxReported = 200
 
 var (
 	descHits    = resourceDesc("hits_total", "Reads that were answered from memory.")
@@ -132,7 +132,7 @@ func (m *resourceMetrics) reported() []*resource {
 		named[r.name] = true
 		return false
 	})
-	return all[:min(len(all), maxTold)]
+	return all[:min(len(all), maxReported)]
 }
 
 // lag returns how many revisions the hub's goroutine is behind, or 0 without watchers.

@@ -85,7 +85,7 @@ func (o *objects) follow() {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.takeInLocked()
+	o.applyEventsLocked()
 }
 
 // empty drops the cached keys.
@@ -119,9 +119,9 @@ func (o *objects) count() (keys, size, lag int64) {
 	return int64(o.tree.Len()), o.bytes, o.history.end.Load() - o.next
 }
 
-// takeInLocked applies the history's new events to the tree. ok is false if there is no tree, or if
+// applyEventsLocked applies the history's new events to the tree. ok is false if there is no tree, or if
 // it had to be dropped.
-func (o *objects) takeInLocked() (ok bool) {
+func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
 	}
@@ -172,7 +172,7 @@ func (o *objects) forgetLocked(n int) {
 }
 
 // undoLocked returns the events after revision, in order, and the version that each event replaced. ok is
-// false if some of them are no longer cached. REQUIRES: takeInLocked has succeeded.
+// false if some of them are no longer cached. REQUIRES: applyEventsLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.history.numberAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
@@ -197,7 +197,7 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.takeInLocked() {
+	if !o.applyEventsLocked() {
 		return nil, false
 	}
 	kv, _ = o.tree.Get(&mvccpb.KeyValue{Key: key})
@@ -224,7 +224,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.takeInLocked() {
+	if !o.applyEventsLocked() {
 		return nil, false
 	}
 	changed, old, ok := o.undoLocked(revision)

@@ -35,9 +35,9 @@ const (
 	// data more compactly. Caching them here would save a third of a list's CPU time, but would more than
 	// double the memory of a small store.
 	objectsShare = 8
-	// restful is how many reads of other resources must occur before a resource counts as unused. Only then
+	// unusedAfter is how many reads of other resources must occur before a resource counts as unused. Only then
 	// may its objects be evicted to load another resource.
-	restful = 100
+	unusedAfter = 100
 )
 
 // resource is the cache of one resource: its recent events, and its objects if it is listed
@@ -377,7 +377,7 @@ func (rs *resources) load(r *resource) bool {
 		for rs.bytes.Load()+size > rs.maxBytes {
 			// Evict objects that have not been read recently.
 			oldest := rs.oldest(r)
-			if oldest == nil || rs.clock.Load()-oldest.used.Load() < restful {
+			if oldest == nil || rs.clock.Load()-oldest.used.Load() < unusedAfter {
 				return false
 			}
 			rs.evict(oldest)

@@ -29,12 +29,12 @@ func TestMetricsOfManyResources(t *testing.T) {
 	reg := prometheus.NewPedanticRegistry()
 	r := newRig(t, Config{Registerer: reg, Resources: route.Prefix("/registry")})
 	r.put("/registry/\xff/a=1", "/registry/nodes/a=1", "/registry/minions/a=1")
-	for i := range 2 * maxTold {
+	for i := range 2 * maxReported {
 		r.put(fmt.Sprintf("/registry/example.com/r%d/a=1", i))
 	}
 	r.put("/registry/pods/default/a=1")
 	first := scrape(t, reg)
-	require.Len(t, first, maxTold)
+	require.Len(t, first, maxReported)
 	require.Contains(t, first, "pods")
 	r.put("/registry/a.example.com/late/a=1")
 	require.Equal(t, first, scrape(t, reg))
