@@ -41,8 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// This side waits twice as long as the dialing one. A new connection replaces a dead one
-		// anyway, and a member that was paused still gets the answers to its calls.
+		// The accepting side waits twice as long as the dialing side. A new connection replaces a
+		// dead one anyway, and the longer timeout lets a member that was paused receive the answers
+		// to its calls.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -110,7 +111,7 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			// The error text contains times and ports, so all such errors count as one reason.
+			// The error text contains times and ports, so throttle all handshake errors under one key.
 			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
 				d.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))
@@ -134,7 +135,7 @@ func (*doorkeeper) Info() credentials.ProtocolInfo { return credentials.Protocol
 // Clone returns the doorkeeper itself.
 func (d *doorkeeper) Clone() credentials.TransportCredentials { return d }
 
-// OverrideServerName does nothing, as for any server.
+// OverrideServerName does nothing. It applies only to clients.
 func (*doorkeeper) OverrideServerName(string) error { return nil }
 
 // rawConn returns the connection under a stream.
@@ -198,7 +199,7 @@ type inbound struct {
 	session
 	// ctx ends with the connection.
 	ctx context.Context
-	// callsBack reports whether the member understands a request to call back.
+	// callsBack is set if the member supports callbacks.
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
@@ -234,7 +235,7 @@ func (t *Transport) talk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// No caller has more calls outstanding, including refused ones.
+			// This exceeds the number of calls that a member can have outstanding, including refused ones.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -357,7 +358,7 @@ func (c *Incoming) handle() {
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
-// answer ends a call and returns the record for the caller.
+// answer cancels the call's context and returns the record to send to the caller.
 func (c *Incoming) answer(reply []byte, err error) record {
 	c.end()
 	if err == nil && len(reply) <= MaxPayloadBytes {
@@ -381,7 +382,7 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // The first did not fit, but shorter ones may.
+			continue // The first answer did not fit, but this shorter one did.
 		}
 		if r.kind == recordFailure {
 			s.cut() // The caller gets ErrUnknown.

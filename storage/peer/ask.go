@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Ask makes an anonymous call to the member at one of the URLs, whose Handler sees it as coming
-// from member 0. It tries the URLs in order until one accepts the call. The errors are those of
+// Ask makes an anonymous call to the member at one of the URLs. The member's Handler sees 0 as the
+// sender. It tries the URLs in order until one accepts the call. The errors are those of
 // Transport.Call.
 func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
 	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
@@ -40,7 +40,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 	defer l.close()
-	// Ping first, so that a failure to connect is known to have sent nothing.
+	// Ping first, so that a connection failure can be reported as ErrNotSent.
 	if err := d.reach(ctx, l); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
@@ -80,7 +80,7 @@ func orContext(ctx context.Context, err error) error {
 	return err
 }
 
-// answerAsk answers an Ask.
+// answerAsk is the server side of Ask.
 func (t *Transport) answerAsk(ctx context.Context, b []byte) ([]byte, error) {
 	if len(b) == 0 {
 		return nil, fmt.Errorf("%w: an empty call", ErrProtocol)

@@ -13,10 +13,10 @@ import (
 
 // AsyncCall is a call whose caller does not wait.
 type AsyncCall struct {
-	// Caller is opaque data of the caller.
+	// Caller is arbitrary data for the caller's use.
 	Caller any
 	Method byte
-	// Payload is as in Transport.Call.
+	// Payload must not be modified, even after the call has finished.
 	Payload []byte
 
 	pending pendingCall
@@ -117,7 +117,7 @@ type answersTo struct {
 	records []record
 }
 
-// Add answers a call. reply and err are as the results of Handler.Call.
+// Add answers a call. reply and err have the same meaning as the results of Handler.Call.
 func (a *Answers) Add(c *Incoming, reply []byte, err error) {
 	r := c.answer(reply, err)
 	for i := range a.of {
@@ -140,8 +140,8 @@ func (a *Answers) Send() {
 // callContext is the context of an incoming call. It allocates lazily, because most calls are
 // answered before anything waits on Done.
 type callContext struct {
-	// Context is the connection's.
-	context.Context //nolint:containedctx // It is one.
+	// Context is the connection's context.
+	context.Context //nolint:containedctx // This type is a context.
 	gone            atomic.Bool
 
 	// mu guards the fields below. The locks of contexts may be taken while it is held.

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// told delivers a member's answers to CallAsync on a channel, one after another.
+// told returns a channel that receives the finished calls of CallAsync.
 func told(c *peer.Config) chan *peer.AsyncCall {
 	answers := make(chan *peer.AsyncCall, 10_000)
 	c.Answered = func(calls []*peer.AsyncCall) {
@@ -22,7 +22,7 @@ func told(c *peer.Config) chan *peer.AsyncCall {
 	return answers
 }
 
-// laters makes calls whose payloads are their numbers.
+// laters returns n asynchronous calls. Each payload is the call's index.
 func laters(n int) []*peer.AsyncCall {
 	calls := make([]*peer.AsyncCall, n)
 	for i := range calls {
@@ -31,8 +31,8 @@ func laters(n int) []*peer.AsyncCall {
 	return calls
 }
 
-// TestBatchedCalls has calls answered together, one by one, later, and by Handler.Call, all with
-// the caller's answers in time.
+// TestBatchedCalls answers the calls of one batch in four ways: through Handler.Call, with an
+// error, at once, and from another goroutine.
 func TestBatchedCalls(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	batches := make(chan int, 10_000)
@@ -86,13 +86,13 @@ func TestBatchedCalls(t *testing.T) {
 	require.Equal(t, n/4, served)
 	require.Equal(t, n, receive(t, batches), "one frame has all")
 	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
-	// One that waits for its answer shares the connection.
+	// A synchronous call works on the same connection.
 	reply, err := from.Call(t.Context(), to.id, 1, []byte("x"))
 	require.NoError(t, err)
 	require.Equal(t, "1 served x", string(reply))
 }
 
-// TestCallsThatAreNotSent: such calls fail with an error that says so.
+// TestCallsThatAreNotSent checks that unsent calls fail with ErrNotSent or ErrBusy.
 func TestCallsThatAreNotSent(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	w := newWaiting()
@@ -124,7 +124,7 @@ func TestCallsThatAreNotSent(t *testing.T) {
 	}
 }
 
-// passOn has a member pass on the calls that come together.
+// passOn makes a member send its incoming calls to the channel instead of answering them.
 func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
 	return func(c *peer.Config) {
 		c.HandleBatch = func(_ uint64, calls []*peer.Incoming) {
@@ -135,7 +135,7 @@ func passOn(came chan<- *peer.Incoming) func(*peer.Config) {
 	}
 }
 
-// TestLaterCallersGiveUp: the other side is notified, and the caller that has given up is not.
+// TestLaterCallersGiveUp checks that GiveUp cancels the handler's context and suppresses the answer.
 func TestLaterCallersGiveUp(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
@@ -143,7 +143,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
 	connect(t, from, to)
 	calls := laters(3)
-	calls[0].GiveUp() // It was not made yet.
+	calls[0].GiveUp() // No effect before the call is sent.
 	from.CallAsync(to.id, calls)
 	var incoming [3]*peer.Incoming
 	for i := range incoming {
@@ -155,7 +155,7 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	calls[2].GiveUp()
 	receive(t, incoming[2].Context().Done())
 	require.ErrorIs(t, incoming[2].Context().Err(), context.Canceled)
-	receive(t, incoming[1].Context().Done()) // which was not asked for before it ended
+	receive(t, incoming[1].Context().Done()) // Done is first called after the cancellation.
 	var all peer.Answers
 	for _, call := range incoming {
 		all.Add(call, call.Payload(), nil)
@@ -163,12 +163,12 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	all.Send()
 	l := receive(t, answers)
 	require.Equal(t, 0, l.Caller)
-	l.GiveUp() // It is answered.
+	l.GiveUp() // No effect after the answer.
 	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
 	require.Empty(t, answers)
 }
 
-// TestConnectionBreaksUnderLaterCalls: their outcome is unknown.
+// TestConnectionBreaksUnderLaterCalls checks that asynchronous calls fail with ErrUnknown if the connection breaks.
 func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
@@ -194,7 +194,7 @@ func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
 	}
 	all.Send()
 	b.Close()
-	incoming[0].Serve() // after the end
+	incoming[0].Serve() // No effect after Close.
 	a.Close()
 	require.Empty(t, answers, "told twice")
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// cpu returns the time that the process has computed, in nanoseconds.
+// cpu returns the CPU time of the process, in nanoseconds.
 func cpu(b *testing.B) float64 {
 	b.Helper()
 	var u syscall.Rusage
@@ -18,8 +18,8 @@ func cpu(b *testing.B) float64 {
 	return float64(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkCall has 64 callers, or 8. Both members are in the process, so its CPU is
-// that of both.
+// BenchmarkCall runs 8 or 64 callers. Both members run in this process, so the CPU time covers
+// both.
 func BenchmarkCall(b *testing.B) {
 	b.Run("callers=64", func(b *testing.B) { benchmarkCall(b, 64, false) })
 	b.Run("callers=64/tls", func(b *testing.B) { benchmarkCall(b, 64, true) })

@@ -11,16 +11,17 @@ import (
 	"time"
 )
 
-// A member may be unable to dial another one that can dial it: a firewall or a NAT is in between, a name does not
-// resolve yet, or its certificate lacks the address that it connects from. It then asks the other member to call back.
-// On that connection the two swap roles, and continue as if the asking member had dialed.
+// Sometimes connections between two members work in only one direction: a firewall or NAT is in between, a name does
+// not resolve yet, or a certificate lacks the address that its member connects from. The member that cannot dial then
+// asks the other member to call back. On that connection the two swap roles, and continue as if the asking member had
+// dialed.
 
-// callbackURL is the placeholder URL of a callback, also in the log.
+// callbackURL stands in for the URL of a callback connection, for example in log messages.
 const callbackURL = "(callback)"
 
 var errNoCallback = errors.New("peer: the member does not call back")
 
-// callback is a stream that another member has dialed for this one.
+// callback is a stream that another member has dialed at this member's request.
 type callback struct {
 	stream
 	raw net.Conn
@@ -38,7 +39,8 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive watches accepted connections.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback returns a greeted stream of a method, within the dial timeout. The stream ends with ctx.
+// askForCallback asks the member to call back, and returns a stream for method on which the greeting is complete. It
+// waits at most DialTimeout. The stream ends with ctx.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
@@ -92,7 +94,7 @@ func (t *Transport) takeCallback(st stream, raw net.Conn) error {
 	return nil
 }
 
-// callBack answers the member's request for a callback, unless there are too many. It does not block.
+// callBack answers the member's request for a callback, unless too many callbacks are running. It does not block.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:
@@ -107,13 +109,14 @@ func (p *peer) callBack() {
 	})
 }
 
-// calledBack is a stream that this member has dialed for another. Only that member may greet on it.
+// calledBack is a stream that this member has dialed at another member's request. Greetings from any other member are
+// refused on it.
 type calledBack struct {
 	stream
 	member uint64
 }
 
-// evadesListeners reports whether a callback to a URL would serve a host that the listeners refuse.
+// evadesListeners reports whether a callback to rawURL would bypass the TLS that all listeners require.
 func (t *Transport) evadesListeners(rawURL string) bool {
 	u, err := url.Parse(rawURL)
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))

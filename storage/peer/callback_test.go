@@ -53,7 +53,7 @@ func TestCallbackCarriesSnapshots(t *testing.T) {
 		}
 		return new(handler).Snapshot(ctx, from, header, next)
 	}})
-	for range 40 { // More than there may be at once.
+	for range 40 { // More than the limit of concurrent callbacks.
 		require.NoError(t, a.SendSnapshot(t.Context(), 2, nil, chunks(3, 1<<10)))
 	}
 	const endless = -1

@@ -9,7 +9,7 @@ import (
 // pendingCall is the caller's side of a call.
 type pendingCall struct {
 	// done has a buffer of one, and is signaled when reply and err are set. An asynchronous call
-	// has later instead.
+	// sets later instead of done.
 	done  chan struct{}
 	later *AsyncCall
 	reply []byte
@@ -17,12 +17,12 @@ type pendingCall struct {
 	// method is set before the call enters the table.
 	method byte
 
-	// sent is set once the writer has taken the call, and withdrawn if it must not. The outbox's
-	// lock guards both.
+	// sent is set once the writer has taken the call, and withdrawn if the writer must skip it. The
+	// outbox's lock guards both.
 	sent, withdrawn bool
 }
 
-// finish wakes the caller, or appends the call to later if the caller does not wait.
+// finish wakes the caller of a synchronous call, or appends an asynchronous call to later.
 func (c *pendingCall) finish(later []*AsyncCall) []*AsyncCall {
 	if c.later != nil {
 		return append(later, c.later)
@@ -153,7 +153,7 @@ func (p *callPool) put(c *pendingCall) {
 	p.pool.Put(c)
 }
 
-// call calls the other side, and waits for its answer or the end of ctx.
+// call sends a call to the other member, and waits for its answer or the end of ctx.
 func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, notSent(err)
@@ -186,8 +186,9 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 	return reply, err
 }
 
-// retract takes a call out of the queue and returns ErrNotSent, or cancels it at the other side and
-// returns ErrUnknown. REQUIRES: the caller has removed it from the table.
+// retract cancels a call. If the call is still queued, retract withdraws it and returns ErrNotSent.
+// Otherwise it notifies the other member and returns ErrUnknown. REQUIRES: the caller has removed
+// it from the table.
 func (s *outbound) retract(id uint64, c *pendingCall) error {
 	if s.out.withdraw(c) {
 		return ErrNotSent
@@ -208,9 +209,9 @@ func (s *outbound) abandon(matches func(method byte) bool) {
 	s.t.answered(later)
 }
 
-// notSent converts an error of the queue or the table for the caller.
+// notSent converts an error of the outbox or the call table to ErrBusy or ErrNotSent.
 func notSent(err error) error {
-	if err == errFull { //nolint:errorlint // It is ours, and never wrapped.
+	if err == errFull { //nolint:errorlint // errFull is never wrapped.
 		return ErrBusy
 	}
 	return fmt.Errorf("%w: %w", ErrNotSent, err)

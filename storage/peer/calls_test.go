@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// waiting is a handler's Call that signals its start and waits for its ctx or for release.
+// waiting provides a Handler.Call that signals its start, and blocks until ctx ends or release is closed.
 type waiting struct {
 	begun   chan string
 	ended   chan error
@@ -125,7 +125,7 @@ func TestSizes(t *testing.T) {
 	require.Zero(t, from.gathered(t, "etcd_network_disconnected_peers_total"))
 }
 
-// TestTooManyCalls hits the limit at the caller, and then only at the other side.
+// TestTooManyCalls exceeds the caller's limit of calls, the callee's limit of calls, and the limit of bytes.
 func TestTooManyCalls(t *testing.T) {
 	for name, bound := range map[string]func(*peer.Config){
 		"both":   func(c *peer.Config) { c.MaxCalls = 3 },
@@ -163,7 +163,7 @@ func TestTooManyCalls(t *testing.T) {
 	}
 }
 
-// TestManyBusyAnswersAtOnce makes more calls at once than the other side takes.
+// TestManyBusyAnswersAtOnce makes more calls at once than the other side accepts.
 func TestManyBusyAnswersAtOnce(t *testing.T) {
 	w := newWaiting()
 	from, to := pair(t, &handler{}, &handler{call: w.call}, func(c *peer.Config) { c.MaxCalls = 3 + 1000*int(c.MemberID&1) })
@@ -262,7 +262,7 @@ func TestConnectionBreaksUnderCalls(t *testing.T) {
 	}
 }
 
-// TestAskLeavesOutWhoIsStopped takes as long as dialing may.
+// TestAskLeavesOutWhoIsStopped checks that Ask skips a silent member. It takes one dial timeout.
 func TestAskLeavesOutWhoIsStopped(t *testing.T) {
 	t.Parallel()
 	b := start(t, 2, &handler{})

@@ -111,7 +111,7 @@ func cutAnywhere(t *testing.T, rng *rand.Rand) {
 	require.Positive(t, classes["unknown"])
 }
 
-// goroutines returns those of this package and of gRPC, but for the test's own.
+// goroutines returns the stacks of the goroutines of this package and of gRPC, except those that run tests.
 func goroutines() []string {
 	buf := make([]byte, 4<<20)
 	var found []string
@@ -124,7 +124,7 @@ func goroutines() []string {
 	return found
 }
 
-// TestCloseLeavesNothing closes members in the middle of everything.
+// TestCloseLeavesNothing closes members during calls and snapshots, and checks that no goroutine leaks.
 func TestCloseLeavesNothing(t *testing.T) {
 	eventually(t, func() bool { return len(goroutines()) == 0 })
 	w := newWaiting()

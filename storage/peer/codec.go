@@ -49,7 +49,7 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.buffers, nil
 }
 
-// Unmarshal takes its own references, because gRPC owns data and its array.
+// Unmarshal adds a reference to each buffer and copies the slice, because gRPC still owns data.
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {

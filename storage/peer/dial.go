@@ -25,7 +25,7 @@ import (
 
 const (
 	// streamWindow and connWindow are the flow control windows, which limit what the other side can
-	// make us buffer. They are static, which saves the pings with which gRPC would size them.
+	// make us buffer. They are static, so gRPC sends no pings to size them.
 	streamWindow = 2 << 20
 	connWindow   = 4 << 20
 	// ioBuffer is the size of gRPC's read and write buffers.
@@ -58,7 +58,7 @@ type dialer struct {
 	buffers *bufferpool.Pool
 }
 
-// line is the connection under a stream that this member has asked for: a link or a callback.
+// line is the connection under an outbound stream. It is a link or a callback.
 type line interface {
 	// cut ends the stream at once. close also releases the line.
 	cut()
@@ -67,12 +67,12 @@ type line interface {
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 
-// link is a connection that we have dialed. It connects once.
+// link is a connection that we have dialed. It never reconnects.
 type link struct {
 	cc *grpc.ClientConn
 	// cancel ends the stream.
 	cancel context.CancelFunc
-	// conn is the connection, below TLS, once there is one.
+	// conn is the raw connection below TLS, or nil before the link has connected.
 	conn atomic.Pointer[meter]
 	// refused is set if nothing listens at the address.
 	refused atomic.Bool
@@ -124,7 +124,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 
 	l := &link{cancel: func() {}}
 	connect := func(ctx context.Context, _ string) (net.Conn, error) {
-		if l.conn.Load() != nil { // gRPC would connect again for a ping.
+		if l.conn.Load() != nil { // A ping can make gRPC dial again. Refuse that.
 			if err := l.failed.Load(); err != nil {
 				return nil, *err
 			}
@@ -161,7 +161,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableHealthCheck(),
 		grpc.WithIdleTimeout(0),
-		// gRPC would connect again without a pause until the link is closed.
+		// Without a backoff, gRPC would redial in a tight loop until the link is closed.
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d.timeout}),
 		grpc.WithStaticStreamWindowSize(streamWindow),
 		grpc.WithStaticConnWindowSize(connWindow),
@@ -194,8 +194,8 @@ func (l *link) close() {
 	_ = l.cc.Close()
 }
 
-// greet opens a link and a stream, and exchanges greetings, all within the dial
-// timeout. The link's close ends the stream.
+// greet opens a link and a stream, and exchanges greetings, all within the dial timeout. Closing
+// the link ends the stream.
 func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link, grpc.ClientStream, error) {
 	l, err := d.open(url)
 	if err != nil {
@@ -277,7 +277,7 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 		case now != last:
 			last, silent = now, 0
 		default:
-			// Count ticks, not time, which also passes while this process is stopped.
+			// Count ticks rather than elapsed time, so that a pause of this process does not count as silence.
 			if silent++; silent >= cfg.silentPings() {
 				l.cut()
 				return

@@ -1,10 +1,11 @@
 // Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
-// and their replies, notices of which only the newest counts, and snapshots. The bytes are opaque
-// to it. storage/member passes bytes to it, and receives those of others through a Handler.
+// and their replies, notices, and snapshots. A notice is a message that supersedes all earlier
+// notices. The payloads are opaque to this package. storage/member sends them, and receives those
+// of other members through a Handler.
 //
 // Each member connects to each other one, so there are two connections between two members. A
 // member sends its messages, and receives the replies to its calls, over the connection that it
-// made. All groups share it. A snapshot has a connection of its own, so that it delays nothing
+// dialed. All groups share it. A snapshot has a connection of its own, so that it delays nothing
 // else. A member that cannot dial another asks the other to call back (callback.go).
 //
 //	                    dialed by A
@@ -24,13 +25,13 @@
 //     to others. Messages that do not fit are dropped and counted.
 //  2. Messages on one connection arrive in the order in which they were sent, at most once. A
 //     member reads from one connection of another member at a time. A new connection replaces the
-//     old one after that has been read to its end.
+//     old one once the old one's reader has finished.
 //  3. The other side has not handled, and will not handle, a call that failed with ErrNotSent or
 //     ErrBusy. A call that failed with ErrUnknown may have been handled, or may still be.
 //  4. The context of a call that a Handler serves ends when the caller gives up or becomes
 //     unreachable.
-//  5. All input is limited: its size before it is read, and the number of calls, snapshots and
-//     connections.
+//  5. All input is limited. Sizes are checked before reading, and there are limits on calls,
+//     snapshots and connections.
 //
 // All methods of a Transport may be called concurrently; call Serve once. The methods of a Handler
 // are called concurrently, unless noted.
@@ -62,8 +63,9 @@
 //
 //	1 header    2 chunk    3 end    answer
 //
-// Method CallBack, a stream, is the answer to record 7. After the greeting the accepting side sends the
-// full name of Talk or Snapshot. That method follows, with its own greeting and with swapped sides.
+// Method CallBack, a stream, is the answer to record 7. After the greeting the accepting side sends
+// the full name of Talk or Snapshot. The stream then continues as that method, with a new greeting
+// and with the roles swapped.
 //
 // Methods Ask and Ping are unary. Ask takes a method byte and a payload and returns an answer. Ping
 // is empty.

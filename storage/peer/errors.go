@@ -26,8 +26,8 @@ var (
 	errClosed = errors.New("peer: the connection is closed")
 )
 
-// RemoteError is an error that the Handler of the other side returned. A Handler
-// that returns one chooses the code; any other error arrives with code 0.
+// RemoteError is an error that the Handler of the other side returned. A Handler sets the code by
+// returning a *RemoteError; any other error arrives with code 0.
 type RemoteError struct {
 	Code    byte
 	Message string
@@ -97,7 +97,7 @@ func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
 
-// append appends f as an answer or a refusal.
+// append appends the encoding of f, as used in answers and refusals, to b.
 func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }

@@ -12,8 +12,8 @@ import (
 
 // Limits on the data of a stream.
 const (
-	// MaxPayloadBytes bounds one payload: of a raft message, a call, a reply, or one
-	// chunk of a snapshot.
+	// MaxPayloadBytes limits the size of a raft message, a call, a reply, or one chunk of a
+	// snapshot.
 	MaxPayloadBytes = 64 << 20
 	// MaxNoticeBytes bounds a notice.
 	MaxNoticeBytes = 1 << 20
@@ -227,7 +227,7 @@ func (d *decoder) uint() uint64 {
 	}
 }
 
-// bytes reads a payload, which is nil if it is empty.
+// bytes reads a payload. It returns nil for an empty one.
 func (d *decoder) bytes() []byte {
 	n := d.uint()
 	if n > uint64(d.left) {

@@ -119,7 +119,7 @@ func TestMalformedFrames(t *testing.T) {
 	}
 }
 
-// TestAnnouncedLengthAllocatesNothing announces a payload that does not come.
+// TestAnnouncedLengthAllocatesNothing decodes a record whose length exceeds the frame.
 func TestAnnouncedLengthAllocatesNothing(t *testing.T) {
 	b := []byte{recordNotice, 0xff, 0xff, 0xff, 0x1f, 1, 2, 3}
 	m := &message{buffers: mem.BufferSlice{mem.SliceBuffer(b)}}

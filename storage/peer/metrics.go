@@ -104,7 +104,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 	return m
 }
 
-// fullness reports the lengths of the queues at scrape time.
+// fullness collects the lengths of the queues at scrape time.
 type fullness struct {
 	t *Transport
 	// mu serializes Collect. The locks of the call tables may be taken while it is held.

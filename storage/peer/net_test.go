@@ -29,7 +29,7 @@ import (
 // patience is how long a test waits for an expected event.
 const patience = 20 * time.Second
 
-// handler is a Handler of functions. A nil function does nothing.
+// handler implements Handler with optional functions.
 type handler struct {
 	raft     func(from uint64, group uint16, payload []byte)
 	notice   func(from uint64, payload []byte)
@@ -83,7 +83,7 @@ func (h *handler) Refused(by uint64, err error) {
 	h.event("refused by %d: %v", by, err)
 }
 
-// event drops events that no test waits for.
+// event records an event, or drops it if the channel is full.
 func (h *handler) event(format string, args ...any) {
 	select {
 	case h.events <- fmt.Sprintf(format, args...):
@@ -102,7 +102,7 @@ type node struct {
 
 const cluster = 0xc1
 
-// start starts a member. change may change its configuration.
+// start starts a member. The functions in change modify its configuration.
 func start(tb testing.TB, id uint64, h *handler, change ...func(*peer.Config)) *node {
 	tb.Helper()
 	l, err := ports.Listen()
@@ -131,7 +131,7 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 	return n
 }
 
-// connect makes a dial b, and waits until it has.
+// connect makes a dial b, and waits for the connection.
 func connect(tb testing.TB, a, b *node) {
 	tb.Helper()
 	a.SetPeer(b.id, []string{b.url})
@@ -150,7 +150,7 @@ func receive[T any](tb testing.TB, c <-chan T) T {
 	select {
 	case v := <-c:
 		return v
-	case <-time.After(patience): //nolint:forbidigo // A bound for what has failed, not a wait.
+	case <-time.After(patience): //nolint:forbidigo // A timeout for a hung test.
 		buf := make([]byte, 1<<20)
 		tb.Logf("%s", buf[:runtime.Stack(buf, true)])
 		tb.Fatal("nothing came")
@@ -198,9 +198,9 @@ type proxy struct {
 	mu    sync.Mutex
 	conns map[net.Conn]struct{}
 	// heldThere is closed while traffic from the dialing side flows, and heldBack while traffic to
-	// it does.
+	// the dialing side flows.
 	heldThere, heldBack chan struct{}
-	// cutAfter cuts all connections after this many bytes from the dialing side; 0 is never.
+	// cutAfter cuts all connections after this many bytes from the dialing side; 0 disables it.
 	cutAfter int64
 	refusing bool
 	refused  chan struct{} // Buffer of one. Signaled on each refusal.
@@ -237,7 +237,7 @@ func newProxy(tb testing.TB, to *node) *proxy {
 
 func (p *proxy) pass(c net.Conn) {
 	defer c.Close()
-	d, err := net.Dial("tcp", p.to) //nolint:noctx // A test's.
+	d, err := net.Dial("tcp", p.to) //nolint:noctx // Tests need no context.
 	if err != nil {
 		return
 	}
@@ -283,7 +283,7 @@ func (p *proxy) copy(to, from net.Conn, there bool) {
 			p.cut()
 			return
 		}
-		<-held // The end of a connection is held too.
+		<-held // A close is held back too.
 		if err != nil {
 			return
 		}
@@ -303,7 +303,7 @@ func (p *proxy) cut() {
 	}
 }
 
-// refuse makes new connections be closed at once, or not any more.
+// refuse sets whether new connections are closed at once.
 func (p *proxy) refuse(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -359,7 +359,7 @@ func certificate(tb testing.TB) (server, client *tls.Config) {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(tb, err)
-	now := time.Now() //nolint:forbidigo // Certificates are of the real time.
+	now := time.Now() //nolint:forbidigo // TLS checks certificates against the real time.
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "member"},
 		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(time.Hour),
@@ -378,7 +378,7 @@ func certificate(tb testing.TB) (server, client *tls.Config) {
 		&tls.Config{Certificates: own, RootCAs: pool, MinVersion: tls.VersionTLS12}
 }
 
-// await is expect that skips other events.
+// await is like expect, but skips other events.
 func (n *node) await(tb testing.TB, format string, args ...any) {
 	tb.Helper()
 	for want := fmt.Sprintf(format, args...); receive(tb, n.h.events) != want; {

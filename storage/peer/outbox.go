@@ -12,7 +12,7 @@ import (
 // its position among them.
 type outbox struct {
 	// The limits do not apply to the first record in the queue or to cancels, and maxBytes does not
-	// apply to failures. Those are few and small.
+	// apply to failures. These records are few and small.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
 	// timer fires when lazy records have waited for lazyDelay. Only the writer receives from it.
@@ -23,17 +23,17 @@ type outbox struct {
 	// bytes and messages measure the queue. They are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below, and sent and withdrawn of the calls in the queue. Only a manual
-	// clock's lock may be taken while it is held.
+	// mu guards the fields below, and the sent and withdrawn flags of the queued calls. Only a
+	// manual clock's lock may be taken while it is held.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
 	head  int
 	// pushed and taken count all records that have entered and left the queue.
 	pushed, taken uint64
-	// first is the next notice to send, and a newer notice normally replaces it. Once a frame has
-	// gone out without it (passedOver), it keeps its position and newer notices replace second.
-	// Otherwise a stream of notices could postpone it forever.
+	// first is the next notice to send. A newer notice normally replaces it. But once a frame has
+	// been sent without first, passedOver is set, first keeps its position, and newer notices
+	// replace second. Otherwise a steady stream of notices could postpone all of them forever.
 	first, second notice
 	passedOver    bool
 	// urgent is set if something must be sent without delay. armed is set while timer runs for lazy
@@ -42,7 +42,7 @@ type outbox struct {
 	idle, closed  bool
 }
 
-// notice is an unsent notice. It follows the first after records.
+// notice is an unsent notice. It is due once outbox.taken reaches after.
 type notice struct {
 	payload []byte
 	after   uint64
@@ -87,8 +87,8 @@ func (o *outbox) push(r record, lazy bool) error {
 	return nil
 }
 
-// pushAll queues as many records as fit, in order, and returns their number. If that is not all,
-// the error is errFull or errClosed.
+// pushAll queues as many records as fit, in order, and returns their number. If some are not
+// queued, it returns errFull or errClosed.
 func (o *outbox) pushAll(rs []record) (queued int, err error) {
 	o.mu.Lock()
 	if o.closed {
@@ -234,7 +234,7 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// With no record left there is no notice left.
+		// All records are taken, so no notice is pending either.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
@@ -258,8 +258,8 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	}
 }
 
-// close ends the writer. It returns how many raft messages are lost, and the newest
-// notice that was not sent.
+// close stops the writer. It returns how many raft messages are lost, and the newest notice that
+// was not sent.
 func (o *outbox) close() (lost int, unsent notice) {
 	o.mu.Lock()
 	if o.closed {

@@ -19,7 +19,7 @@ func testOutbox() (*outbox, *clock.Manual) {
 
 func raftRecord(payload string) record { return record{kind: recordRaft, payload: []byte(payload)} }
 
-// frames takes everything and returns the payloads, a line for each frame.
+// frames drains the outbox and returns the payloads, one line per frame.
 func (o *outbox) frames() string {
 	var lines []string
 	for {
@@ -71,8 +71,7 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 	require.Empty(t, o.frames())
 }
 
-// TestNoticeIsNotPutOffForEver sends a newer notice after every frame, and always queues more than one
-// frame takes.
+// TestNoticeIsNotPutOffForEver sends a newer notice after every frame, and always queues more than fits in one frame.
 func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)
@@ -97,8 +96,8 @@ func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	require.Equal(t, "12", string(unsent.payload))
 }
 
-// TestNoticesBehindWhatWasSentBefore is the same with everything at random, and checks the guarantees of a
-// notice: it comes after all that was sent before it, and the newest comes in the end.
+// TestNoticesBehindWhatWasSentBefore checks the guarantees of notices under random operations. A notice arrives after
+// all records queued before it, and the newest notice always arrives.
 func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -149,7 +148,7 @@ func TestQueueIsBounded(t *testing.T) {
 	o.frames()
 	require.Zero(t, o.bytes.Load())
 
-	// A payload alone may be larger than all together.
+	// A single payload may exceed the limit of the whole queue.
 	require.NoError(t, o.push(raftRecord(strings.Repeat("x", 9<<20)), false))
 	require.ErrorIs(t, o.push(raftRecord("x"), false), errFull)
 	require.NoError(t, o.push(record{kind: recordFailure, id: 1}, false))
@@ -180,7 +179,7 @@ func TestLazyRecordsWait(t *testing.T) {
 		}
 		close(woken)
 	}()
-	// idle returns when the writer waits, so that nothing but what follows wakes it.
+	// idle blocks until the writer is waiting, so that only the following steps can wake it.
 	idle := func() {
 		for {
 			o.mu.Lock()
@@ -209,7 +208,7 @@ func TestLazyRecordsWait(t *testing.T) {
 	require.NoError(t, o.push(raftRecord("d"), false))
 	require.Equal(t, "c, d", <-woken)
 
-	// The message that the timer was for is sent. The next lazy one waits the full time.
+	// The message that started the timer has been sent. The next lazy message waits the full time.
 	idle()
 	c.Advance(time.Millisecond / 2)
 	require.NoError(t, o.push(raftRecord("e"), true))
@@ -255,8 +254,8 @@ func TestCallTable(t *testing.T) {
 	require.ErrorIs(t, err, errClosed)
 }
 
-// TestAnswersThatFindNoRoom: each answer that has room is sent. The callers of the others get an unknown
-// outcome, and the connection stays.
+// TestAnswersThatFindNoRoom checks that each answer that fits in the queue is sent. The other callers get ErrUnknown,
+// and the connection stays open.
 func TestAnswersThatFindNoRoom(t *testing.T) {
 	o := newOutbox(100, 1000, time.Millisecond, clock.NewManual(time.Unix(0, 0)))
 	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, open: map[uint64]*Incoming{}}
@@ -274,12 +273,13 @@ func TestAnswersThatFindNoRoom(t *testing.T) {
 	require.Empty(t, s.open)
 	classes := map[uint64]byte{}
 	for _, r := range o.take(nil) {
-		classes[r.id] = r.method // of a failure
+		classes[r.id] = r.method // In a failure, method holds the class.
 	}
 	require.Equal(t, map[uint64]byte{0: 0, 1: classUnknown, 2: classRemote, 3: 0}, classes)
 }
 
-// TestAbandonedCalls: a call that has failed as not sent is never sent, for its caller sends it elsewhere.
+// TestAbandonedCalls checks that a call that failed with ErrNotSent is never sent, because its caller may retry it
+// elsewhere.
 func TestAbandonedCalls(t *testing.T) {
 	s := &outbound{
 		session: session{t: &Transport{}, out: newOutbox(10, 1<<10, time.Hour, clock.Real{})},

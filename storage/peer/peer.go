@@ -26,9 +26,9 @@ type peer struct {
 	cancel     context.CancelFunc
 	// kicked shortens the pause between two attempts to connect. It has a buffer of one.
 	kicked chan struct{}
-	// callbacks passes a callback of the member to a goroutine that has asked for one.
+	// callbacks passes the member's callback streams to askForCallback.
 	callbacks chan *callback
-	// callingBack bounds this member's callbacks to it.
+	// callingBack is a semaphore that limits the concurrent callbacks to the member.
 	callingBack chan struct{}
 
 	// session is the connection, nil if there is none. It is written under mu.
@@ -37,7 +37,7 @@ type peer struct {
 	// mu guards the fields below. The outbox's lock may be taken while it is held.
 	mu   sync.Mutex
 	urls []string
-	// notice waits for a connection.
+	// notice is the newest unsent notice while there is no connection.
 	notice notice
 
 	// failures holds the last error for each URL, so that repeats are not logged. The goroutine
@@ -130,8 +130,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// gone is set if a connection has broken and Handler.Lost has not been called.
 		gone bool
-		// grace ends the time that the member has to dial again after a callback broke. Its URLs
-		// may refuse connections while it runs.
+		// grace is the deadline for the member to dial again after a callback broke. Until then it
+		// is not reported as lost, because its URLs may refuse connections although it is running.
 		grace time.Time
 	)
 	for {
@@ -152,8 +152,7 @@ func (p *peer) run() {
 				grace = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
 			if p.t.clock.Since(s.since) >= p.t.cfg.RedialMax {
-				// The connection had been working, so check at once whether the member is still
-				// there.
+				// The connection had been working, so check at once whether the member is still up.
 				pause = 0
 				continue
 			}
@@ -237,7 +236,7 @@ func (p *peer) routes() []string {
 	return append([]string{s.url}, slices.DeleteFunc(slices.Clone(p.urls), func(u string) bool { return u == s.url })...)
 }
 
-// dial opens one more connection, to the first URL that answers.
+// dial opens an additional connection, to the first URL that answers.
 func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link, st stream, err error) {
 	err = errors.New("peer: the member has no usable URL")
 	for _, url := range urls {

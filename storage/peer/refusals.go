@@ -16,8 +16,8 @@ const (
 
 var errHandshake = errors.New("peer: the TLS handshake failed")
 
-// refusals decides which refused connections are logged: one for each host and reason in a period.
-// A refused member tries again twice a second, for as long as it runs.
+// refusals decides which refused connections are logged: one per host and reason in each period.
+// Without a limit the log would flood, because a refused member retries twice a second.
 type refusals struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	began   time.Time
@@ -27,9 +27,9 @@ type refusals struct {
 
 type refusal struct{ host, reason string }
 
-// allow reports whether to log a refusal, and how many were left out since the last line.
+// allow reports whether to log a refusal, and how many refusals were suppressed since the last logged one.
 func (r *refusals) allow(now time.Time, from net.Addr, reason error) (skipped int, ok bool) {
-	host, _, _ := net.SplitHostPort(from.String()) // A Unix socket has none.
+	host, _, _ := net.SplitHostPort(from.String()) // A Unix socket has no host.
 	this := refusal{host, reason.Error()}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -50,7 +50,7 @@ type rogue struct {
 	other *Transport
 }
 
-// newRogue connects to a member that waits greetedWithin for a greeting.
+// newRogue starts a member that waits greetedWithin for a greeting, and returns a rogue that can dial it.
 func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	t.Helper()
 	l, err := ports.Listen()
@@ -111,12 +111,12 @@ func TestGreetingsThatAreRefused(t *testing.T) {
 		require.ErrorIs(t, err, c.err, name)
 		require.ErrorAs(t, err, new(*refusedError), name)
 	}
-	// A peer that also speaks newer versions is answered in ours.
+	// A peer that also supports newer versions is accepted.
 	r.hello.newest = 9
 	r.stream(t, talkMethod)
 }
 
-// TestAnswersToGreetings is the dialing side's part.
+// TestAnswersToGreetings checks how the dialing side validates the answer to its greeting.
 func TestAnswersToGreetings(t *testing.T) {
 	h := hello{version, oldestVersion, 1, 7, 2, ""}
 	require.NoError(t, h.checkAnswer(h.welcome()))
@@ -223,7 +223,8 @@ func TestSnapshotWithoutItsEnd(t *testing.T) {
 	require.ErrorAs(t, err, new(*RemoteError))
 }
 
-// TestOlderMemberIsNotAskedToCallBack: it would end the connection at a record that it does not know.
+// TestOlderMemberIsNotAskedToCallBack checks that an older member gets no callback record, which would make it close
+// the connection.
 func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 	for newest, want := range map[byte]int64{callbackVersion - 1: 0, callbackVersion: 1} {
 		r := newRogue(t, time.Minute)

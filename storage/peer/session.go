@@ -30,7 +30,7 @@ type session struct {
 	sent, received prometheus.Counter
 }
 
-// write is the writer's loop. It sends the outbox until that is closed or the connection is lost.
+// write is the writer's loop. It sends the queued records until the outbox is closed or the connection is lost.
 func (s *session) write(taken func(batch []record)) {
 	var (
 		batch []record

@@ -26,8 +26,8 @@ const (
 )
 
 // SendSnapshot sends the chunks that next returns, until io.EOF, over a separate connection. It
-// returns the result of the other side's Handler.Snapshot, with errors as in Call. It reads at most
-// a few MiB ahead of the receiver. next may reuse a chunk's memory for the following chunk.
+// returns the result of the other side's Handler.Snapshot, or one of the errors of Call. It reads
+// at most a few MiB ahead of the receiver. next may reuse a chunk's memory for the following chunk.
 func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, next func() ([]byte, error)) error {
 	p := t.peer(to)
 	if p == nil {
@@ -61,7 +61,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	defer helpers.Wait()
 	defer l.cut()
 	helpers.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
-	// The answer may come before the end. The cut then stops the sending.
+	// The receiver may answer before all chunks are sent. Cutting the line then stops the sender.
 	answered := make(chan error, 1)
 	helpers.Go(func() {
 		defer l.cut()
@@ -102,8 +102,8 @@ func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot opens a line by dialing or by callback, trying first the way that works for
-// messages.
+// dialForSnapshot opens a line by dialing or by callback. It first tries the method that the raft
+// connection uses.
 func (p *peer) dialForSnapshot(ctx context.Context) (line, stream, error) {
 	s := p.session.Load()
 	viaCallback := s != nil && s.url == callbackURL
@@ -142,7 +142,7 @@ func (s *snapshotSender) send(kind byte, b []byte) error {
 	return nil
 }
 
-// snapshot serves a connection that is for a snapshot.
+// snapshot serves a Snapshot stream.
 func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -174,11 +174,11 @@ func (t *Transport) snapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the time for which a repeated error of a member's snapshots is not logged.
+// snapshotErrorInterval is the minimum time between two logs of the same snapshot error from one member.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors limits the log lines about failed snapshots, which are retried and may fail for the
-// same reason for hours. A success does not reset it, because the snapshot may be of another group.
+// snapshotErrors limits the log lines about failed snapshots, which are retried and may fail for the same reason for
+// hours. A success does not reset it, because the successful snapshot may belong to another group.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // by sender
@@ -215,7 +215,7 @@ func (t *Transport) takeSnapshot(st stream, from uint64) error {
 // snapshotReceiver receives the messages of a snapshot.
 type snapshotReceiver struct {
 	stream stream
-	// err is the final result of next.
+	// err is sticky: once it is set, next returns it.
 	err error
 }
 
@@ -259,7 +259,7 @@ func (s *snapshotReceiver) receiveAny() (kind byte, content []byte, err error) {
 	var m message
 	err = s.stream.RecvMsg(&m)
 	if errors.Is(err, io.EOF) {
-		err = io.ErrUnexpectedEOF // The stream has ended before the snapshot.
+		err = io.ErrUnexpectedEOF // The stream ended before the snapshot was complete.
 	}
 	if err != nil {
 		return 0, nil, fmt.Errorf("peer: receiving a snapshot: %w", err)

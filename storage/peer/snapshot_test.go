@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// chunks returns a next of count chunks, all in one buffer.
+// chunks returns a function that yields count chunks, reusing one buffer.
 func chunks(count, size int) func() ([]byte, error) {
 	buf := make([]byte, size)
 	n := 0
@@ -112,13 +112,12 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// endless never ends.
+// endless yields chunks forever.
 func endless() ([]byte, error) { return make([]byte, 10<<10), nil }
 
-// TestSnapshotIsCutShort ends it in every way but the proper one: the receiver must
-// not think that it has everything.
+// TestSnapshotIsCutShort aborts a snapshot in several ways. The receiver must never see io.EOF.
 func TestSnapshotIsCutShort(t *testing.T) {
-	// The receiver may never hear of a snapshot that ends before it has begun.
+	// Abort only after the handler has started. Otherwise the receiver might not see the snapshot at all.
 	begun, received := make(chan struct{}, 10), make(chan error, 1)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{
 		snapshot: func(ctx context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
@@ -181,7 +180,7 @@ func TestSnapshotIsCutShort(t *testing.T) {
 	require.InDelta(t, 4, a.gathered(t, "etcd_network_snapshot_send_failures"), 0)
 }
 
-// TestReceiverRefusesTheRest has an answer come while the sender still sends.
+// TestReceiverRefusesTheRest checks that the sender gets an error that the receiver returns mid-stream.
 func TestReceiverRefusesTheRest(t *testing.T) {
 	from, to := pair(t, &handler{}, &handler{
 		snapshot: func(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {

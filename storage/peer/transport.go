@@ -23,8 +23,8 @@ import (
 // Handler receives the input from other members. Its methods are called concurrently, unless noted.
 // They must not call Close.
 type Handler interface {
-	// Raft receives a raft message of a group, and owns the payload. Calls for one member are
-	// sequential. It must not block.
+	// Raft receives a raft message of a group, and owns the payload. It is not called concurrently
+	// for one member. It must not block.
 	Raft(from uint64, group uint16, payload []byte)
 	// Notice receives the newest notice of a member, in order with its raft messages, and owns the
 	// payload. It must not block.
@@ -37,8 +37,8 @@ type Handler interface {
 	// io.EOF if the snapshot is complete, or another error. The result of Snapshot is returned by
 	// the sender's SendSnapshot.
 	Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error
-	// Admit decides whether a member may connect. An error refuses the member, and reaches it as in
-	// Call. Admit must not block.
+	// Admit decides whether a member may connect. If it returns an error, the member is refused and
+	// receives the error, encoded like an error of Call. Admit must not block.
 	Admit(from uint64) error
 
 	// Connected is called when a connection to a member is established. Lost is called once when a
@@ -61,12 +61,13 @@ type Config struct {
 	// ErrClusterMismatch.
 	FirstState      string
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if set, receives the calls of one frame instead of Handler.Call. It must have
-	// each answered once through Answers, or pass it to Incoming.Serve. Calls for one member are
-	// sequential. Answered receives the outcomes of CallAsync. Neither may block.
+	// HandleBatch, if set, receives the calls of one frame instead of Handler.Call. Each call must
+	// be either answered once through Answers or passed to Incoming.Serve. HandleBatch is not
+	// called concurrently for one member. Answered receives the outcomes of CallAsync. Neither may
+	// block.
 	HandleBatch func(from uint64, calls []*Incoming)
 	Answered    func(calls []*AsyncCall)
-	// TLSOnly reports whether all Listeners use TLS. Callbacks are then served only over TLS.
+	// TLSOnly is set if all Listeners use TLS. Callbacks are then served only over TLS.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -82,22 +83,22 @@ type Config struct {
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
-	// MaxSilence is how long a member may be silent and keep its connections, two ping intervals
-	// at least. The dialing side cuts a connection one to two intervals after that.
+	// MaxSilence is how long a member may be silent without losing its connections. The minimum is
+	// two ping intervals. The dialing side cuts a connection one to two intervals after that.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message waits for others to share its frame.
 	LazyDelay time.Duration
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
 	MaxQueuedMessages, MaxQueuedBytes int
-	// MaxCalls limits the concurrent calls to one member, and those from one member until their
-	// replies are sent. It must not exceed 65536. MaxCallBytes limits the payloads of a member's
-	// incoming calls, and separately those of the queued replies.
+	// MaxCalls limits the concurrent calls to each member, and separately those from each member.
+	// An incoming call counts until its reply is sent. It must not exceed 65536. MaxCallBytes
+	// limits the payloads of a member's incoming calls, and separately those of the queued replies.
 	MaxCalls, MaxCallBytes int
 	// MaxIdleWorkers bounds the goroutines that wait for calls.
 	MaxIdleWorkers int
 	// MaxAsks and MaxSnapshots limit the concurrent Asks and incoming snapshots. MaxConnections
-	// limits the accepted connections; past it, a new one evicts the oldest silent one
+	// limits the accepted connections; at the limit, a new connection evicts the oldest silent one
 	// (pkg/entrance).
 	MaxAsks, MaxSnapshots, MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
@@ -142,7 +143,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// silentPings returns the number of pings in a row without a sign of life that ends a connection.
+// silentPings returns the number of consecutive ping intervals without input after which a connection is cut.
 func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
 
 func setDefault[T comparable](field *T, value T) {
@@ -152,8 +153,7 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// Transport is a member's connections to the others. All methods are safe for
-// concurrent use.
+// Transport manages a member's connections to the other members. All methods are safe for concurrent use.
 type Transport struct {
 	cfg     Config
 	log     *slog.Logger
@@ -232,7 +232,7 @@ func (t *Transport) Serve() error {
 	return nil
 }
 
-// Close closes all connections, and waits for running calls of the Handler.
+// Close closes all connections, and waits for running Handler methods to return.
 func (t *Transport) Close() {
 	t.closed.Do(func() {
 		t.mu.Lock()
@@ -350,14 +350,14 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 	return s.call(ctx, method, payload)
 }
 
-// Calling reports whether a call with a matching method waits for the answer of a member.
+// Calling reports whether a call with a matching method is waiting for an answer from the member.
 func (t *Transport) Calling(to uint64, matches func(method byte) bool) bool {
 	s := t.session(to)
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails the calls to a member that have a matching method, with ErrNotSent or ErrUnknown.
-// The connection stays.
+// Abandon fails the calls to a member that have a matching method, with ErrNotSent or ErrUnknown. The connection stays
+// open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

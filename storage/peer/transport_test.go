@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// secure makes nodes speak TLS.
+// secure configures a node to use TLS.
 func secure(tb testing.TB) func(*peer.Config) {
 	tb.Helper()
 	server, client := certificate(tb)
@@ -34,7 +34,7 @@ func secure(tb testing.TB) func(*peer.Config) {
 
 func (n *node) secureURL() string { return strings.Replace(n.url, "http:", "https:", 1) }
 
-// TestEverythingOverTLS also has two members send to each other.
+// TestEverythingOverTLS sends messages, notices, calls and a snapshot between two members over TLS.
 func TestEverythingOverTLS(t *testing.T) {
 	got := make(chan string, 10)
 	h := func() *handler {
@@ -82,7 +82,7 @@ func TestEverythingOverTLS(t *testing.T) {
 	require.Zero(t, a.gathered(t, "pebbledash_peer_calls"))
 }
 
-// sequence checks that each group's messages come in order, none of them twice.
+// sequence checks that each group's messages arrive in order and without duplicates.
 type sequence struct {
 	mu   sync.Mutex
 	last [8]uint64
@@ -118,7 +118,7 @@ func numbered(n uint64, size int) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, n), bytes.Repeat([]byte{byte(n)}, size)...)
 }
 
-// TestOrder has each group's sender send as fast as it can, without dropping.
+// TestOrder checks the order of messages while each group sends as fast as it can without causing drops.
 func TestOrder(t *testing.T) {
 	s := newSequence()
 	from, to := pair(t, &handler{}, &handler{raft: s.raft})
@@ -152,7 +152,7 @@ func TestOrder(t *testing.T) {
 	require.Zero(t, from.gathered(t, "etcd_network_peer_sent_failures_total"))
 }
 
-// TestNoticesWhileNothingGoesThrough holds the connection, so that notices pile up.
+// TestNoticesWhileNothingGoesThrough blocks the connection, and checks that newer notices replace older ones.
 func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 	notices := make(chan string, 1000)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
@@ -239,7 +239,7 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	_, err = a.Call(t.Context(), 2, 1, make([]byte, 2<<20))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
-	// A call that is still in the queue when its caller goes was never sent.
+	// A call that is still in the queue when its caller gives up fails with ErrNotSent.
 	eventually(t, func() bool { return a.gathered(t, "pebbledash_peer_queued_bytes") < 64<<20 })
 	ctx, cancel := context.WithCancel(t.Context())
 	result := make(chan error, 1)
@@ -260,8 +260,8 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 // patient keeps a node from closing a silent connection.
 func patient(c *peer.Config) { c.PingInterval = time.Hour }
 
-// TestSilentConnectionIsGivenUp blocks an established connection. Each side must detect that
-// itself. Only the dialing side has a manual clock.
+// TestSilentConnectionIsGivenUp blocks an established connection. Each side must detect the silence on its own. Only
+// the dialing side has a manual clock.
 func TestSilentConnectionIsGivenUp(t *testing.T) {
 	t.Parallel()
 	c := clock.NewManual(time.Unix(1, 0))
@@ -278,7 +278,7 @@ func TestSilentConnectionIsGivenUp(t *testing.T) {
 	}()
 	receive(t, w.begun)
 	p.hold(true)
-	// Some of the ticks may find the ticker's last one not yet received.
+	// Advance repeatedly, because the ticker drops a tick if the previous one was not received yet.
 	eventually(t, func() bool {
 		c.Advance(time.Second)
 		return a.gathered(t, "etcd_network_active_peers") == 0
@@ -345,7 +345,7 @@ func TestAdmit(t *testing.T) {
 	a.await(t, "refused by 2: member 1 was removed (code 42)")
 }
 
-// TestLost has a member go and come back, twice.
+// TestLost stops and restarts a member twice, and expects one call of Lost each time.
 func TestLost(t *testing.T) {
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
 	connect(t, a, b)
@@ -373,8 +373,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	}
 	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
 
-	// Nor is a member lost if one of its URLs refuses connections and the state of another is
-	// unknown.
+	// A member is not lost either if only some of its URLs refuse connections.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})
@@ -387,7 +386,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	a.expect(t, "connected 2")
 }
 
-// TestOtherURLs moves a member, and has some of its URLs lead nowhere.
+// TestOtherURLs connects to a member with several unusable URLs, and then changes its URLs.
 func TestOtherURLs(t *testing.T) {
 	a := start(t, 1, &handler{}, func(c *peer.Config) { c.DialTimeout = 50 * time.Millisecond })
 	moved := make(chan string, 1)
@@ -399,7 +398,7 @@ func TestOtherURLs(t *testing.T) {
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, "ftp://x:1", "https://127.0.0.1:1", "http://nothing", silent(t), b.url})
 	a.expect(t, "connected 2")
-	// It stays connected, and the work in flight completes.
+	// Changing the URLs keeps the connection open, and the call in flight completes.
 	p := newProxy(t, b)
 	moved <- p.url
 	_, err := a.Call(t.Context(), 2, 1, nil)
@@ -410,7 +409,7 @@ func TestOtherURLs(t *testing.T) {
 	a.expect(t, "connected 2")
 	p.cut()
 	a.expect(t, "connected 2")
-	a.SetPeer(1, []string{b.url}) // Itself.
+	a.SetPeer(1, []string{b.url}) // A member's own ID is ignored.
 	require.Empty(t, a.h.events)
 }
 
@@ -423,7 +422,7 @@ func silent(tb testing.TB) string {
 	return "http://" + l.Addr().String()
 }
 
-// TestNoWelcome connects to a process that hears a greeting and does not answer.
+// TestNoWelcome connects to a member that receives the greeting but does not answer.
 func TestNoWelcome(t *testing.T) {
 	release := make(chan struct{})
 	stuck := start(t, 2, &handler{admit: func(uint64) error {
@@ -446,8 +445,8 @@ func TestServeFailsWithItsListener(t *testing.T) {
 	require.ErrorIs(t, n.Serve(), net.ErrClosed)
 }
 
-// TestNewConnectionTakesThePlaceOfTheOld runs two processes that claim to be the same member. The first
-// one's messages end before the second one's begin.
+// TestNewConnectionTakesThePlaceOfTheOld runs two processes that claim to be the same member. All messages of the old
+// connection are handled before any of the new one.
 func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 	s := newSequence()
 	var reading atomic.Int32
@@ -466,7 +465,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 			return nil, ctx.Err()
 		},
 	})
-	// They do not fight: the replaced one pauses before it connects again.
+	// A long redial pause keeps the replaced process from reconnecting.
 	slow := func(c *peer.Config) { c.RedialMin, c.RedialMax = time.Hour, time.Hour }
 	var (
 		n     atomic.Uint64
@@ -494,8 +493,8 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 	require.Empty(t, s.bad)
 }
 
-// TestOldConnectionEndsFirst has the handler still be busy with a message of the old
-// connection when the new one comes.
+// TestOldConnectionEndsFirst checks that a new connection waits while the handler is busy with a message of the old
+// one.
 func TestOldConnectionEndsFirst(t *testing.T) {
 	begun, release, admitted := make(chan struct{}), make(chan struct{}), make(chan struct{}, 2)
 	var returned atomic.Bool
@@ -518,7 +517,7 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 	receive(t, begun)
 	second.SetPeer(2, []string{b.url})
 	receive(t, admitted)
-	// It does not connect now, as far as can be seen in a while.
+	// The second process must not connect yet. Watch for a short time.
 	select {
 	case e := <-second.h.events:
 		t.Errorf("%s while the old connection is there", e)
@@ -529,17 +528,17 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 	require.True(t, returned.Load())
 }
 
-// TestStrangersAreLeftOut connects without the greeting, and with garbage.
+// TestStrangersAreLeftOut checks that connections that send nothing, or garbage, are closed.
 func TestStrangersAreLeftOut(t *testing.T) {
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.DialTimeout, c.MaxConnections = 300*time.Millisecond, 3 })
 	address := strings.TrimPrefix(b.url, "http://")
 	closed := func(say string) {
-		c, err := net.Dial("tcp", address) //nolint:noctx // A test's.
+		c, err := net.Dial("tcp", address) //nolint:noctx // Tests need no context.
 		require.NoError(t, err)
 		defer c.Close()
 		_, err = c.Write([]byte(say))
 		require.NoError(t, err)
-		require.NoError(t, c.SetReadDeadline(time.Now().Add(patience))) //nolint:forbidigo // A bound.
+		require.NoError(t, c.SetReadDeadline(time.Now().Add(patience))) //nolint:forbidigo // A timeout for a hung test.
 		for buf := make([]byte, 1000); err == nil; {
 			_, err = c.Read(buf)
 		}
@@ -558,13 +557,12 @@ func TestStrangersAreLeftOut(t *testing.T) {
 	connect(t, a, b)
 }
 
-// TestSilentStrangersKeepNobodyOut: silent clients that hold all connections lose them to arriving
-// members.
+// TestSilentStrangersKeepNobodyOut checks that a member can connect while silent clients hold all connections.
 func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	const most = 4
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.DialTimeout, c.MaxConnections = time.Hour, most })
 	for range 3 * most {
-		c, err := net.Dial("tcp", strings.TrimPrefix(b.url, "http://")) //nolint:noctx // A test's.
+		c, err := net.Dial("tcp", strings.TrimPrefix(b.url, "http://")) //nolint:noctx // Tests need no context.
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = c.Close() })
 	}

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// workers is a pool of goroutines that handle calls, which keeps their grown stacks. It grows with
-// the number of concurrent calls, which its callers limit.
+// workers is a pool of goroutines that handle calls. Reusing goroutines avoids growing their stacks
+// again. The pool has no limit of its own; its users limit the number of concurrent calls.
 type workers struct {
 	// work is unbuffered, and passes a call to an idle worker.
 	work    chan *Incoming

@@ -1,9 +1,10 @@
 // Package raftlog stores the raft logs of a member's groups in append-only files.
 //
-// storage/group writes through it, one synced write at a time, and reads the entries that it has
-// not cached. A file is called a segment, and holds the entries of all groups. When it is full, the
-// next one begins. That reuses the oldest obsolete segment, because syncing a file that does not
-// grow takes half the time. A short log that begins in an old segment is copied to the new one.
+// storage/group makes one synced write at a time, and reads the entries that it has not cached. A
+// file is called a segment, and holds the entries of all groups. When a segment is full, a new one
+// is started. The new segment reuses the file of the oldest obsolete one, because syncing a file
+// that does not grow takes half the time. A short log that begins in an old segment is copied to
+// the new segment, so that the old one becomes obsolete.
 //
 // # Format
 //
@@ -15,20 +16,20 @@
 //	item     kind (1), group (2), and by kind:
 //	  'f'    number (8): the oldest segment that is needed; group is 0
 //	  's'    index (8), term (8), last index (8), last term (8), length (2), hard state:
-//	         the log at the beginning of a segment, where all groups are listed
-//	'r' index (8), term (8): all entries are dropped, the log begins after index
+//	         the state of a log. Each segment begins with one such item per group
+//	  'r'    index (8), term (8): all entries are dropped, the log begins after index
 //	  't'    index (8), term (8): the entries up to index are dropped
-//	  'e'    index (8), term (8), type (1), length (4), checksum (4), data: an entry. Those
-//	         from its index on are replaced
-//	  'h'    length (2), hard state: raft's, as protobuf
+//	  'e'    index (8), term (8), type (1), length (4), checksum (4), data: an entry. It
+//	         replaces all entries from its index on
+//	  'h'    length (2), raft's hard state as protobuf
 //
-// Checksums are CRC-32C. A record's checksum covers everything but the data of entries, which have
-// their own. The format should not be changed.
+// Checksums are CRC-32C. A record's checksum covers everything but the data of entries, which has
+// its own checksum. The format should not be changed.
 //
 // # Invariants
 //
 //  1. A record is written only when all earlier ones are synced. So an incomplete record marks the
-//     end of its segment. If a complete one follows it, the file is damaged.
+//     end of its segment. If a complete record follows it, the file is damaged.
 //  2. The first record of a segment has the state of every group's log. So all segments before the
 //     oldest needed entry are obsolete.
 //  3. A segment is overwritten only after a synced record has dropped all its entries.

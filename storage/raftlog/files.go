@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// DefaultSegmentBytes is the size at which the next segment begins.
+// DefaultSegmentBytes is the size at which a segment is full.
 const DefaultSegmentBytes = 16 << 20
 
 // Position is an entry's place in a group's log.
@@ -25,11 +25,11 @@ type Position struct{ Index, Term uint64 }
 // Change is a write to the log of one group. Its fields take effect in order.
 type Change struct {
 	Group mvcc.GroupID
-	// Restart, if not nil, drops all entries; the log begins after it.
+	// Restart, if not nil, drops all entries. The log then begins after this position.
 	Restart *Position
-	// Truncate, if not nil, drops the entries up to it.
+	// Truncate, if not nil, drops the entries up to this position.
 	Truncate *Position
-	// Entries replace all entries from the index of the first on.
+	// Entries are appended. They replace all existing entries at or after Entries[0].Index.
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
@@ -53,12 +53,12 @@ type Config struct {
 	SegmentBytes int64
 	// ReadOnly opens the files without writing.
 	ReadOnly bool
-	// Fatal is called when a write fails, so that its data is not durable. The writing goroutine exits after Fatal
-	// returns. Fatal must not block. It is required unless ReadOnly is set.
+	// Fatal is called when a write or sync fails. The writing goroutine exits after Fatal returns. Fatal must not
+	// block. It is required unless ReadOnly is set.
 	Fatal func(error)
 }
 
-// Files are the logs of all groups of a member.
+// Files stores the logs of all groups of a member.
 type Files struct {
 	cfg Config
 	// written counts the bytes written, and size is the total size of the segments.
@@ -75,8 +75,8 @@ type Files struct {
 	places []place
 
 	// mu guards the fields below. No other lock is taken while it is held. No file operation may run while it is held:
-	// the goroutine that sends raft's heartbeats takes it, and must keep running while the disk hangs. Changes need
-	// both writing and mu, so either is enough for reading.
+	// the goroutine that sends raft's heartbeats takes it, and must keep running while the disk hangs. Changing the
+	// fields requires both writing and mu, so either lock suffices for reading them.
 	mu sync.Mutex
 	// segments is sorted by number, the newest last.
 	segments []*segment
@@ -90,7 +90,7 @@ type groupLog struct {
 	id mvcc.GroupID
 	// dropped is the truncated index as recorded on disk.
 	dropped uint64
-	// needs is the oldest segment with an entry of the log as recorded on disk.
+	// needs is the number of the oldest segment that is needed to load this log from disk.
 	needs uint64
 	// entries locates the entries after Begins. Their segment numbers never decrease. A missing entry has segment 0.
 	entries []place
@@ -225,7 +225,7 @@ func (f *Files) Load(g mvcc.GroupID, entry func(p Position, bytes int) error) (s
 }
 
 // Behind returns the size of the segments that cannot be freed while an entry is kept. The newest segment does not
-// count, because it never can be.
+// count, because it is never freed.
 func (f *Files) Behind(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -277,7 +277,8 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	return e, nil
 }
 
-// hold locates an entry and pins its segment until release. So writers never wait for readers.
+// hold locates an entry and pins its segment until release is called. No lock is held during the read, so writers never
+// wait for readers.
 func (f *Files) hold(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -324,8 +325,9 @@ func (f *Files) release(s *segment) {
 	s.readers--
 }
 
-// Write writes changes. With sync they are durable when it returns; without, the write may be deferred. It returns an
-// error, and writes nothing, if an entry is too long. If the disk fails, it calls Config.Fatal and exits the goroutine.
+// Write writes changes. If sync is set, they are durable when it returns. Otherwise the write may be deferred. It
+// returns an error, and writes nothing, if an entry is too long. If the disk fails, it calls Config.Fatal and exits the
+// goroutine.
 func (f *Files) Write(changes []Change, sync bool) error {
 	for i := range changes {
 		if err := changes[i].check(); err != nil {

@@ -90,9 +90,9 @@ func (f *Files) goOn(last, end int64) error {
 	return errors.Join(f.w.file.Sync(), engine.SyncDir(f.cfg.FS, f.cfg.Dir))
 }
 
-// firstNeeded returns the index of the first needed segment, according to the first record of the
-// newest segment that has one. Some of the segments that it names may have been removed since.
-// Those need not be the oldest, because a crash may undo one removal and not the next.
+// firstNeeded returns the index of the first needed segment, as recorded in the newest segment that
+// has a complete record. Segments may have been removed since that record was written. A crash may
+// undo one removal but not the next, so firstNeeded stops at a gap in the numbers.
 func (f *Files) firstNeeded() (int, error) {
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
@@ -119,8 +119,9 @@ func (f *Files) firstNeeded() (int, error) {
 // errEnough stops eachRecord early.
 var errEnough = errors.New("enough")
 
-// replay applies the records of a segment, and returns the offsets of the last one. In the first
-// segment the recorded states of the logs are trusted; in later ones they are checked.
+// replay applies the records of a segment, and returns the start and end offsets of the last
+// record. In the first segment the recorded states of the logs are trusted; in later ones they are
+// checked.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 	return f.eachRecord(s, func(items []item) error {
 		for i := range items {
@@ -169,8 +170,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 	return nil
 }
 
-// eachRecord calls fn for each record of a segment, and returns the offsets of the last one. It
-// returns an error if a complete record follows an incomplete one.
+// eachRecord calls fn for each record of a segment, and returns the start and end offsets of the
+// last record. It returns an error if a complete record follows an incomplete one.
 func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, err error) {
 	file, err := f.cfg.FS.Open(f.path(s))
 	if err != nil {

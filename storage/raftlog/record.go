@@ -37,7 +37,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // errNotWhole means that a record is incomplete or invalid.
 var errNotWhole = errors.New("raftlog: the record is not whole")
 
-// recordWriter writes records to a segment. end returns any error.
+// recordWriter writes records to a segment. Errors are sticky, and recordWriter.end returns them.
 type recordWriter struct {
 	file engine.File
 	// offset is the file offset of the next write.
@@ -282,7 +282,7 @@ func (r *recordReader) bytes(n int) ([]byte, error) {
 	return b, nil
 }
 
-// decodeEntry reads an entry's item.
+// decodeEntry decodes the item of an entry. It returns false if the item is damaged or is not the expected entry.
 func decodeEntry(g mvcc.GroupID, index uint64, row []byte) (*raftpb.Entry, bool) {
 	data := row[entryBytes:]
 	be := binary.BigEndian

@@ -13,13 +13,14 @@ import (
 )
 
 const (
-	// A log that begins carriedAge segments back is copied to the new segment. Such copies take at most carriedShare of
-	// a segment.
+	// A log whose first entry is at least carriedAge segments old is copied to the new segment. The copies may fill at
+	// most the fraction carriedShare of that segment.
 	carriedAge   = 4
 	carriedShare = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is the step in which a new segment is filled with zeros. Overwriting takes half the time of appending.
+	// fillBytes is the number of zeros by which a new segment is extended at a time. Overwriting them later takes half
+	// the time of appending.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -30,8 +31,8 @@ type segment struct {
 	number, id uint64
 	// size is the file's size. It changes only while the segment is the newest, under Files.writing.
 	size int64
-	// reader is nil before the first read. readers counts the reads that use it or open it; until they end the
-	// segment is neither overwritten nor removed. Files.mu guards both.
+	// reader is the file opened for reading, or nil before the first read. readers counts the reads in progress. While
+	// there are any, the segment is neither overwritten nor removed. Files.mu guards both.
 	reader  engine.File
 	readers int
 }
@@ -150,8 +151,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// carried returns the entries of short logs that begin in an old segment, to be copied to a new one. Otherwise a few
-// entries of a quiet group would pin everything that the others write.
+// carried returns the entries to copy to a new segment: those of short logs that begin in an old segment. Without the
+// copy, a few entries of an idle group would pin all later segments.
 func (f *Files) carried(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * carriedShare)
 	for _, l := range f.groups {
@@ -173,7 +174,7 @@ func (f *Files) carried(to *segment) (changes []Change) {
 			return true
 		})
 		if err != nil {
-			continue // A reader that needs them reports the error.
+			continue // The error is reported if these entries are ever read.
 		}
 		changes = append(changes, c)
 		left -= bytes
@@ -181,8 +182,8 @@ func (f *Files) carried(to *segment) (changes []Change) {
 	return changes
 }
 
-// needless returns the number of oldest segments that are obsolete and not being read. The newest never counts.
-// REQUIRES: mu is held.
+// needless returns how many segments, starting with the oldest, are obsolete and not being read. The newest segment
+// never counts. REQUIRES: mu is held.
 func (f *Files) needless() int {
 	needed := uint64(math.MaxUint64)
 	for _, l := range f.groups {

@@ -14,8 +14,8 @@ import (
 type Sink interface {
 	// Publish receives events in revision order and in whole revisions, with the closed revision. events may be empty.
 	Publish(events []*mvccpb.Event, revision int64)
-	// PublishBulk is like Publish for one revision with a bulk delete in spans. events omits those deletions, which can
-	// be read from the stores.
+	// PublishBulk is like Publish for one revision with a bulk delete in spans. The keys of the bulk delete have no
+	// events; the sink can read them from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
 	// Restored reports that the closed revision has jumped to revision, and that the events up to it were not
 	// published.
@@ -28,7 +28,7 @@ type Config struct {
 	Groups []mvcc.GroupID
 	// Applied is how far each group is applied, in the order of Groups.
 	Applied []mvcc.Applied
-	// Closed is the closed revision from before the start.
+	// Closed is the closed revision that was stored before the member started.
 	Closed int64
 	// Sink may be nil.
 	Sink Sink
@@ -36,8 +36,8 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes limits the events that wait for the closed revision, not counting the largest revision. Past it they
-	// are dropped, and the sink is told. The default is 64 MiB.
+	// MaxHeldBytes limits the events that wait for the closed revision, not counting the largest revision. If the limit
+	// is exceeded, the events are dropped, and Sink.Restored is called in their place. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -48,7 +48,7 @@ const defaultMaxHeldBytes = 64 << 20
 // Line is one member's view of the revision line.
 type Line struct {
 	cfg Config
-	// present and closed are stored under mu, published under publishMu.
+	// present and closed are written under mu. published is written under publishMu, or under mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often held events were dropped.
 	forgotten atomic.Int64
@@ -64,7 +64,7 @@ type Line struct {
 	// own is 0 during an epoch. Afterwards it is the greatest revision of that epoch that has been applied here. A
 	// later sequencer begins above it.
 	own int64
-	// seen is the greatest revision that another sequencer has shown during the epoch.
+	// seen is the greatest revision that a later sequencer has reported during this member's epoch.
 	seen int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. They concern the groups in multiGroups.
 	multiOutstanding []int64
@@ -81,16 +81,16 @@ type Line struct {
 // groupLine is the local state of one group.
 type groupLine struct {
 	id mvcc.GroupID
-	// index and revision are the last applied ones. epoch is that of the last fence.
+	// index and revision are the last applied index and revision. epoch is the epoch of the last fence.
 	index    uint64
 	revision int64
 	epoch    uint64
 	// outstanding holds the revisions that were handed out and are not applied, in increasing order. They are kept
-	// after the epoch until the next sequencer's fence, because they may still be applied and answered.
+	// after the epoch ends, until the next sequencer's fence, because they may still be applied and answered.
 	outstanding []int64
 }
 
-// New makes the line of a member that is not the sequencer.
+// New returns a Line. The member is not the sequencer until Begin is called.
 func New(cfg Config) *Line {
 	if cfg.MaxHeldBytes == 0 {
 		cfg.MaxHeldBytes = defaultMaxHeldBytes
@@ -109,7 +109,7 @@ func New(cfg Config) *Line {
 	return l
 }
 
-// Present returns the greatest revision that may be shown.
+// Present returns the greatest revision that may appear in a response.
 func (l *Line) Present() int64 { return l.present.Load() }
 
 // Closed returns the greatest revision up to which everything is applied here.
@@ -145,7 +145,7 @@ func (l *Line) revisionLocked() int64 {
 }
 
 // Begin begins this member's epoch. The line then hands out revisions above everything that is applied here. It returns
-// false if a group is fenced with another epoch, which means that this one has already ended. REQUIRES: epoch is
+// false if a group is fenced with another epoch, which means that the given epoch has already ended. REQUIRES: epoch is
 // greater than every earlier one, and all groups have completed core's decisions.
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
@@ -205,8 +205,8 @@ func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.multiGroups = groups
 }
 
-// NextMultiGroup hands out the next revision to a multi-group request. It is outstanding in the groups of
-// BeginMultiGroup until SettleMultiGroup.
+// NextMultiGroup hands out the next revision to a multi-group request. The revision is outstanding in the groups passed
+// to BeginMultiGroup until SettleMultiGroup is called.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -215,8 +215,8 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.last
 }
 
-// TakeMultiGroup is like NextMultiGroup for a revision that the request chooses. The line continues from there.
-// REQUIRES: nothing is outstanding in any group, and revision is above the applied one.
+// TakeMultiGroup is like NextMultiGroup, but the request chooses the revision. Later revisions follow it. REQUIRES:
+// nothing is outstanding in any group, and revision is above the applied one.
 func (l *Line) TakeMultiGroup(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -245,7 +245,8 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 	l.settleAndUnlock(at, out)
 }
 
-// Restored records that group g was restored from a snapshot, whose events were not seen.
+// Restored records that group g was restored from a snapshot. The line has no events for the changes that the snapshot
+// skipped.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
 		l.appliedLocked(&l.groups[l.place(g)], applied)
@@ -257,8 +258,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: end the epoch first. The batch may be the next sequencer's, whose other revisions this member does not
-		// know.
+		// NB: end the epoch first. The batch may come from the next sequencer, and this member does not know which of
+		// that sequencer's revisions are outstanding.
 		l.endLocked()
 	}
 	if fenced {
@@ -293,8 +294,8 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. out holds the
-// changes of the group at index at.
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. out holds the new
+// changes of l.groups[at].
 func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -302,7 +303,7 @@ func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // first, so that a header never shows less than a read before it
+		l.raisePresent(closed) // First, so that no header has a lower revision than an earlier read.
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()
@@ -357,7 +358,7 @@ func (l *Line) publish(p publication) {
 	}
 }
 
-// Saw records that the sequencer has shown revision, so that this member never shows a lower one.
+// Saw records a revision that the sequencer has reported, so that this member never responds with a lower one.
 func (l *Line) Saw(revision int64) {
 	if revision <= l.present.Load() {
 		return
@@ -365,8 +366,8 @@ func (l *Line) Saw(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.epoch != 0 {
-		// A later sequencer has shown it, and its fences have not arrived yet. Until they do, present must not exceed
-		// the applied revision, because closed derives from it.
+		// The revision comes from a later sequencer, and its fences have not arrived yet. Until they do, present must
+		// not exceed the applied revision, because closed derives from it.
 		l.seen = max(l.seen, revision)
 		return
 	}
@@ -379,8 +380,8 @@ func (l *Line) raisePresent(rev int64) {
 	}
 }
 
-// findClosedLocked derives the closed revision from the outstanding revisions at the sequencer, and from the promises
-// elsewhere.
+// findClosedLocked computes the closed revision. The sequencer derives it from its outstanding revisions, other members
+// from the sequencer's promises.
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
 		return l.reachedLocked()

@@ -15,12 +15,12 @@ import (
 type merge struct {
 	queues []eventQueue
 	// held is the size of all events in queues. maxBytes limits it, not counting the largest
-	// revision, so that a revision above the limit still gets through.
+	// revision, so that a single revision that exceeds the limit can still be published.
 	held, maxBytes int
-	// largest is the largest held revision, as far as it is known. last is the revision of the
+	// largest is the held revision with the most bytes, if known. last is the revision of the
 	// latest event.
 	last, largest heldRevision
-	// bulk holds the bulk deletes in revision order. They have no events here.
+	// bulk holds the bulk deletes in revision order. They have no events in queues.
 	bulk []mvcc.BulkDelete
 	// missing, if not 0, is the greatest revision that lacks events. No events up to it are held.
 	missing int64
@@ -48,7 +48,7 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed notes that events up to revision were not seen, or will not be.
+// missed records that some events up to revision are unavailable, and drops the held events up to it.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -113,7 +113,7 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// gone records that no events up to revision are held.
+// gone records that the events up to revision are no longer held.
 func (m *merge) gone(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}
@@ -140,7 +140,7 @@ func (m *merge) bound() (forgot bool) {
 }
 
 // publication is one update for the sink: the events up to revision, and the spans of that
-// revision's bulk deletes. restored is as in take.
+// revision's bulk deletes. restored is the second result of merge.take.
 type publication struct {
 	events             []*mvccpb.Event
 	bulk               []mvcc.Span
@@ -166,8 +166,8 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take returns the events up to the closed revision. restored, if not 0, is a
-// revision up to which they are missing.
+// take returns the events up to the closed revision. restored, if not 0, is the revision up to
+// which events are missing.
 func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
 	if m.missing > 0 {
 		restored = min(m.missing, closed)

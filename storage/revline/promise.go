@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Promise states that a member that has applied Indexes has every change up to revision Closed
-// (docs/protocol.md, 4).
+// Promise is the sequencer's guarantee that the entries up to Indexes contain every change up to
+// revision Closed (docs/protocol.md, 4).
 type Promise struct {
 	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64
@@ -16,8 +16,9 @@ type Promise struct {
 	Indexes []uint64
 }
 
-// maxPromises limits the promises that are not reached yet. Past it, a new promise replaces the
-// newest. The older ones are kept, so that a member that never quite catches up still advances.
+// maxPromises limits the stored promises whose indexes are not applied yet. At the limit, a new
+// promise replaces the newest one. The older ones are kept, so that the closed revision advances
+// even on a member that always lags.
 const maxPromises = 64
 
 // Promise returns the current promise, or false if this member is not the sequencer.
@@ -50,8 +51,8 @@ func (l *Line) Promised(p Promise) {
 	})
 }
 
-// reachedLocked returns the greatest promised revision that the groups have reached, and drops the
-// promises up to it.
+// reachedLocked returns the greatest revision among the promises whose indexes are applied, and
+// drops the promises up to that revision.
 func (l *Line) reachedLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

@@ -11,8 +11,8 @@ import (
 // ErrEnded means that the epoch ended during the wait.
 var ErrEnded = errors.New("revline: the epoch has ended")
 
-// Point is the position for a read: at Revision, once the groups that are read have applied
-// Indexes. Indexes is in the order of Config.Groups.
+// Point says where to serve a read. The read runs at Revision, after the groups that it touches have applied Indexes.
+// Indexes is in the order of Config.Groups.
 type Point struct {
 	Revision int64
 	Indexes  []uint64
@@ -114,8 +114,8 @@ func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled returns when nothing at or below revision is outstanding in the groups, or ErrEnded if this
-// member is not the sequencer any more.
+// WaitSettled blocks until nothing at or below revision is outstanding in the groups. It returns ErrEnded if this
+// member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
 		if l.epoch == 0 {
@@ -126,16 +126,16 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasOwn reports whether this member has every change of the groups up to revision, because it was the
-// sequencer when revision was handed out. A later sequencer begins above that.
+// HasOwn reports whether this member has every change of the groups up to revision, because it was the sequencer when
+// revision was handed out. A later sequencer hands out only greater revisions.
 func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epoch == 0 && revision <= l.own && !l.outstandingLocked(groups, revision)
 }
 
-// Complete returns a revision, from closed to present, up to which every change of the groups is
-// applied here. Within a group revisions increase in log order.
+// Complete returns a revision up to which every change of the groups is applied here. It is between Closed and Present.
+// Complete relies on each group's revisions increasing in log order.
 func (l *Line) Complete(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -172,7 +172,7 @@ func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) err
 	})
 }
 
-// WaitClosed returns when the closed revision has reached revision.
+// WaitClosed blocks until the closed revision has reached revision.
 func (l *Line) WaitClosed(ctx context.Context, revision int64) error {
 	if l.closed.Load() >= revision {
 		return nil
