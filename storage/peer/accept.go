@@ -126,7 +126,7 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 
 // ClientHandshake always fails.
 func (*doorkeeper) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("peer: the doorkeeper is for servers")
+	return nil, nil, errors.New("peer: these credentials support only server handshakes")
 }
 
 // Info implements credentials.TransportCredentials.
@@ -142,7 +142,7 @@ func (*doorkeeper) OverrideServerName(string) error { return nil }
 func rawConn(ctx context.Context) net.Conn {
 	p, ok := grpcpeer.FromContext(ctx)
 	if !ok {
-		panic("peer: a stream without a peer")
+		panic("peer: the stream's context has no gRPC peer")
 	}
 	return p.AuthInfo.(acceptedConn).raw
 }

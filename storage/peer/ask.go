@@ -18,7 +18,7 @@ import (
 func Ask(ctx context.Context, urls []string, origin Origin, method byte, payload []byte) ([]byte, error) {
 	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
-		return nil, fmt.Errorf("%w: a payload of %d bytes", ErrNotSent, len(payload))
+		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
 	}
 	var errs []error
 	for _, url := range urls {
@@ -83,7 +83,7 @@ func orContext(ctx context.Context, err error) error {
 // answerAsk is the server side of Ask.
 func (t *Transport) answerAsk(ctx context.Context, b []byte) ([]byte, error) {
 	if len(b) == 0 {
-		return nil, fmt.Errorf("%w: an empty call", ErrProtocol)
+		return nil, fmt.Errorf("%w: the call is empty", ErrProtocol)
 	}
 	select {
 	case t.asks <- struct{}{}:

@@ -45,7 +45,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 			fail(c, fmt.Errorf("%w: no connection to member %s", ErrNotSent, formatID(to)))
 			continue
 		case len(c.Payload) > MaxPayloadBytes:
-			fail(c, fmt.Errorf("%w: a payload of %d bytes", ErrNotSent, len(c.Payload)))
+			fail(c, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(c.Payload)))
 			continue
 		}
 		c.pending.later, c.pending.method = c, c.Method

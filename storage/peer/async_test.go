@@ -84,7 +84,7 @@ func TestBatchedCalls(t *testing.T) {
 	}
 	require.Equal(t, n/4, remote)
 	require.Equal(t, n/4, served)
-	require.Equal(t, n, receive(t, batches), "one frame has all")
+	require.Equal(t, n, receive(t, batches), "all calls arrive in one frame")
 	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
 	// A synchronous call works on the same connection.
 	reply, err := from.Call(t.Context(), to.id, 1, []byte("x"))
@@ -196,5 +196,5 @@ func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
 	b.Close()
 	incoming[0].Serve() // No effect after Close.
 	a.Close()
-	require.Empty(t, answers, "told twice")
+	require.Empty(t, answers, "a call was answered twice")
 }

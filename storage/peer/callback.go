@@ -19,7 +19,7 @@ import (
 // callbackURL stands in for the URL of a callback connection, for example in log messages.
 const callbackURL = "(callback)"
 
-var errNoCallback = errors.New("peer: the member does not call back")
+var errNoCallback = errors.New("peer: the member did not call back")
 
 // callback is a stream that another member has dialed at this member's request.
 type callback struct {

@@ -89,7 +89,7 @@ func TestErrorsOfCalls(t *testing.T) {
 	require.Less(t, len(remote.Message), 5000)
 
 	_, err := from.Call(t.Context(), 77, 1, nil)
-	require.ErrorIs(t, err, peer.ErrNotSent, "a member that nobody knows")
+	require.ErrorIs(t, err, peer.ErrNotSent, "the member is unknown")
 }
 
 func TestSizes(t *testing.T) {
@@ -121,7 +121,7 @@ func TestSizes(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	reply = []byte{}
 	_, err = from.Call(t.Context(), to.id, 1, nil)
-	require.NoError(t, err, "nothing of this broke the connection")
+	require.NoError(t, err, "the connection still works")
 	require.Zero(t, from.gathered(t, "etcd_network_disconnected_peers_total"))
 }
 
@@ -152,7 +152,7 @@ func TestTooManyCalls(t *testing.T) {
 			if name != "both" {
 				require.InDelta(t, 10, to.gathered(t, "pebbledash_peer_refused_calls_total"), 0)
 			}
-			require.Empty(t, w.begun, "what is refused is not handled")
+			require.Empty(t, w.begun, "refused calls are not handled")
 			close(w.release)
 			for range 3 {
 				require.NoError(t, receive(t, results))
@@ -230,7 +230,7 @@ func TestCallerGivesUp(t *testing.T) {
 	_, err := from.Call(ctx, to.id, 1, nil)
 	require.ErrorIs(t, err, peer.ErrUnknown)
 	require.ErrorIs(t, err, context.Canceled)
-	require.ErrorIs(t, receive(t, w.ended), context.Canceled, "the other side is told")
+	require.ErrorIs(t, receive(t, w.ended), context.Canceled, "the handler's context is canceled")
 
 	ctx, cancel = context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
@@ -290,7 +290,7 @@ func TestAsk(t *testing.T) {
 		return nil, &peer.RemoteError{Code: 9}
 	}})
 	_, err = peer.Ask(t.Context(), []string{no.url, b.url}, peer.Origin{}, 1, nil)
-	require.ErrorAs(t, err, new(*peer.RemoteError), "an error is an answer, after which nobody else is asked")
+	require.ErrorAs(t, err, new(*peer.RemoteError), "Ask does not try the next URL after a remote error")
 	_, err = peer.Ask(t.Context(), nil, peer.Origin{}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -119,7 +119,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	case secure:
 		return nil, fmt.Errorf("peer: no TLS is configured for the URL %q", rawURL)
 	default:
-		return nil, fmt.Errorf("peer: the URL %q is neither http, https, unix nor unixs", rawURL)
+		return nil, fmt.Errorf("peer: the scheme of the URL %q is not http, https, unix or unixs", rawURL)
 	}
 
 	l := &link{cancel: func() {}}
@@ -214,7 +214,7 @@ func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link,
 	s, err := d.exchange(ctx, l, method, h)
 	close(done)
 	if !timer.Stop() && !errors.As(err, new(*refusedError)) {
-		err = fmt.Errorf("peer: %s did not greet in %v", url, d.timeout)
+		err = fmt.Errorf("peer: %s did not answer the greeting within %v", url, d.timeout)
 	}
 	if err != nil {
 		l.close()

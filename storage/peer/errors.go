@@ -18,9 +18,9 @@ var (
 	// ErrMemberMismatch means that a different member answers at a member's URL.
 	ErrMemberMismatch = errors.New("peer: another member is at this URL")
 	// ErrVersionMismatch means that two members have no protocol version in common.
-	ErrVersionMismatch = errors.New("peer: no version of the protocol in common")
+	ErrVersionMismatch = errors.New("peer: no common protocol version")
 	// ErrProtocol means that the other side has violated the protocol.
-	ErrProtocol = errors.New("peer: the protocol was violated")
+	ErrProtocol = errors.New("peer: protocol violation")
 
 	errFull   = errors.New("peer: the queue is full")
 	errClosed = errors.New("peer: the connection is closed")
@@ -88,7 +88,7 @@ func (f failure) err() error {
 	case classVersion:
 		return fmt.Errorf("%w: %s", ErrVersionMismatch, f.message)
 	default:
-		return fmt.Errorf("%w: failure of class %d", ErrProtocol, f.class)
+		return fmt.Errorf("%w: unknown failure class %d", ErrProtocol, f.class)
 	}
 }
 
@@ -108,7 +108,7 @@ func answer(b []byte) ([]byte, error) {
 		return b[1:], nil
 	}
 	if len(b) < 2 {
-		return nil, fmt.Errorf("%w: an answer of %d bytes", ErrProtocol, len(b))
+		return nil, fmt.Errorf("%w: an answer of %d bytes is too short", ErrProtocol, len(b))
 	}
 	return nil, failure{class: b[0], code: b[1], message: string(b[2:])}.err()
 }

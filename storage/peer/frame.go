@@ -155,7 +155,7 @@ func (d *decoder) next(r *record) bool {
 	switch r.kind {
 	case recordRaft:
 		if r.id = d.uint(); r.id > math.MaxUint16 {
-			d.fail("a group of more than 16 bits")
+			d.fail("the group ID exceeds 16 bits")
 		}
 	case recordNotice:
 	case recordCall:
@@ -170,7 +170,7 @@ func (d *decoder) next(r *record) bool {
 	case recordCallBack:
 		return true
 	default:
-		d.fail(fmt.Sprintf("a record of kind %d", r.kind))
+		d.fail(fmt.Sprintf("unknown record kind %d", r.kind))
 	}
 	r.payload = d.bytes()
 	return d.err == nil
@@ -192,7 +192,7 @@ func (d *decoder) fill() {
 
 func (d *decoder) byte() byte {
 	if d.left == 0 {
-		d.fail("a record that is cut short")
+		d.fail("the record is truncated")
 		return 0
 	}
 	d.fill()
@@ -206,7 +206,7 @@ func (d *decoder) uint() uint64 {
 	if len(d.cur) >= binary.MaxVarintLen64 {
 		v, n := binary.Uvarint(d.cur)
 		if n <= 0 {
-			d.fail("a number of more than 64 bits")
+			d.fail("a varint exceeds 64 bits")
 			return 0
 		}
 		d.cur = d.cur[n:]
@@ -217,7 +217,7 @@ func (d *decoder) uint() uint64 {
 	for shift := 0; ; shift += 7 {
 		b := d.byte()
 		if shift == 63 && b > 1 {
-			d.fail("a number of more than 64 bits")
+			d.fail("a varint exceeds 64 bits")
 			return 0
 		}
 		v |= uint64(b&0x7f) << shift
@@ -231,7 +231,7 @@ func (d *decoder) uint() uint64 {
 func (d *decoder) bytes() []byte {
 	n := d.uint()
 	if n > uint64(d.left) {
-		d.fail("a payload beyond the end")
+		d.fail("the payload extends past the end of the frame")
 	}
 	if d.err != nil || n == 0 {
 		return nil

@@ -14,7 +14,7 @@ const (
 )
 
 // wrongClusterRemedy is logged by both sides, because neither knows which has the wrong flags.
-const wrongClusterRemedy = "if one of the two is new and has never served clients, stop it, correct its --initial-cluster, " +
+const wrongClusterRemedy = "if either member is new and has never served clients, stop it, correct its --initial-cluster, " +
 	"--initial-cluster-token and --initial-cluster-state, and delete its data directory, which keeps the flags of the first start"
 
 // hello is the dialing side's first message.
@@ -45,7 +45,7 @@ func (h hello) encode() []byte {
 func decodeHello(b []byte) (hello, error) {
 	// A newer version may append fields.
 	if len(b) < helloBytes {
-		return hello{}, fmt.Errorf("%w: a greeting of %d bytes", ErrProtocol, len(b))
+		return hello{}, fmt.Errorf("%w: a greeting of %d bytes is too short", ErrProtocol, len(b))
 	}
 	var firstState string
 	if rest := b[helloBytes:]; len(rest) >= 2 && int(binary.BigEndian.Uint16(rest)) <= len(rest)-2 {
@@ -68,11 +68,13 @@ func (h hello) check(cluster, member uint64) *failure {
 	}
 	switch {
 	case h.newest < oldestVersion || h.oldest > version:
-		return refuse(classVersion, "%d to %d here, %d to %d there", oldestVersion, version, h.oldest, h.newest)
+		return refuse(classVersion, "the accepting member supports versions %d to %d, the dialing member %d to %d",
+			oldestVersion, version, h.oldest, h.newest)
 	case h.cluster != cluster:
-		return refuse(classCluster, "%x, but member %s belongs to %x; "+wrongClusterRemedy, h.cluster, formatID(member), cluster)
+		return refuse(classCluster, "expected cluster %x, but member %s belongs to %x; "+wrongClusterRemedy,
+			h.cluster, formatID(member), cluster)
 	case h.to != member:
-		return refuse(classMember, "member %s, and not %s", formatID(member), formatID(h.to))
+		return refuse(classMember, "found member %s, expected %s", formatID(member), formatID(h.to))
 	case h.from == 0 || h.from == member:
 		return refuse(classMember, "invalid sender ID %s", formatID(h.from))
 	default:
@@ -107,16 +109,16 @@ func (h hello) checkAnswer(b []byte) error {
 		return &refusedError{err}
 	}
 	if len(b) < welcomeBytes-1 {
-		return fmt.Errorf("%w: a welcome of %d bytes", ErrProtocol, len(b))
+		return fmt.Errorf("%w: a welcome of %d bytes is too short", ErrProtocol, len(b))
 	}
 	cluster, member := binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])
 	switch {
 	case b[0] < oldestVersion || b[0] > version:
-		return fmt.Errorf("%w: %d", ErrVersionMismatch, b[0])
+		return fmt.Errorf("%w: the member chose version %d", ErrVersionMismatch, b[0])
 	case cluster != h.cluster:
-		return &refusedError{fmt.Errorf("%w: %x, and not %x", ErrClusterMismatch, cluster, h.cluster)}
+		return &refusedError{fmt.Errorf("%w: found cluster %x, expected %x", ErrClusterMismatch, cluster, h.cluster)}
 	case member != h.to:
-		return fmt.Errorf("%w: %s, and not %s", ErrMemberMismatch, formatID(member), formatID(h.to))
+		return fmt.Errorf("%w: found member %s, expected %s", ErrMemberMismatch, formatID(member), formatID(h.to))
 	}
 	return nil
 }

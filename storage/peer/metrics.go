@@ -88,7 +88,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 		of   func() int
 	}{
 		"connections":       {"Accepted connections that are open.", t.entrance.Open},
-		"connections_limit": {"Limit of connections.", func() int { return t.cfg.MaxConnections }},
+		"connections_limit": {"Maximum number of accepted connections.", func() int { return t.cfg.MaxConnections }},
 	} {
 		with.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "pebbledash", Subsystem: "peer", Name: name, Help: value.help,

@@ -153,7 +153,7 @@ func receive[T any](tb testing.TB, c <-chan T) T {
 	case <-time.After(patience): //nolint:forbidigo // A timeout for a hung test.
 		buf := make([]byte, 1<<20)
 		tb.Logf("%s", buf[:runtime.Stack(buf, true)])
-		tb.Fatal("nothing came")
+		tb.Fatal("timed out waiting for a value")
 		panic("not reached")
 	}
 }
@@ -163,7 +163,7 @@ func eventually(tb testing.TB, ok func() bool) {
 	tb.Helper()
 	for deadline := time.Now().Add(patience); !ok(); { //nolint:forbidigo // As in receive.
 		if time.Now().After(deadline) { //nolint:forbidigo // As above.
-			tb.Fatal("it did not become true")
+			tb.Fatal("timed out waiting for a condition")
 		}
 		yield()
 	}

@@ -238,7 +238,7 @@ func TestCallTable(t *testing.T) {
 	again, err := table.add(c[2])
 	require.NoError(t, err)
 	require.NotEqual(t, a, again)
-	require.Nil(t, table.remove(a), "the id of the call before in the slot")
+	require.Nil(t, table.remove(a), "the ID of the slot's previous call is stale")
 	require.Nil(t, table.remove(1<<slotBits-1))
 	require.Equal(t, 2, table.len())
 

@@ -90,7 +90,7 @@ func (p *peer) drop(why string, n int) {
 		return
 	}
 	if skipped, ok := p.complaints.Allow(p.t.clock.Now()); ok {
-		p.log.Warn("messages to a member are dropped; raft sends them again", slog.String("why", why), slog.Int("suppressed", skipped))
+		p.log.Warn("dropped messages to a member; raft will resend them", slog.String("why", why), slog.Int("suppressed", skipped))
 	}
 }
 

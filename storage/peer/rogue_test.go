@@ -137,7 +137,7 @@ func TestNoGreeting(t *testing.T) {
 	if err == nil { // It may be closed already.
 		err = ended(st)
 	}
-	require.Error(t, err, "the connection is closed in the end")
+	require.Error(t, err, "the connection is eventually closed")
 
 	r = newRogue(t, time.Minute)
 	l, err = r.open(r.url)

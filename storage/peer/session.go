@@ -83,5 +83,5 @@ func (s *session) read(handle func(r *record) error, end func()) error {
 }
 
 func unexpected(r *record) error {
-	return fmt.Errorf("%w: a record of kind %d in the wrong direction", ErrProtocol, r.kind)
+	return fmt.Errorf("%w: record kind %d is not allowed in this direction", ErrProtocol, r.kind)
 }

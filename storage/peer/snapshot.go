@@ -131,7 +131,7 @@ type snapshotSender struct {
 // cause.
 func (s *snapshotSender) send(kind byte, b []byte) error {
 	if len(b) > MaxPayloadBytes {
-		return fmt.Errorf("peer: %d bytes of a snapshot at once", len(b))
+		return fmt.Errorf("peer: a snapshot message of %d bytes is too large", len(b))
 	}
 	buf := s.buffers.Get(1 + len(b))
 	(*buf)[0] = kind
@@ -234,7 +234,7 @@ func (s *snapshotReceiver) next() ([]byte, error) {
 		case kind == snapshotEnd && parts == nil:
 			err = io.EOF
 		case kind != snapshotChunk:
-			err = fmt.Errorf("%w: message %d in a snapshot", ErrProtocol, kind)
+			err = fmt.Errorf("%w: unexpected message kind %d in a snapshot", ErrProtocol, kind)
 		case parts != nil:
 			b = append(parts, b...)
 		}
@@ -250,7 +250,7 @@ func (s *snapshotReceiver) next() ([]byte, error) {
 func (s *snapshotReceiver) receive(kind byte) ([]byte, error) {
 	got, b, err := s.receiveAny()
 	if err == nil && got != kind {
-		return nil, fmt.Errorf("%w: message %d in a snapshot", ErrProtocol, got)
+		return nil, fmt.Errorf("%w: unexpected message kind %d in a snapshot", ErrProtocol, got)
 	}
 	return b, err
 }

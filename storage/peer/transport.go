@@ -194,7 +194,7 @@ type Transport struct {
 func New(cfg Config) *Transport {
 	cfg = cfg.withDefaults()
 	if cfg.MaxCalls > 1<<slotBits {
-		panic(fmt.Sprintf("peer: MaxCalls is %d, and may be %d at most", cfg.MaxCalls, 1<<slotBits))
+		panic(fmt.Sprintf("peer: MaxCalls %d exceeds the limit of %d", cfg.MaxCalls, 1<<slotBits))
 	}
 	t := &Transport{
 		cfg:      cfg,
@@ -328,7 +328,7 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 // REQUIRES: it is not longer than MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
 	if len(payload) > MaxNoticeBytes {
-		panic(fmt.Sprintf("peer: a notice of %d bytes", len(payload)))
+		panic(fmt.Sprintf("peer: a notice of %d bytes exceeds MaxNoticeBytes", len(payload)))
 	}
 	if p := t.peer(to); p != nil {
 		p.notify(payload)
@@ -341,7 +341,7 @@ func (t *Transport) Notify(to uint64, payload []byte) {
 // error.
 func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []byte) ([]byte, error) {
 	if len(payload) > MaxPayloadBytes {
-		return nil, fmt.Errorf("%w: a payload of %d bytes", ErrNotSent, len(payload))
+		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
 	}
 	s := t.session(to)
 	if s == nil {

@@ -67,7 +67,7 @@ func TestEverythingOverTLS(t *testing.T) {
 	require.NoError(t, a.SendSnapshot(t.Context(), 2, nil, chunks(3, 10)))
 	_, client := certificate(t)
 	_, err = peer.Ask(t.Context(), []string{a.secureURL()}, peer.Origin{TLS: client.Clone}, 1, nil)
-	require.ErrorIs(t, err, peer.ErrNotSent, "a certificate that nobody knows")
+	require.ErrorIs(t, err, peer.ErrNotSent, "the certificate is not trusted")
 
 	require.True(t, a.Connected(2))
 	require.InDelta(t, 1, a.gathered(t, "etcd_network_active_peers"), 0)
@@ -306,7 +306,7 @@ func TestClusterMismatch(t *testing.T) {
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.ClusterID = 0xbad })
 	c := start(t, 3, &handler{})
 	a.SetPeer(2, []string{b.url})
-	require.Regexp(t, "^refused by 2: "+peer.ErrClusterMismatch.Error()+": c1, but member 2 belongs to bad; .*delete its data directory", receive(t, a.h.events))
+	require.Regexp(t, "^refused by 2: "+peer.ErrClusterMismatch.Error()+": expected cluster c1, but member 2 belongs to bad; .*delete its data directory", receive(t, a.h.events))
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	err = a.SendSnapshot(t.Context(), 2, nil, chunks(1, 1))
@@ -358,7 +358,7 @@ func TestLost(t *testing.T) {
 		b = startAt(t, l, 2, &handler{})
 		a.expect(t, "connected 2")
 	}
-	require.Empty(t, a.h.events, "a loss is told once")
+	require.Empty(t, a.h.events, "Lost is called once per loss")
 }
 
 // TestBrokenConnectionIsNotLost breaks connections, while the member keeps listening.
@@ -520,7 +520,7 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 	// The second process must not connect yet. Watch for a short time.
 	select {
 	case e := <-second.h.events:
-		t.Errorf("%s while the old connection is there", e)
+		t.Errorf("got event %q while the old connection is open", e)
 	case <-clock.Real{}.After(20 * time.Millisecond):
 	}
 	close(release)
@@ -544,7 +544,7 @@ func TestStrangersAreLeftOut(t *testing.T) {
 		}
 		require.NotErrorIs(t, err, context.DeadlineExceeded)
 		var timeout net.Error
-		require.False(t, errors.As(err, &timeout) && timeout.Timeout(), "it was not closed")
+		require.False(t, errors.As(err, &timeout) && timeout.Timeout(), "the connection was not closed")
 	}
 	closed("")
 	closed("GET / HTTP/1.1\r\n\r\n")

@@ -139,7 +139,7 @@ func (l *groupLog) settle() {
 // put adds an entry, replacing those from its index on. It returns an error if that would leave a gap.
 func (l *groupLog) put(index uint64, p place) error {
 	if index <= l.Begins.Index || index > l.last()+1 {
-		return fmt.Errorf("entry %d of group %d follows those from %d to %d", index, l.id, l.Begins.Index+1, l.last())
+		return fmt.Errorf("cannot append entry %d of group %d: the log has entries %d to %d", index, l.id, l.Begins.Index+1, l.last())
 	}
 	l.entries = append(l.entries[:index-l.Begins.Index-1], p)
 	return nil
@@ -284,12 +284,12 @@ func (f *Files) hold(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	defer f.mu.Unlock()
 	l := f.find(g)
 	if l == nil || !l.has(index) {
-		return nil, place{}, errors.New("it is missing")
+		return nil, place{}, errors.New("the entry is missing")
 	}
 	p := l.at(index)
 	i := slices.IndexFunc(f.segments, func(s *segment) bool { return s.number == p.segment })
 	if i < 0 {
-		return nil, place{}, errors.New("its segment is missing")
+		return nil, place{}, errors.New("the entry's segment is missing")
 	}
 	f.segments[i].readers++
 	return f.segments[i], p, nil
@@ -355,7 +355,8 @@ func (c *Change) check() error {
 	}
 	for _, e := range c.Entries {
 		if len(e.GetData()) > math.MaxUint32 || e.GetType() > math.MaxUint8 {
-			return fmt.Errorf("raftlog: entry %d of group %d has %d bytes and type %d", e.GetIndex(), c.Group, len(e.GetData()), e.GetType())
+			return fmt.Errorf("raftlog: cannot encode entry %d of group %d: its size (%d bytes) or type (%d) is too large",
+				e.GetIndex(), c.Group, len(e.GetData()), e.GetType())
 		}
 	}
 	return nil

@@ -332,7 +332,7 @@ func (f *cachedFile) Sync() error {
 	dirty := f.fs.dirty
 	f.fs.dirty = nil
 	if f.fs.failing {
-		return errors.New("the disk is away")
+		return errors.New("injected sync error")
 	}
 	for _, d := range dirty {
 		f.fs.disk = append(f.fs.disk, make([]byte, max(0, d[1]-int64(len(f.fs.disk))))...)
@@ -357,10 +357,10 @@ func TestSyncFailedThenPowerLost(t *testing.T) {
 	go func() {
 		defer close(ended)
 		_ = f.Write([]Change{{Group: 1, Entries: []*raftpb.Entry{entry(1, 1, strings.Repeat("a", 2*readBytes))}}}, true)
-		t.Error("the write has returned")
+		t.Error("Write returned after a failed sync")
 	}()
 	<-ended
-	require.ErrorContains(t, <-failed, "the disk is away")
+	require.ErrorContains(t, <-failed, "injected sync error")
 	require.NoError(t, f.Close())
 
 	fs.failing = false
@@ -489,7 +489,7 @@ func TestLastReplacementLost(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, file.Close())
 	_, err = Open(Config{Dir: testDir, FS: fs, ReadOnly: true})
-	require.ErrorContains(t, err, "ends at entry 2 of term 1 in the file before, and should end at 2 of term 2")
+	require.ErrorContains(t, err, "the previous file ends at entry 2 of term 1, expected entry 2 of term 2")
 }
 
 // TestTooLong: what has no place in the format is refused, and nothing is written.

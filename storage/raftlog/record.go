@@ -35,7 +35,7 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // errNotWhole means that a record is incomplete or invalid.
-var errNotWhole = errors.New("raftlog: the record is not whole")
+var errNotWhole = errors.New("raftlog: the record is incomplete or invalid")
 
 // recordWriter writes records to a segment. Errors are sticky, and recordWriter.end returns them.
 type recordWriter struct {

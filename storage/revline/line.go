@@ -150,7 +150,7 @@ func (l *Line) revisionLocked() int64 {
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
 		if epoch <= l.epoch {
-			panic(fmt.Sprintf("revline: epoch %d follows %d", epoch, l.epoch))
+			panic(fmt.Sprintf("revline: epoch %d is not greater than the current epoch %d", epoch, l.epoch))
 		}
 		for i := range l.groups {
 			if l.groups[i].epoch != epoch {

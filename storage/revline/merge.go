@@ -184,7 +184,7 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
 		}
 		n := q.upTo(upTo)
 		if n == 0 {
-			panic(fmt.Sprintf("revline: two groups have changed something at %d.%d", upTo.main, upTo.sub))
+			panic(fmt.Sprintf("revline: two groups have an event at revision %d.%d", upTo.main, upTo.sub))
 		}
 		if events == nil {
 			events = q.events[:n:n]

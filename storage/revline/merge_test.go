@@ -331,7 +331,7 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 			Events: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{ModRevision: 5}}}, Subs: []uint32{3},
 		})
 	}
-	require.PanicsWithValue(t, "revline: two groups have changed something at 5.3", func() {
+	require.PanicsWithValue(t, "revline: two groups have an event at revision 5.3", func() {
 		r.Promised(Promise{Closed: 5, Indexes: []uint64{1, 1}})
 	})
 }

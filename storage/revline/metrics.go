@@ -20,7 +20,7 @@ func (l *Line) Register(reg prometheus.Registerer) {
 			return int64(value())
 		}
 	}
-	gauge("present_revision", "Greatest revision that this member shows.", l.Present)
+	gauge("present_revision", "Greatest revision that this member may return to clients.", l.Present)
 	gauge("closed_revision", "Revision up to which everything is applied here.", l.Closed)
 	gauge("outstanding_revisions", "Revisions that this member has handed out and that are not applied yet.",
 		locked(func() int {
@@ -35,10 +35,10 @@ func (l *Line) Register(reg prometheus.Registerer) {
 		}))
 	gauge("waiters", "Requests that wait until a revision or an index is applied.", locked(func() int { return len(l.waiters.list) }))
 	gauge("held_bytes", "Bytes of events that wait for the closed revision.", locked(func() int { return l.merge.held }))
-	gauge("held_limit_bytes", "Limit of held_bytes, except for the largest revision.",
+	gauge("held_limit_bytes", "Limit of held_bytes. The largest revision does not count against it.",
 		locked(func() int { return l.merge.maxBytes }))
 	auto.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "revline", Name: "forgotten_total",
-		Help: "How often events were forgotten because held_bytes reached its limit: watches read them from the store.",
+		Help: "Times that held events were dropped because held_bytes exceeded its limit. Watches then read them from the store.",
 	}, func() float64 { return float64(l.forgotten.Load()) })
 }

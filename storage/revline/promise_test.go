@@ -46,7 +46,7 @@ func TestPromised(t *testing.T) {
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	r.apply(0, 3)
 	require.Equal(t, [2]int64{4, 4}, r.at())
-	require.Len(t, r.promises, 2, "what is reached is forgotten")
+	require.Len(t, r.promises, 2, "reached promises are dropped")
 	r.Promised(promise(3, 9, 9)) // old
 	require.Len(t, r.promises, 2)
 	r.apply(1, 5, 6)
