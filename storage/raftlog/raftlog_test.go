@@ -39,7 +39,7 @@ func write(t *testing.T, f *Files, changes ...Change) {
 	require.NoError(t, f.Write(changes, true))
 }
 
-// render shows all logs, with the beginning of their entries' data.
+// render formats all logs, with the first bytes of each entry's data.
 func render(t *testing.T, f *Files) string {
 	t.Helper()
 	var out strings.Builder
@@ -92,7 +92,7 @@ func (m model) String() string {
 
 func (l *modelLog) last() uint64 { return l.begins.Index + uint64(len(l.entries)) }
 
-// change makes a change at random, and does it to the log.
+// change returns a random change, and applies it to the model.
 func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 	c := Change{Group: g}
 	if rng.IntN(40) == 0 {
@@ -132,8 +132,8 @@ func (l *modelLog) truncate(rng *rand.Rand, g mvcc.GroupID) Change {
 	return Change{Group: g, Truncate: &upTo}
 }
 
-// TestAtRandom writes to the logs of several groups, truncates them, loses the power and goes
-// on. Segments are overwritten and removed meanwhile.
+// TestAtRandom writes to the logs of several groups, truncates them, and simulates power failures, all at random. The
+// run must include reused and removed segments.
 func TestAtRandom(t *testing.T) {
 	var overwritten, removed, lost int
 	for seed := range uint64(30) {
@@ -204,14 +204,14 @@ func TestAtRandom(t *testing.T) {
 	require.Greater(t, lost, 10)
 }
 
-// TestCrashAnywhere loses the power before every operation on the disk, also between a write that is
-// not synced and the next one. Each time the logs are as they were, or as they were to be.
+// TestCrashAnywhere simulates a power failure before every disk operation, including those that follow an unsynced
+// write. The recovered logs must match the state either before or after a write.
 func TestCrashAnywhere(t *testing.T) {
 	const segmentBytes = 16 << 10
 	rng := rand.New(rand.NewPCG(1, 0))
 	mem := engine.NewCrashableMem()
 	want := model{1: {}, 2: {}}
-	may := []string{""} // what may be found
+	may := []string{""} // the acceptable states after a crash
 	crashes, written := 0, map[int]int{}
 	renames := 0
 	check := func(fs *engine.MemFS, what string) {
@@ -287,7 +287,7 @@ func TestCrashAnywhere(t *testing.T) {
 	require.Positive(t, written[1])
 }
 
-// TestKilledThenPowerLost: what a killed process has written, and the next one has found, stays.
+// TestKilledThenPowerLost checks that an unsynced entry survives a power failure once the next Open has loaded it.
 func TestKilledThenPowerLost(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	f := openFiles(t, fs, 1<<20)
@@ -301,8 +301,7 @@ func TestKilledThenPowerLost(t *testing.T) {
 	require.NoError(t, errors.Join(f.Close(), lost.Close()))
 }
 
-// cachedFS is a file system on which a sync that has failed leaves what it was to write in memory,
-// where it is read, and no later sync writes it. Linux is like that.
+// cachedFS imitates Linux after a failed sync: the data remains readable from the cache, but no later sync writes it.
 type cachedFS struct {
 	*engine.MemFS
 	failing bool
@@ -343,8 +342,8 @@ func (f *cachedFile) Sync() error {
 	return nil
 }
 
-// TestSyncFailedThenPowerLost: what the next process finds of a write whose sync has failed stays, as
-// raft is told.
+// TestSyncFailedThenPowerLost checks that an entry whose sync failed survives a power failure once the next Open has
+// loaded it. Raft treats loaded entries as durable.
 func TestSyncFailedThenPowerLost(t *testing.T) {
 	fs := &cachedFS{MemFS: engine.NewMem()}
 	require.NoError(t, fs.MkdirAll(testDir, 0o700))
@@ -378,7 +377,7 @@ func TestSyncFailedThenPowerLost(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// written writes some records, and returns the path of their file and where each ends.
+// written writes some records, and returns the path of their file and the end offset of each record.
 func written(t *testing.T, fs engine.FS) (path string, ends []int64) {
 	t.Helper()
 	f := openFiles(t, fs, 1<<20)
@@ -429,7 +428,7 @@ func TestFlippedBytes(t *testing.T) {
 	}
 }
 
-// TestFilesMissing: a segment that is needed cannot be missing, and one that is not may be.
+// TestFilesMissing checks that Open fails if a needed segment is missing, and succeeds if an obsolete one is.
 func TestFilesMissing(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 4<<10)
@@ -446,7 +445,7 @@ func TestFilesMissing(t *testing.T) {
 	for i, path := range paths {
 		require.NoError(t, fs.Rename(path, "kept"))
 		_, err := Open(Config{Dir: testDir, FS: fs, ReadOnly: true})
-		if i < len(paths)-1 { // The newest may never have been there.
+		if i < len(paths)-1 { // The loss of the newest segment cannot be detected.
 			require.ErrorContains(t, err, "missing", path)
 		}
 		require.NoError(t, fs.Rename("kept", path))
@@ -469,8 +468,8 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost: the last record of a segment replaced an entry, and is damaged later. Only the next segment
-// shows that it is not a torn write.
+// TestLastReplacementLost damages the last record of a segment, which replaced an entry. Only the next segment reveals
+// that this is not a torn write.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -478,7 +477,7 @@ func TestLastReplacementLost(t *testing.T) {
 	write(t, f, Change{Group: 1, Entries: []*raftpb.Entry{entry(1, 1, "a"), entry(2, 1, "b")}})
 	at := f.w.offset
 	write(t, f, Change{Group: 1, Entries: []*raftpb.Entry{entry(2, 2, "c")}})
-	f.cfg.SegmentBytes = 1 // so that the next one begins
+	f.cfg.SegmentBytes = 1 // Force a new segment.
 	write(t, f, Change{Group: 1, HardState: []byte("h")})
 	require.Len(t, f.segments, 2)
 	path := f.path(f.segments[0])
@@ -492,7 +491,7 @@ func TestLastReplacementLost(t *testing.T) {
 	require.ErrorContains(t, err, "the previous file ends at entry 2 of term 1, expected entry 2 of term 2")
 }
 
-// TestTooLong: what has no place in the format is refused, and nothing is written.
+// TestTooLong checks that a change that does not fit the format is refused, and nothing is written.
 func TestTooLong(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 1<<20)
 	err := f.Write([]Change{{Group: 1, Restart: &Position{}, HardState: make([]byte, 1<<16)}}, true)
@@ -501,7 +500,7 @@ func TestTooLong(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestShortLogIsCarriedAlong: a few entries of an idle group do not keep what the others write.
+// TestShortLogIsCarriedAlong checks that a few entries of an idle group do not pin old segments.
 func TestShortLogIsCarriedAlong(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	f := openFiles(t, fs, 4<<10)
@@ -583,7 +582,7 @@ func TestDiskHangs(t *testing.T) {
 		defer close(done)
 		for i := uint64(2); i <= 3*kept; i++ {
 			c := Change{Group: 1, Entries: []*raftpb.Entry{entry(i, 1, strings.Repeat("x", 1000))}}
-			if i%kept == 0 { // so that there is more to remove than to overwrite
+			if i%kept == 0 { // Free more segments than are kept for reuse.
 				c.Truncate = &Position{i - 1, 1}
 			}
 			if err := f.Write([]Change{c}, true); err != nil {
@@ -623,7 +622,7 @@ func TestDiskHangs(t *testing.T) {
 			select {
 			case err := <-answered:
 				require.NoError(t, err)
-			case <-time.After(time.Minute): //nolint:forbidigo // A bound for what has failed, not a wait.
+			case <-time.After(time.Minute): //nolint:forbidigo // A timeout for a hung test.
 				t.Fatalf("no answer while operation %d on %s hangs", op.Kind, op.Path)
 			}
 			asking.Store(false)
@@ -678,8 +677,7 @@ func FuzzSegment(f *testing.F) {
 	})
 }
 
-// TestReplacedEntriesKeepNothing: a group that had more entries once than it has now, and is idle,
-// does not keep what the others write.
+// TestReplacedEntriesKeepNothing checks that the replaced entries of an idle group do not pin old segments.
 func TestReplacedEntriesKeepNothing(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 4<<10)
 	write(t, f, Change{Group: 1, Restart: &Position{}}, Change{Group: 2, Restart: &Position{}})

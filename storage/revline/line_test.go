@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// rig is a line over groups that a test applies things to.
+// rig is a Line with fake groups that the test drives.
 type rig struct {
 	*Line
 	groups []mvcc.Applied
@@ -22,7 +22,7 @@ type rig struct {
 	heard []string
 }
 
-// newRig makes a line over the given number of groups, with ids from 1 on, where nothing was applied.
+// newRig returns a rig with the given number of empty groups. Their IDs start at 1.
 func newRig(groups int, configure func(*Config)) *rig {
 	r := &rig{groups: make([]mvcc.Applied, groups)}
 	cfg := Config{Sink: r}
@@ -67,7 +67,7 @@ func (r *rig) hear() []string {
 	return h
 }
 
-// fence has the groups named apply the fence of an epoch.
+// fence applies the fence of an epoch in the given groups.
 func (r *rig) fence(epoch uint64, groups ...int) {
 	for _, g := range groups {
 		a := &r.groups[g]
@@ -86,7 +86,7 @@ func (r *rig) begin(t *testing.T, epoch uint64) {
 	require.True(t, r.Begin(epoch))
 }
 
-// apply has a group apply changes with these revisions, as one batch.
+// apply applies changes with the given revisions in one group, as one batch.
 func (r *rig) apply(g int, revisions ...int64) {
 	a := &r.groups[g]
 	out := &mvcc.Outcome{}
@@ -94,7 +94,7 @@ func (r *rig) apply(g int, revisions ...int64) {
 		a.Index++
 		a.Revision = rev
 		out.Events = append(out.Events, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte{byte('a' + g)}, ModRevision: rev}})
-		out.Subs = append(out.Subs, uint32(g)) // no two of one revision are the same
+		out.Subs = append(out.Subs, uint32(g)) // Sub-revisions must differ between groups.
 	}
 	out.Revision = a.Revision
 	r.Applied(mvcc.GroupID(g+1), *a, out)
@@ -109,8 +109,8 @@ func TestNew(t *testing.T) {
 	r := newRig(2, nil)
 	require.Equal(t, [2]int64{1, 1}, r.at())
 	require.Zero(t, r.Epoch())
-	// A reopened line shows the closed revision, not its groups' revisions, because it does not know which
-	// changes below those are missing.
+	// A reopened line starts at the closed revision, not at its groups' revisions, because changes in between may be
+	// missing.
 	l := New(Config{
 		Groups: []mvcc.GroupID{1, 2}, Applied: []mvcc.Applied{{Index: 9, Revision: 20, Epoch: 3}, {Index: 5, Revision: 12, Epoch: 3}},
 		Closed: 10,
@@ -183,7 +183,7 @@ func TestMultiGroup(t *testing.T) {
 	require.True(t, r.IsSettled(0b1110, 6))
 	require.Equal(t, []string{"publish 2: c@2", "publish 6: a@3 a@4 b@4 c@5 a@6"}, r.hear())
 
-	// The end of the epoch forgets them.
+	// The end of the epoch drops the outstanding revisions.
 	require.EqualValues(t, 7, r.NextMultiGroup())
 	r.End()
 	r.SettleMultiGroup()
@@ -192,7 +192,7 @@ func TestMultiGroup(t *testing.T) {
 	require.True(t, r.IsSettled(0b0100, 7))
 }
 
-// TestPresent never goes back, and grows only to revisions that may be shown.
+// TestPresent checks that Present never decreases, and rises only to revisions that clients may see.
 func TestPresent(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(0, 9)
@@ -227,7 +227,7 @@ func TestBegin(t *testing.T) {
 	r.fence(5, 0, 1)
 	r.fence(6, 2)
 	require.False(t, r.Begin(5))
-	// Revisions that a group has taken in one epoch mean nothing in the next.
+	// Revisions that a group took in one epoch are not outstanding in the next.
 	r.next(0)
 	r.fence(6, 0, 1)
 	require.True(t, r.Begin(6))
@@ -237,8 +237,8 @@ func TestBegin(t *testing.T) {
 	require.PanicsWithValue(t, "revline: epoch 6 is not greater than the current epoch 6", func() { r.Begin(6) })
 }
 
-// TestNewerEpochEndsTheOlder: an applied entry of the next sequencer ends the epoch
-// before anything of it is counted.
+// TestNewerEpochEndsTheOlder: an applied entry of the next sequencer ends the epoch before the entry's revisions are
+// counted.
 func TestNewerEpochEndsTheOlder(t *testing.T) {
 	for name, apply := range map[string]func(*rig){
 		"applied": func(r *rig) {
@@ -273,8 +273,8 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 	}
 }
 
-// TestAppliedBehindTheEpoch: changes of an epoch that are applied after its end are answered, up to the
-// next fence. So they count as shown, and can be read if nothing before them is missing.
+// TestAppliedBehindTheEpoch covers changes that are applied after their epoch has ended, but before the next fence.
+// Their callers are answered, so they raise Present. They can be read if no earlier change is missing.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -291,7 +291,7 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasOwn(0b1010, 5))
 	require.False(t, r.HasOwn(0b0100, 5))
 	require.False(t, r.HasOwn(0b1010, 6), "revision 6 may be reused by the next sequencer")
-	// The second group does not know yet, and has 7 applied.
+	// The second group has not noticed the end of the epoch. It takes and applies revision 7.
 	require.EqualValues(t, 7, r.next(1))
 	r.apply(1, 3, 6, 7)
 	require.Equal(t, [2]int64{7, 1}, r.at())
@@ -322,9 +322,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasOwn(0b1110, 22))
 }
 
-// TestNextBehindTheFence: a group that has applied the next sequencer's fence may evaluate once more
-// before it is told. The revision that it takes then never takes effect, because it belongs to another
-// change.
+// TestNextBehindTheFence: a group that has applied the next sequencer's fence may evaluate once more before its loop is
+// notified. The revision that it takes then is void, and the next sequencer reuses it.
 func TestNextBehindTheFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -408,8 +407,7 @@ func TestRestoredAtTheSequencer(t *testing.T) {
 	require.Equal(t, []string{"publish 5: a@4 b@5"}, r.hear())
 }
 
-// TestRestored: the events up to a snapshot's revision were not all seen, those of
-// other groups neither.
+// TestRestored checks that no events up to a snapshot's revision are published, not even those of other groups.
 func TestRestored(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(1, 3, 4, 9)
@@ -433,8 +431,8 @@ func TestRestored(t *testing.T) {
 	require.Equal(t, []string{"publish 11: a@11"}, r.hear())
 }
 
-// TestOpenedAgain: events that a restart applies again, of revisions that other
-// groups had already, are not published by halves.
+// TestOpenedAgain checks that no revision is published in part after a restart, when one group replays revisions that
+// another group had already applied.
 func TestOpenedAgain(t *testing.T) {
 	r := newRig(2, func(c *Config) {
 		c.Applied = []mvcc.Applied{{Index: 9, Revision: 8}, {Index: 5, Revision: 5}}
@@ -530,7 +528,7 @@ func TestSettled(t *testing.T) {
 	now(ask(2, 0b0010, 4), 4, 4, 4, 4)
 }
 
-// TestWaitPoint waits for indexes, in the groups that are asked for.
+// TestWaitPoint checks that WaitPoint waits only for the given groups.
 func TestWaitPoint(t *testing.T) {
 	r := newRig(2, nil)
 	p := Point{Revision: 5, Indexes: []uint64{1, 3}}

@@ -13,13 +13,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// history is a random history of several groups, some of whose revisions cross
-// them, on its way through a line.
+// history feeds random changes of several groups to a line. Some revisions span several groups.
 type history struct {
 	t    *testing.T
 	rng  *rand.Rand
 	line *Line
-	// truth are all events, in order.
+	// truth holds all events, in order.
 	truth []*mvccpb.Event
 	// entries are each group's changes, and at counts the applied ones.
 	entries [][]change
@@ -28,7 +27,7 @@ type history struct {
 	// published is the last revision that the sink has received.
 	published          int64
 	restored, together int
-	// bulk counts the revisions that have deleted many keys.
+	// bulk counts the revisions that have a bulk delete.
 	bulk     int
 	maxBytes int
 }
@@ -38,7 +37,7 @@ type change struct {
 	revision int64
 	events   []*mvccpb.Event
 	subs     []uint32
-	// bulk are deletions of many keys, of one each.
+	// bulk holds the bulk deletes. In this test each covers one key.
 	bulk []mvcc.BulkDelete
 }
 
@@ -52,7 +51,7 @@ func newHistory(t *testing.T, seed uint64) *history {
 		revision += 1 + h.rng.Int64N(2)*h.rng.Int64N(2) // gaps are legal
 		changes := map[int]*change{}
 		for sub := range 1 + h.rng.IntN(4) {
-			// The events of a revision are those of one group, mostly.
+			// Most revisions have events in only one group.
 			g := int(revision) % groups
 			if revision%5 == 0 {
 				g = h.rng.IntN(groups)
@@ -91,7 +90,7 @@ func newHistory(t *testing.T, seed uint64) *history {
 	return h
 }
 
-// between returns the true events above from up to to.
+// between returns the keys of the expected events with revisions in (from, to].
 func (h *history) between(from, to int64) (names []string) {
 	for _, e := range h.truth {
 		if e.Kv.ModRevision > from && e.Kv.ModRevision <= to {
@@ -101,7 +100,7 @@ func (h *history) between(from, to int64) (names []string) {
 	return names
 }
 
-// Publish implements Sink: everything since the last time, in order.
+// Publish implements Sink. It expects all events since the last call, in order.
 func (h *history) Publish(events []*mvccpb.Event, revision int64) {
 	require.Greater(h.t, revision, h.published)
 	var got []string
@@ -113,7 +112,7 @@ func (h *history) Publish(events []*mvccpb.Event, revision int64) {
 	h.together += len(events)
 }
 
-// PublishBulk implements Sink: all of one revision.
+// PublishBulk implements Sink. It expects all changes of exactly one revision.
 func (h *history) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	require.Greater(h.t, revision, h.published)
 	var got []string
@@ -138,7 +137,7 @@ func (h *history) Restored(revision int64) {
 	h.restored++
 }
 
-// apply has a group apply its next changes as a batch; false if there are none.
+// apply applies a group's next changes as one batch. It returns false if there are none.
 func (h *history) apply(g int) bool {
 	left := h.entries[g][h.at[g]:]
 	if len(left) == 0 {
@@ -167,11 +166,11 @@ func (h *history) restore(g int) {
 	h.line.Restored(mvcc.GroupID(g+1), h.applied[g])
 }
 
-// promise gives the line a true promise for some revision, reached or not.
+// promise gives the line a valid promise for a random revision, which may not be applied yet.
 func (h *history) promise() {
 	closed := h.truth[h.rng.IntN(len(h.truth))].Kv.ModRevision
 	if h.rng.IntN(3) > 0 {
-		// Usually one near the applied revision.
+		// Usually pick one near the applied revision.
 		closed = h.applied[h.rng.IntN(len(h.applied))].Revision + h.rng.Int64N(5)
 	}
 	closed = min(closed, h.truth[len(h.truth)-1].Kv.ModRevision)
@@ -267,7 +266,7 @@ func TestSequencersPublish(t *testing.T) {
 				h.line.Applied(mvcc.GroupID(g+1), h.applied[g], &mvcc.Outcome{})
 			}
 			require.True(t, h.line.Begin(1))
-			// Those of one group are its own; those of several are multi-group.
+			// owners maps each revision to its groups. A revision with several owners is multi-group.
 			owners := map[int64][]int{}
 			for g, entries := range h.entries {
 				for _, c := range entries {
@@ -281,7 +280,7 @@ func TestSequencersPublish(t *testing.T) {
 				if handedOut < last && h.rng.IntN(3) == 0 && multiGroup == 0 {
 					handedOut++
 					switch groups := owners[handedOut]; len(groups) {
-					case 0: // its request has failed after all
+					case 0: // a gap: the request failed after taking the revision
 						g := mvcc.GroupID(1 + h.rng.IntN(len(h.entries)))
 						require.Equal(t, handedOut, h.line.Next(g))
 						h.line.mu.Lock()

@@ -13,8 +13,8 @@ func promise(closed int64, indexes ...uint64) Promise {
 	return Promise{Epoch: 1, Closed: closed, Indexes: indexes}
 }
 
-// TestPromise: the sequencer's promise covers no outstanding revision, and has the indexes of the same
-// moment.
+// TestPromise checks that the sequencer's promise covers no outstanding revision, and has the
+// current applied indexes.
 func TestPromise(t *testing.T) {
 	r := newRig(2, nil)
 	_, ok := r.Promise()
@@ -36,8 +36,8 @@ func TestPromise(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestPromised: the greatest promise that is reached counts, in whatever order
-// they come.
+// TestPromised checks that the closed revision follows the greatest reached promise, in whatever
+// order promises arrive.
 func TestPromised(t *testing.T) {
 	r := newRig(2, nil)
 	r.Promised(promise(9, 5, 5))
@@ -53,7 +53,7 @@ func TestPromised(t *testing.T) {
 	require.Equal(t, [2]int64{6, 6}, r.at())
 	r.apply(0, 7, 8, 9)
 	require.Equal(t, [2]int64{6, 6}, r.at())
-	r.Promised(promise(7, 3, 3)) // reached when it comes
+	r.Promised(promise(7, 3, 3)) // already reached on arrival
 	require.Equal(t, [2]int64{7, 7}, r.at())
 	r.apply(1, 10, 11)
 	require.Equal(t, [2]int64{9, 9}, r.at())
@@ -69,14 +69,13 @@ func TestPromised(t *testing.T) {
 	require.Equal(t, [2]int64{11, 11}, r.at())
 	r.End()
 	require.Equal(t, [2]int64{11, 11}, r.at())
-	// Those from before an epoch are forgotten with it.
+	// Beginning an epoch drops all earlier promises.
 	r.Promised(promise(60, 100, 100))
 	r.begin(t, 3)
 	require.Empty(t, r.promises)
 }
 
-// TestPromisesAreBounded: a member that lags keeps the oldest, and the newest in
-// place of the one before it.
+// TestPromisesAreBounded checks that a lagging member keeps the oldest promises and the newest one.
 func TestPromisesAreBounded(t *testing.T) {
 	r := newRig(1, nil)
 	for i := range uint64(200) {

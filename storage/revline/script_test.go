@@ -22,15 +22,15 @@ import (
 // member has a Line, and applies the logs when the script says so. There is no raft: an entry that a
 // script commits stays in the log.
 //
-// A step is one command or several, one a line. A key begins with the name of its group:
-// pods/a is a key of the group pods. The output uses this notation:
+// A step is one command or several, one per line. A key begins with the name of its group: pods/a
+// is a key of the group pods. The output uses this notation:
 //
 //	pods/a@5           revision 5 changes the key pods/a
 //	pods 3: ...        the entry with index 3 in the log of pods
 //	m1: core 2, pods 3; present 5, closed 4
 //	                   member m1 has applied the logs up to these indexes. 5 is the greatest
 //	                   revision that it may show, and it has every change up to 4. This line
-//	                   comes when any of it has changed.
+//	                   is printed when any of these values changes.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		synctest.Test(t, func(t *testing.T) {
@@ -44,14 +44,14 @@ func TestScripts(t *testing.T) {
 }
 
 type script struct {
-	// ctx is that of the waits.
+	// ctx is the context of the waits.
 	ctx    context.Context
 	groups []string
 	// logs are each group's committed entries.
 	logs    [][]scriptEntry
 	members map[string]*scriptMember
-	// promise is the last one that a sequencer has given, point the last answer to the
-	// question where to read.
+	// promise is the last promise of a sequencer. point is the last read point that ask has
+	// returned.
 	promise Promise
 	point   Point
 	out     strings.Builder
@@ -68,7 +68,7 @@ type scriptEntry struct {
 	keys     []scriptKey
 }
 
-// scriptKey is a change of a key, the sub-th of its revision.
+// scriptKey is a change of a key, with its sub-revision.
 type scriptKey struct {
 	name string
 	sub  uint32
@@ -89,7 +89,8 @@ type scriptMember struct {
 	s    *script
 	name string
 	line *Line
-	// applied holds its replicas' positions, and proposed its proposals as the sequencer in each group.
+	// applied holds the position of each replica. proposed holds, per group, the entries that the
+	// member proposed as the sequencer.
 	applied  []mvcc.Applied
 	proposed [][]scriptEntry
 	// shown is the last output of show.
@@ -166,8 +167,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		m.proposed[g] = m.proposed[g][1:]
 
 	// release MEMBER GROUP...: the transaction of several groups is applied in core, and core
-	// goes on. These groups are those that still wait for their parts. settle MEMBER: all have
-	// theirs.
+	// resumes. The named groups still wait for their parts. settle MEMBER: all groups have applied
+	// their parts.
 	case "release":
 		m.line.BeginMultiGroup(s.set(args))
 	case "settle":
@@ -223,7 +224,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "ask":
 		m.ask(args)
 
-	// reach MEMBER GROUP...: the member waits until it can read these groups there.
+	// reach MEMBER GROUP...: the member waits until it can read these groups at the last read point.
 	case "reach":
 		p, groups := s.point, s.set(args)
 		m.wait(fmt.Sprintf("%s at %d", strings.Join(args, " and "), p.Revision),
@@ -270,7 +271,7 @@ func (s *script) create(d *datadriven.TestData, held int) {
 	}
 }
 
-// begin has a member be the sequencer of epoch 1.
+// begin makes a member the sequencer of epoch 1.
 func (s *script) begin(sequencer string) {
 	for g := range s.groups {
 		s.logs[g] = append(s.logs[g], scriptEntry{epoch: 1})
@@ -283,7 +284,7 @@ func (s *script) begin(sequencer string) {
 	m.show()
 }
 
-// place returns the place of a group by its name.
+// place returns the index of the named group.
 func (s *script) place(name string) int {
 	g := slices.Index(s.groups, name)
 	if g < 0 {
@@ -292,7 +293,7 @@ func (s *script) place(name string) int {
 	return g
 }
 
-// places is place for several groups; no names are all groups.
+// places returns the indexes of the named groups, or of all groups if names is empty.
 func (s *script) places(names []string) (all []int) {
 	if len(names) == 0 {
 		names = s.groups
@@ -358,8 +359,8 @@ func (m *scriptMember) next(keys []string) {
 	m.s.printf("%s takes revision %d for %s", m.name, rev, strings.Join(keys, " "))
 }
 
-// pass goes over the next entry of a group, and reports whether it counts: an entry of
-// another epoch than that of the last fence does not.
+// pass advances over the next entry of a group, and reports whether it takes effect. Only entries
+// of the last fence's epoch do.
 func (m *scriptMember) pass(g int) (e scriptEntry, counts bool) {
 	a := &m.applied[g]
 	e = m.s.logs[g][a.Index]
@@ -387,7 +388,7 @@ func (m *scriptMember) apply(g int) {
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
 }
 
-// wait prints whether a wait is over, and when it is.
+// wait starts a wait, and prints whether it blocks. Its end is printed in the step in which it happens.
 func (m *scriptMember) wait(what string, wait func() error) {
 	over := false
 	go func() {
