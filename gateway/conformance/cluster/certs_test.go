@@ -10,11 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 )
 
-// authority is a CA with one certificate for all members, for serving and for
-// connecting.
+// authority is a CA with one certificate, which all members use as servers and as clients.
 type authority struct{ *certs.Authority }
 
-// newAuthority makes the files ca.crt, member.crt and member.key.
+// newAuthority creates ca.crt, member.crt and member.key in a new folder below within.
 func newAuthority(t *testing.T, within string) *authority {
 	t.Helper()
 	folder, err := os.MkdirTemp(within, "certs-") //nolint:usetesting // below within, which several share
@@ -25,7 +24,7 @@ func newAuthority(t *testing.T, within string) *authority {
 	return &authority{ca}
 }
 
-// flags are those of a member that trusts and is trusted.
+// flags returns the flags that make a member use this CA and its certificate for peer connections.
 func (a *authority) flags() []string {
 	return []string{
 		"--peer-client-cert-auth",

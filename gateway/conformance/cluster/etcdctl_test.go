@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// expand replaces $m1, $m1.peer, $m1.client, $leader and their like.
+// expand replaces variables such as $m1, $m1.peer, $m1.client and $leader.
 func (s *session) expand(line string) string {
 	return variable.ReplaceAllStringFunc(line, func(v string) string {
 		parts := variable.FindStringSubmatch(v)
@@ -31,7 +31,8 @@ func (s *session) expand(line string) string {
 
 var variable = regexp.MustCompile(`\$(m\d|leader|follower)(\.peer|\.client)?\b`)
 
-// etcdctl runs one command line. If it addresses the leader or a follower, the output calls them so.
+// etcdctl runs one command line. If at is "leader" or "follower", the output names these two members by their
+// roles.
 func (s *session) etcdctl(line, at, retry string) string {
 	s.t.Helper()
 	members := s.running()
@@ -96,7 +97,7 @@ func (s *session) mask(out string) string {
 	for _, m := range s.members {
 		out = strings.NewReplacer(m.client, "<"+m.name+" client>", m.peer, "<"+m.name+" peer>", m.spare, "<"+m.name+" spare>").Replace(out)
 		if m.id != 0 {
-			// Some are printed 16 wide.
+			// etcdctl pads some IDs to 16 characters.
 			out = strings.NewReplacer(fmt.Sprintf(" %16x", m.id), " <"+m.name+">", fmt.Sprintf("%x", m.id), "<"+m.name+">").Replace(out)
 		}
 	}

@@ -36,8 +36,8 @@ func (s *session) handover() string {
 	return "a new leader at a greater term, and the old one gone, within half of an election timeout\n"
 }
 
-// handOver stops a leader. It returns the times when all other members named a new leader, and when the old one
-// exited.
+// handOver stops a leader. It returns how long it took until all other members reported a new leader, and until
+// the old leader exited.
 func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	s.t.Helper()
 	before, err := s.status(old)
@@ -60,8 +60,7 @@ func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	return slices.Max(took), gone
 }
 
-// untilLed waits until a member names another leader than before, at a greater
-// term.
+// untilLed waits until m reports a new leader in a later term, and returns the time since began.
 func (s *session) untilLed(m *member, before *pb.StatusResponse, began time.Time) (time.Duration, error) {
 	conn, err := grpc.NewClient("passthrough:///"+strings.TrimPrefix(m.client, "http://"),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -102,7 +102,7 @@ func TestSetMemberLocalAddr(t *testing.T) {
 		require.NoError(t, err)
 		urls := []string{strings.Replace(free[0], "127.0.0.1", own, 1), "http://" + l.Addr().String()}
 		s := begin(t, binary, urls, 0, "--listen-peer-urls="+free[0], fmt.Sprint("--feature-gates=SetMemberLocalAddr=", on))
-		for range 3 { // The first asks whether the cluster exists, the others are for raft.
+		for range 3 { // The first connection checks whether the cluster exists; the others carry raft messages.
 			c, err := l.Accept()
 			require.NoError(t, err)
 			require.Equal(t, want, c.RemoteAddr().(*net.TCPAddr).IP.String())

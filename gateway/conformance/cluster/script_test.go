@@ -12,34 +12,33 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestScripts runs testdata. Members are called m1, m2, ... from the start; a
-// member has addresses before it is started. In the input of a command $m1 is
-// the id of a member, $m1.peer its peer URL, $m1.client its client URL; $leader
-// and $follower are those that the last command `leader` has found. The commands:
+// TestScripts runs the scripts in testdata. The members are called m1, m2, ..., and have addresses before they are
+// started. In the input of a command, $m1 is a member's ID, $m1.peer its peer URL, and $m1.client its client URL.
+// $leader and $follower are the results of the last `leader` command. The commands are:
 //
 //	cluster    n=3 [tls] [without=m3]: m1 to mn form a new cluster. A member in without
 //	           belongs to it, but is not started. The input has further flags, also
 //	           for members that are started later
-//	start      m4...: starts members that were added, or that have ended. The
-//	           input are further flags. says=text: the member is to fail, or at
-//	           least not to serve, and its log to hold the text, in which _
-//	           is a space. strange: its certificates are of another authority.
-//	           new: it takes the cluster for a new one
+//	start      m4...: starts members that were added, or that have exited. The
+//	           input has further flags. says=text: the member must not serve,
+//	           and its log must contain the text, in which _ stands for
+//	           a space. strange: its certificates are from another CA.
+//	           new: it starts with --initial-cluster-state=new
 //	etcdctl    at=m1,...: each line of the input is a command line for etcdctl
 //	           with the endpoints of all members that run, or of some. While
-//	           retry=text stands in the output, the line is tried again
+//	           the output contains retry=text, the line is tried again
 //	leader     waits until all members that run name the same leader, a voter
 //	           that runs
 //	hashes     compares the hash of all members at the current revision
-//	stop       m1...: SIGTERM, and waits until they are gone
+//	stop       m1...: SIGTERM, and waits until they have exited
 //	kill       m1...: SIGKILL
-//	wipe       m1...: removes the data of members that have ended
+//	wipe       m1...: removes the data of members that have exited
 //	move       m1...: gives members another peer URL, for their next start
-//	exits      m1: waits until a member has ended by itself
-//	handover   stops the leader, and measures until the others name another, at a
-//	           greater term, and until it is gone; the cluster has an --election-timeout
-//	fill       key=/registry/pods/ size=100000: puts keys below that one until it is refused,
-//	           and says why
+//	exits      m1: waits until a member has exited by itself
+//	handover   stops the leader, and measures the time until the others report a new
+//	           leader and until it has exited; needs --election-timeout
+//	fill       key=/registry/pods/ size=100000: puts keys with this prefix until a put is refused,
+//	           and prints the error
 //	shrink     deletes what fill has put, compacts at the newest revision, and defragments
 //	put        n=1000 size=100: puts keys of all groups
 func TestScripts(t *testing.T) {
@@ -136,7 +135,7 @@ func (s *session) command(t *testing.T, d *datadriven.TestData) string {
 	}
 }
 
-// names are a command's arguments that are members.
+// names returns the arguments of a command that are member names.
 func names(d *datadriven.TestData) []string {
 	var members []string
 	for _, a := range d.CmdArgs {

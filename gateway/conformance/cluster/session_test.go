@@ -31,7 +31,7 @@ const (
 	pause = 20 * time.Millisecond
 )
 
-// session is a cluster and the script's knowledge of it.
+// session is the cluster that a script runs against.
 type session struct {
 	t       *testing.T // of the current command
 	clk     clock.Clock
@@ -39,11 +39,11 @@ type session struct {
 	ctl     string
 	folder  string
 	flags   []string
-	members []*member // m1 first, also those that do not run
+	members []*member // m1 first; includes members that are not running
 	certs   *authority
 	// known is the last member list, in the form of --initial-cluster.
 	known []string
-	// seen are the ids that were learnt.
+	// seen has the IDs that learnIDs has assigned to members.
 	seen map[uint64]bool
 	// filled are the keys of the last fill.
 	filled []string
@@ -51,11 +51,11 @@ type session struct {
 	leading, following *member
 }
 
-// member is a place for a process, with addresses.
+// member is a member's name and addresses, and its process once started.
 type member struct {
 	name                string
 	client, peer, spare string
-	id                  uint64 // once it is known
+	id                  uint64 // 0 until learnIDs finds it
 	srv                 *server.Server
 }
 
@@ -77,7 +77,7 @@ func newSession(t *testing.T, binary *server.Binary, ctl string) *session {
 	return s
 }
 
-// named returns a member by its name, which may be leader or follower.
+// named returns the member with the given name, or with the role "leader" or "follower".
 func (s *session) named(name string) *member {
 	s.t.Helper()
 	switch name {
@@ -107,7 +107,7 @@ func (s *session) running() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.running() })
 }
 
-// list writes members as a sentence's subject.
+// list joins the members' names with commas.
 func list(members []*member) string {
 	var all []string
 	for _, m := range members {
@@ -116,7 +116,7 @@ func list(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// each does something with several members at a time.
+// each calls do for the named members concurrently, and returns a line "<name> <done>" for each.
 func (s *session) each(names []string, done string, do func(*member) error) string {
 	s.t.Helper()
 	var out strings.Builder
@@ -177,7 +177,7 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	return list(s.running()) + " serve\n"
 }
 
-// start starts members that belong to the cluster, or believe that they do.
+// start starts the named members. If says is set, the first member must log that text and not serve.
 func (s *session) start(names []string, state string, flags []string, says string) string {
 	s.t.Helper()
 	if len(s.running()) > 0 {
@@ -254,7 +254,7 @@ func (s *session) move(m *member) error {
 	return nil
 }
 
-// exits waits until a member ends by itself.
+// exits waits until a member exits by itself.
 func (s *session) exits(name string) string {
 	s.t.Helper()
 	m := s.named(name)
@@ -279,7 +279,7 @@ func (s *session) ask(m *member, do func(context.Context, *clientv3.Client) erro
 	return errors.Join(do(ctx, c), c.Close())
 }
 
-// status asks a member how it is.
+// status returns a member's status.
 func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
 	err = s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
 		resp, err := c.Status(ctx, m.client)
@@ -296,7 +296,7 @@ func (s *session) memberLists() (lists [][]*pb.Member) {
 	var errs error
 	for _, m := range s.running() {
 		err := s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
-			// There may be no quorum.
+			// The list is not linearizable, because there may be no quorum.
 			r, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{})
 			if err == nil {
 				lists = append(lists, r.Members)
@@ -309,7 +309,8 @@ func (s *session) memberLists() (lists [][]*pb.Member) {
 	return lists
 }
 
-// learnIDs maps ids to members. One member may not know a change that another has acknowledged.
+// learnIDs maps IDs to members. It asks all members, because some may not have applied the latest membership
+// change.
 func (s *session) learnIDs() {
 	s.t.Helper()
 	for _, info := range slices.Concat(s.memberLists()...) {
@@ -321,7 +322,7 @@ func (s *session) learnIDs() {
 	}
 }
 
-// agree waits until all name the same leader.
+// agree waits until all running members report the same leader.
 func (s *session) agree() string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
@@ -375,7 +376,7 @@ func (s *session) hashes() string {
 	var revision int64
 	hash := func(m *member, at int64) (r *pb.HashKVResponse) {
 		require.NoError(s.t, s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
-			// So that the member has everything.
+			// A linearizable read makes the member catch up.
 			all, err := c.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 			if err != nil {
 				return err
@@ -406,7 +407,7 @@ func (s *session) hashes() string {
 // families are key prefixes, one for each default group.
 var families = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/"}
 
-// put puts keys of all groups, by all members, several at a time.
+// put writes n keys to all groups, concurrently and through all running members.
 func (s *session) put(n, size int) string {
 	s.t.Helper()
 	var endpoints []string
@@ -457,7 +458,7 @@ func (s *session) fill(key string, size int) string {
 	return refusal.Error() + "\n"
 }
 
-// shrink gives the space back that fill has taken.
+// shrink frees the space that fill has used.
 func (s *session) shrink() string {
 	s.t.Helper()
 	require.NoError(s.t, s.ask(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {

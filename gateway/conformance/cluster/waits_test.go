@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// program returns the program under test, for a test that runs beside others.
+// program returns the program under test, and marks the test as parallel.
 func program(t *testing.T) *server.Binary {
 	t.Helper()
 	if testing.Short() {

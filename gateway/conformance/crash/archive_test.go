@@ -25,13 +25,13 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// phase is the work between two log lines, during which a member is killed.
+// phase is work that the test interrupts with a kill. The log lines begin and end delimit it.
 type phase struct {
 	name, begin, end string
 	members          int
 	shortLogs        bool
-	// again are the flags that make the member begin the phase at its start; nil if it happens while the
-	// member runs.
+	// again has the flags that make the member begin the phase when it starts. It is nil if the phase happens in a
+	// running member.
 	again []string
 	// whole is set if no version may be missing afterwards.
 	whole bool
@@ -73,7 +73,7 @@ type past struct {
 	phase
 	t      *testing.T
 	random *rand.Rand
-	// cfg is the first member's.
+	// cfg is the configuration of the first member, the victim.
 	cfg    server.Config
 	victim *server.Server
 	client *clientv3.Client
@@ -122,7 +122,7 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 	starts.Wait()
 	require.NoError(t, errors.Join(errs...))
 	s.victim = all[0]
-	// The others are asked while the first is away.
+	// Write through the last member, which in a cluster of three stays up.
 	s.client = s.dial(all[p.members-1].Endpoint())
 	require.Eventually(t, func() bool {
 		s.write(1)
@@ -164,7 +164,7 @@ func (s *past) write(n int) {
 	}
 }
 
-// change changes a key, unless it would delete one that is not there.
+// change puts or deletes a random key, and records the change. Deleting a missing key records nothing.
 func (s *past) change(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -191,7 +191,7 @@ func (s *past) change(ctx context.Context) error {
 	return nil
 }
 
-// load changes keys until it is ended, or the member that it asks is killed.
+// load changes keys in the background until end is called or a request fails.
 func (s *past) load() (end func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})
@@ -213,7 +213,7 @@ func compact(ctx context.Context, c *clientv3.Client, rev int64) error {
 
 func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
 
-// round writes, and kills the member once amid the phase.
+// round writes, kills the member once during the phase, and checks the history after a restart.
 func (s *past) round() {
 	t := s.t
 	t.Helper()
@@ -227,7 +227,8 @@ func (s *past) round() {
 		require.NoError(t, compact(t.Context(), s.client, s.newest()))
 		require.NoError(t, s.victim.Kill())
 		if s.members > 1 {
-			// It may have led. A read waits for the next leader; a write may have an unknown outcome.
+			// The victim may have been the leader. Wait for the new leader with a read, because a failed write
+			// would have an unknown outcome.
 			_, err := s.client.Get(t.Context(), "x")
 			require.NoError(t, err)
 			s.write(100)
@@ -252,7 +253,7 @@ func (s *past) round() {
 	}
 	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C() // a random point in the phase
 	require.NoError(t, s.victim.Kill())
-	err := <-started // which may have failed
+	err := <-started // the kill may have caused an error
 	s.t.Logf("killed amid %s: %v", s.name, err)
 	end()
 	s.kills++
@@ -287,14 +288,14 @@ func (s *past) arm() {
 	}
 }
 
-// history returns what the first member knows.
+// history returns the first member's history.
 func (s *past) history() (*historypb.Head, []*historypb.Version) {
 	t := s.t
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
 	c := s.dial(s.victim.Endpoint())
-	_, err := c.Get(ctx, "x") // so that it has everything
+	_, err := c.Get(ctx, "x") // a linearizable read makes the member catch up
 	require.NoError(t, err)
 	stream, err := historypb.NewHistoryClient(c.ActiveConnection()).Versions(ctx, &historypb.VersionsRequest{
 		Key: []byte("/registry/configmaps/"), RangeEnd: []byte("/registry/pods0"), Serializable: true,
@@ -337,12 +338,12 @@ func (s *past) check() {
 	for _, v := range all {
 		at := place{string(v.Key), v.Revision}
 		have[at] = v
-		if !acknowledged[at] { // the kill came before the answer
+		if !acknowledged[at] { // the member was killed before it answered
 			changes = append(changes, change{at.key, at.rev, v.Value})
 		}
 	}
 	slices.SortFunc(changes, func(a, b change) int { return cmp.Compare(b.rev, a.rev) })
-	next := map[string]int64{} // when a key was changed after that
+	next := map[string]int64{} // the revision of each key's next change
 	for _, c := range changes {
 		replaced, ok := next[c.key]
 		next[c.key] = c.rev

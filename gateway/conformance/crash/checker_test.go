@@ -22,17 +22,16 @@ type counts struct {
 	lost         int // unacknowledged writes that were not found
 	looks        int // correct responses to reads
 	expired      int // leases that expired
-	gaps         int // revisions that a kill left out
+	gaps         int // revisions that were skipped at a kill
 }
 
 func newChecker(l *ledger, h *history) *checker {
 	return &checker{ledger: l, history: h, model: newModel()}
 }
 
-// advance checks everything up to a revision that no client has passed.
+// advance checks all revisions up to rev. No client may have seen a later revision.
 //
-// REQUIRES: no client is at work, and all revisions up to rev are in the
-// history, if they are anywhere.
+// REQUIRES: no client is running, and the history has every existing revision up to rev.
 func (c *checker) advance(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,7 +84,7 @@ func (c *checker) revision(rev int64) {
 		} else {
 			c.Violation("revision %d is missing in the history", rev)
 		}
-		return // A write that was acknowledged at this revision is found in c.writes later.
+		return // If a write was acknowledged at this revision, advance reports it.
 	}
 	if o := c.explain(rev, seen); o != nil {
 		c.compare(o, rev, seen.events)
@@ -109,8 +108,8 @@ func (c *checker) mayBeMissing(rev int64) bool {
 	return false
 }
 
-// explain finds the op that made a revision. It returns nil if there is none,
-// which it reports if need be.
+// explain returns the op that made a revision. If there is none it returns nil, and reports a violation unless the
+// revision is a lease expiry.
 func (c *checker) explain(rev int64, seen account) *op {
 	if o := c.writes[rev]; o != nil {
 		delete(c.writes, rev)

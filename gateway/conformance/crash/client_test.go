@@ -15,11 +15,10 @@ import (
 )
 
 const (
-	// requestTimeout bounds every wait for the server. Reaching it is a
-	// violation.
+	// requestTimeout bounds every wait for the server. Exceeding it is a violation.
 	requestTimeout = 30 * time.Second
 
-	// maxMessageBytes is more than the whole store.
+	// maxMessageBytes is larger than the whole store.
 	maxMessageBytes = 64 << 20
 )
 
@@ -193,8 +192,8 @@ func (o *op) txnRequest() *pb.TxnRequest {
 func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	// This holds for a serializable read too, because the same member has reported that revision since its
-	// start.
+	// The response must not be older than toldBefore. This also holds for a serializable read, because this member
+	// has reported that revision since its start.
 	toldBefore, toldBy := c.ledger.highestBy()
 	r, err := c.kv.Range(ctx, req)
 	if err != nil {
@@ -205,7 +204,7 @@ func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*
 	return r, nil
 }
 
-// hash asks for the hash of everything up to a revision, and notes it.
+// hash returns the result of HashKV at a revision.
 func (c *client) hash(ctx context.Context, rev int64) (hash, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -219,7 +218,7 @@ func (c *client) hash(ctx context.Context, rev int64) (hash, error) {
 	return hash{rev: rev, compacted: r.CompactRevision, sum: r.Hash}, nil
 }
 
-// grant asks for a lease and notes it.
+// grant requests a lease and records it.
 func (c *client) grant(ctx context.Context, l *lease) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -236,7 +235,7 @@ func (c *client) grant(ctx context.Context, l *lease) error {
 	return nil
 }
 
-// keepAlive asks once for a lease to be kept.
+// keepAlive renews a lease once.
 func (c *client) keepAlive(ctx context.Context, l *lease) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

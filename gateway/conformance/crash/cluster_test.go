@@ -19,20 +19,19 @@ import (
 )
 
 const (
-	// A cluster starts with founders members, and grows to at most most.
+	// founders is the initial size of a cluster, and most is its maximum size.
 	founders, most = 3, 5
 
 	// killsPerOutage is the number of kills of a single server for each outage of a cluster.
 	killsPerOutage = 3
 
-	// alone is how long the members that come back first wait for the others: long enough for an
-	// election.
+	// alone is how long the members that restart first run without the others. It is long enough for an election.
 	alone = 3 * time.Second
 
 	retryPause = 100 * time.Millisecond
 )
 
-// cluster is the members of a session besides the server that clients ask.
+// cluster holds a session's members, other than the server that the clients use.
 type cluster struct {
 	clk    clock.Clock
 	cfg    server.Config
@@ -45,12 +44,12 @@ type cluster struct {
 
 type clusterFigures struct {
 	outages, added, removed int
-	first                   int // members that came back before the others
-	late                    int // members that stayed away until the cluster worked again
+	first                   int // members that restarted before the others
+	late                    int // members that stayed down until the cluster worked again
 	moved                   int // leader transfers under load
 }
 
-// other is a member that clients do not ask.
+// other is a member that the clients do not use.
 type other struct {
 	*server.Server
 	up bool
@@ -89,8 +88,8 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	s := newIdleSession(seed)
 	s.ledger.clustered = true
 	cfg := serverConfig(t)
-	// Changes follow one another at once. The state stays in memory, so that a member that is
-	// killed loses what it has applied.
+	// Allow membership changes in quick succession. Keep the state in memory, so that a killed member loses the
+	// entries that it has applied.
 	cfg.Args = append(cfg.Args, "--strict-reconfig-check=false", "--snapshot-count=100000")
 	s.cluster = &cluster{clk: s.clk, cfg: cfg, joined: founders}
 	for i, m := range server.RunCluster(t, cfg, founders) {
@@ -104,8 +103,8 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 	return s
 }
 
-// clusterRound changes the membership and kills all members under load, some of them early. Those restart
-// first. Some others restart only when the cluster works again.
+// clusterRound changes the membership and kills all members under load. A minority is killed early, and restarts
+// first. Some other members restart only when the cluster works again.
 func (s *session) clusterRound(t *testing.T) {
 	t.Helper()
 	c := s.cluster
@@ -140,7 +139,7 @@ func (s *session) clusterRound(t *testing.T) {
 	case <-s.clk.After(alone):
 	case <-ctx.Done():
 	}
-	enough := size / 2 // Besides the server itself.
+	enough := size / 2 // With s.server, these are a majority.
 	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *other) bool { return slices.Contains(first, o) })
 	now := max(0, enough-len(first))
 	starting = append(starting, c.start(ctx, rest[:now]...))
@@ -160,7 +159,8 @@ func (s *session) clusterRound(t *testing.T) {
 	s.verify(t)
 }
 
-// changeMembers removes the oldest members if there are many, and adds new ones two times out of three.
+// changeMembers shrinks a full cluster by removing the oldest members. It then grows the cluster again, but after
+// shrinking only two times out of three.
 func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	t.Helper()
 	c := s.cluster
@@ -199,7 +199,8 @@ func (c *cluster) retry(ctx context.Context, done string, ask func(context.Conte
 	}
 }
 
-// idOf finds a member by its URL. It is 0 if there is none.
+// idOf returns the ID of the member with a peer URL, or 0 if there is none. initial lists the other members for
+// --initial-cluster.
 func (c *cluster) idOf(ctx context.Context, url string) (id uint64, initial []string, err error) {
 	r, err := c.client.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	if err != nil {
@@ -301,8 +302,8 @@ func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	return done
 }
 
-// moveLead moves the leadership away from the clients' server, or to it if it is a follower. That may
-// fail.
+// moveLead transfers the leadership away from the clients' server, or to it if it is a follower. It ignores
+// failures.
 func (s *session) moveLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()

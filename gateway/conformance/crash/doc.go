@@ -1,24 +1,24 @@
 // Package crash kills a real server with SIGKILL under load, restarts it on the same data, and compares
 // its contents with the responses that clients received. It has only tests.
 //
-//	main_test.go      which program; how often it is killed, from which seed
+//	main_test.go      the program, the number of kills, and the seed
 //	session_test.go   the rounds: load, kill, start, verify
 //	cluster_test.go   a cluster that grows and shrinks between kills of all its members
-//	task_test.go      compactions, snapshots, backups and stops, in the middle of which it is killed
+//	task_test.go      compactions, snapshots, backups and stops that a kill interrupts
 //	writer_test.go    the load: random requests of several clients
-//	client_test.go    sends one request and notes the answer
+//	client_test.go    sends one request and records the response
 //	op_test.go        requests and responses
 //	ledger_test.go    all responses that clients have received
-//	watcher_test.go   watches that go on through all kills
+//	watcher_test.go   watches that continue across all kills
 //	history_test.go   every revision's events, as watchers received them
-//	model_test.go     the states of all keys that these events make
+//	model_test.go     the states of all keys, derived from these events
 //	checker_test.go   compares ledger, history and model
-//	verify_test.go    asks the restarted server, and compares with the model
+//	verify_test.go    compares the restarted server with the model
 //	archive_test.go   a member that is killed while it changes its history of freed versions
-//	judge_test.go     faults planted in made-up histories, which must be found
+//	judge_test.go     faulty histories that the checker must reject
 //	report_test.go    the closing table
 //
-// Run it by
+// To run it:
 //
 //	make kill                                                       50 kills, and 16 of a cluster
 //	PEBBLEDASH_KILLS=500 go test ./gateway/conformance/crash -count=1 -v -timeout 1h
@@ -32,7 +32,7 @@
 //
 //  1. An acknowledged write is in the history at exactly the revision of its response, with
 //     exactly its changes. A write that changed nothing made no revision.
-//  2. An unacknowledged write is there once and whole, or not at all. It does not take effect
+//  2. An unacknowledged write is applied once and completely, or not at all. It does not take effect
 //     after the first response that follows the restart.
 //  3. Revisions are dense and never used twice. One may be missing only if no client had seen
 //     it, or a later one, before a kill.
@@ -41,10 +41,10 @@
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It
 //     gets none at or below a revision that it has received as progress.
 //  6. History that is not compacted reads the same as it was before the kill:
-//     by ranges at old revisions, by a watch from the compacted revision, by
+//     in ranges at old revisions, in a watch from the compacted revision, and in
 //     HashKV. Compactions are not undone.
-//  7. A granted lease is there until it is revoked, or until its TTL is over
-//     and not before, and ends with all its keys in one revision.
+//  7. A granted lease exists until it is revoked or its TTL has passed.
+//     All its keys are then deleted in one revision.
 //  8. After the server has logged "ready", it returns no errors until the kill.
 //  9. After a response, a member never shows an older state. This holds for serializable
 //     reads and for new watches.

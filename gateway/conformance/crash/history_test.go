@@ -16,7 +16,7 @@ type history struct {
 
 	mu        sync.Mutex
 	revisions map[int64]account // guarded by mu
-	events    int               // compared or noted; guarded by mu
+	events    int               // number of events compared or recorded; guarded by mu
 }
 
 // account is the events of a revision, and the time when a watcher received them.

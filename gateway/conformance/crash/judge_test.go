@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// scene is a made-up session, as its clients and watchers would record it.
+// scene is a synthetic session, as its clients and watchers would record it.
 type scene struct {
 	*ledger
 	checker *checker
@@ -53,7 +53,7 @@ func (s *scene) written(id, key string, rev, create, version int64, before ...it
 	s.shown(rev, put(id, key, create, rev, version, before...))
 }
 
-// killed is a kill and a restart, whose first write is rev.
+// killed records a kill and a restart. The first write after the restart has revision rev.
 func (s *scene) killed(rev int64) {
 	s.endLife()
 	s.startLife()

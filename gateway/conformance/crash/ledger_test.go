@@ -8,33 +8,32 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// life is one run of the server, from a start that ended in "ready".
+// life is one run of the server that became ready.
 type life struct {
-	// mark is the revision of the first write of this life. Nothing that was
-	// sent in an earlier one may come after it.
+	// mark is the revision of the first write of this life. No request of an earlier life may take effect after
+	// it.
 	mark int64
 	// told is the highest revision that any client had seen when the server died.
 	told int64
-	// shaken is set if a request failed during this life. Only a cluster may do that, when its leader
-	// changes.
+	// shaken is set if a request failed during this life. This is allowed only in a cluster, during a leader
+	// change.
 	shaken bool
 }
 
-// lease is a granted lease, or one that may have been.
+// lease is a lease that a client has requested.
 type lease struct {
 	id, ttl int64 // ttl in seconds
-	// asked is when it was asked for: it cannot end before asked + ttl.
+	// asked is the time of the grant request. The lease must not expire before asked + ttl.
 	asked   time.Time
 	granted bool // acknowledged
-	// revoking is set before its revocation is sent, revoked when that was
-	// acknowledged.
+	// revoking is set before the revocation is sent. revoked is set when the revocation is acknowledged.
 	revoking, revoked bool
 }
 
 // short reports whether the lease expires during the test.
 func (l *lease) short() bool { return l.ttl < longTTL }
 
-// compaction is a request to compact that may have been carried out.
+// compaction is a compaction request, which may or may not have taken effect.
 type compaction struct {
 	rev   int64
 	acked bool
@@ -50,17 +49,17 @@ type hash struct {
 type ledger struct {
 	*verdict
 
-	// compactionTurn is held while a compaction is asked for. mu may be taken after it.
+	// compactionTurn is held during a compaction request. mu may be taken while it is held.
 	compactionTurn sync.Mutex
 
 	mu sync.Mutex
-	// All below is guarded by mu.
+	// mu guards the fields below.
 
 	told    int64          // the highest revision in any answer
-	toldBy  string         // which answer, or whom
-	down    bool           // the server is being killed: errors are no news
-	open    map[string]*op // to be accounted for, by id
-	writes  map[int64]*op  // acknowledged with a revision of their own
+	toldBy  string         // describes the response or the watcher that reported told
+	down    bool           // the server is being killed, so errors are expected
+	open    map[string]*op // ops that the checker has yet to find, by ID
+	writes  map[int64]*op  // acknowledged ops that made a revision, by revision
 	revokes map[int64][]*op
 	looks   []look
 	lives   []life
@@ -68,13 +67,13 @@ type ledger struct {
 	hashes  []hash
 	// compactions are in the order of their revisions.
 	compactions []compaction
-	cluster     uint64 // ids in every header
+	cluster     uint64 // the cluster ID that every header must have
 	member      uint64
 	term        uint64
 	clustered   bool // set before any request
 
-	acks int // of the present life
-	goal int // at which reached is closed
+	acks int // number of answered ops
+	goal int // the value of acks at which reached is closed
 	// reached is nil if nobody waits.
 	reached chan struct{}
 }
@@ -86,7 +85,7 @@ func newLedger(v *verdict) *ledger {
 	}
 }
 
-// begin notes that an op is about to be sent.
+// begin records that an op is about to be sent.
 func (l *ledger) begin(o *op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,7 +93,7 @@ func (l *ledger) begin(o *op) {
 	l.open[o.id] = o
 }
 
-// done notes an op's answer.
+// done records an op's response.
 func (l *ledger) done(o *op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -131,8 +130,8 @@ func (l *ledger) done(o *op) {
 	}
 }
 
-// looked records the result of a range. rev is the requested revision, or 0. toldBefore is 0 if the read
-// may be stale.
+// looked records the result of a range request. toldBefore is the highest revision that any client had seen before
+// the request, and toldBy names its source.
 func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, toldBefore int64, toldBy string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,7 +150,7 @@ func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, 
 	l.looks = append(l.looks, look{what, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
 }
 
-// heard notes a header.
+// heard checks the IDs and the term in a response header.
 func (l *ledger) heard(h *pb.ResponseHeader) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -161,7 +160,7 @@ func (l *ledger) heard(h *pb.ResponseHeader) {
 	if h.ClusterId != l.cluster || h.MemberId != l.member {
 		l.Violation("the ids in a header were %x and %x, now they are %x and %x", l.cluster, l.member, h.ClusterId, h.MemberId)
 	}
-	if h.RaftTerm < l.term && !l.clustered { // Answers may overtake each other while it changes.
+	if h.RaftTerm < l.term && !l.clustered { // In a cluster, responses of different terms may be reordered.
 		l.Violation("the term in a header was %d, now it is %d", l.term, h.RaftTerm)
 	}
 	l.term = h.RaftTerm
@@ -193,7 +192,7 @@ func (l *ledger) tellLocked(rev int64, by func() string) {
 	}
 }
 
-// afterAcks is closed when n more ops have been answered.
+// afterAcks returns a channel that is closed when n more ops have been answered.
 func (l *ledger) afterAcks(n int) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -229,7 +228,7 @@ func (l *ledger) shake() bool {
 
 // endLife records the highest revision that clients saw before the server died.
 //
-// REQUIRES: no client is at work.
+// REQUIRES: no client is running.
 func (l *ledger) endLife() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -262,7 +261,7 @@ func (l *ledger) compactedAtLeast() int64 {
 	return rev
 }
 
-// compactedAtMost is the highest revision whose compaction was asked for.
+// compactedAtMost is the highest revision whose compaction was requested.
 func (l *ledger) compactedAtMost() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -273,7 +272,7 @@ func (l *ledger) compactedAtMost() int64 {
 	return rev
 }
 
-// compacting notes a request, compacted its success.
+// compacting records a compaction request. compacted records its success.
 func (l *ledger) compacting(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -309,7 +308,7 @@ func (l *ledger) settleCompactions(rev int64) error {
 	return nil
 }
 
-// granting, granted, revoking and revoked follow a lease's life.
+// granting, granted, revoking and revoked record the state of a lease.
 func (l *ledger) granting(of *lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -334,7 +333,7 @@ func (l *ledger) revoked(of *lease) {
 	of.revoked = true
 }
 
-// hashed notes an answer to HashKV.
+// hashed records a response to HashKV.
 func (l *ledger) hashed(h hash) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

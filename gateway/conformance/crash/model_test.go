@@ -9,8 +9,8 @@ import (
 
 // model is the expected store: every state of every key. Compactions remove nothing from it.
 type model struct {
-	revision int64    // what has been applied
-	keys     []string // ever written; sorted
+	revision int64    // the last applied revision
+	keys     []string // all keys ever written, sorted
 	states   map[string][]state
 }
 
@@ -22,7 +22,7 @@ type state struct {
 
 func newModel() *model { return &model{revision: 1, states: map[string][]state{}} }
 
-// at is a key's state at a revision, if it existed.
+// at returns a key's state at a revision, and whether the key existed.
 func (m *model) at(key string, rev int64) (item, bool) {
 	states := m.states[key]
 	i := sort.Search(len(states), func(i int) bool { return states[i].Mod > rev })
@@ -37,7 +37,7 @@ func (m *model) scan(key, end string, rev int64) []item {
 	return m.filter(rev, func(i item) bool { return keystate.Covers(key, end, i.Key) })
 }
 
-// attached are the keys of a lease.
+// attached returns the keys that are attached to a lease at a revision.
 func (m *model) attached(lease, rev int64) []item {
 	return m.filter(rev, func(i item) bool { return i.Lease == lease })
 }

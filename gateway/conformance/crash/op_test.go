@@ -33,8 +33,8 @@ type step struct {
 	lease    int64
 }
 
-// guard is the comparison of Kubernetes' transactions: key was last changed at
-// mod, 0 if it must not exist.
+// guard is the comparison of a Kubernetes transaction: the mod revision of key must equal mod. If mod is 0, the
+// key must not exist.
 type guard struct {
 	key string
 	mod int64
@@ -42,11 +42,11 @@ type guard struct {
 
 // op is a write and its outcome.
 type op struct {
-	id    string // in front of every value that it writes
+	id    string // the prefix of every value that the op writes
 	life  int    // the run of the server that it was sent to
 	guard *guard
 	steps []step
-	// revoke is a lease that the op ends, instead of guard and steps.
+	// revoke is the ID of a lease to revoke. If it is set, guard and steps are empty.
 	revoke int64
 
 	// told is the highest revision that any client had seen before the op was sent. toldBy names that
@@ -57,7 +57,7 @@ type op struct {
 	outcome outcome
 	rev     int64    // of the answer's header
 	was     [][]item // the previous values of each step, from the response
-	found   []item   // what was there when the guard did not hold
+	found   []item   // the key's state, if the guard did not hold
 }
 
 type outcome int
@@ -119,7 +119,7 @@ func (o *op) String() string {
 	return b.String()
 }
 
-// idEnds ends the id in a value.
+// idEnds separates the ID in a value from the filler.
 const idEnds = "|"
 
 // idIn is the id of the op that wrote a value.
@@ -130,7 +130,7 @@ func idIn(value string) string {
 
 // look is the result of a range request at a revision.
 type look struct {
-	what     string // asked how
+	what     string // describes the request
 	key, end string
 	rev      int64
 	shown    []item

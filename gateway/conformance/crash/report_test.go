@@ -14,7 +14,7 @@ import (
 type figures struct {
 	kills      int
 	startKills int            // before the server was ready
-	amid       map[string]int // kills, by the task in the middle of which they came
+	amid       map[string]int // number of kills that interrupted a task, by task name
 	verified   int            // lives
 	replayed   int            // revisions
 	hashes     int

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// firstRevision is that of a new store's first write.
+	// firstRevision is the revision of a new store's first write.
 	firstRevision = 2
 
-	connections = 4 // of the writers
+	connections = 4 // shared by the writers
 
-	maxMarks = 10 // attempts to write first after a start
+	maxMarks = 10 // attempts at the first write after a start
 
 	// A kill usually comes after at most maxAcks answers, with a delay of up to maxDelay.
 	maxAcks, fewAcks = 1500, 20
@@ -50,9 +50,9 @@ type session struct {
 	watches []*watcher
 	running sync.WaitGroup // watchers
 
-	cluster *cluster // nil for a server alone
+	cluster *cluster // nil for a single server
 
-	verified int64 // up to which revision watchers have been checked
+	verified int64 // the revision up to which watchers have been checked
 	figures  figures
 	spans    map[string]time.Duration // see killAmid
 }
@@ -65,7 +65,7 @@ func newSession(t *testing.T, seed uint64) *session {
 	return s
 }
 
-// serverConfig runs the program under test.
+// serverConfig returns the configuration for the program under test.
 func serverConfig(t *testing.T) server.Config {
 	t.Helper()
 	return server.Config{
@@ -147,7 +147,7 @@ func (s *session) begin(t *testing.T) {
 	s.mark(t)
 }
 
-// started notes that the server is ready.
+// started records that the server is ready.
 func (s *session) started() {
 	s.ledger.startLife()
 	s.figures.starts = append(s.figures.starts, s.server.StartDuration())
@@ -159,7 +159,7 @@ func (s *session) mark(t *testing.T) {
 	t.Helper()
 	life := len(s.ledger.lives) - 1
 	err := s.tryMark(t, fmt.Sprintf("mark%d", life))
-	// A cluster may only just have a leader.
+	// A cluster may still be electing its leader.
 	for again := 1; err != nil && s.cluster != nil && again < maxMarks; again++ {
 		err = s.tryMark(t, fmt.Sprintf("mark%d.%d", life, again))
 	}

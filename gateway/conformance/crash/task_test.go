@@ -22,7 +22,7 @@ type task struct {
 	do   func(context.Context, *session) error
 }
 
-// tasks are taken by turns.
+// tasks are run in turn.
 var tasks = []task{
 	{"compaction", func(ctx context.Context, s *session) error {
 		w := &writer{client: newClient(s.ledger, s.conn), watches: s.watches, random: rand.New(rand.NewPCG(s.seed, uint64(s.figures.kills)))}
@@ -52,8 +52,8 @@ var tasks = []task{
 	}},
 }
 
-// killAmid tries to kill the server in the middle of its next task. It estimates the task's duration from
-// the previous run.
+// killAmid tries to kill the server in the middle of the next task. It estimates the task's duration from the
+// previous run.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]

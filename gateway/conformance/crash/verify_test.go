@@ -29,7 +29,7 @@ func (s *session) verify(t *testing.T) {
 	t.Helper()
 	upTo := s.ledger.lives[len(s.ledger.lives)-1].mark
 	s.verifyUpTo(t, upTo)
-	if s.over() { // The model is wrong, too.
+	if s.over() { // After a violation the model is unreliable.
 		return
 	}
 	c := newClient(s.ledger, s.conn)
@@ -81,7 +81,7 @@ func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) erro
 	}
 	err := replay(ctx, s.conn, max(from, 1), upTo, whole)
 	var compacted errCompacted
-	if errors.As(err, &compacted) { // By a request that was not answered.
+	if errors.As(err, &compacted) { // An unacknowledged compaction has taken effect.
 		from = compacted.rev
 		next = from
 		err = replay(ctx, s.conn, from, upTo, whole)
@@ -108,7 +108,7 @@ func (s *session) verifyStates(ctx context.Context, c *client, upTo int64) error
 			return fmt.Errorf("a list at revision %d: %w", rev, err)
 		}
 	}
-	s.checker.advance(upTo) // For the looks that were just added.
+	s.checker.advance(upTo) // Check the reads above.
 	return nil
 }
 
@@ -194,7 +194,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyLease asks for a long lease, which has the keys that it had at upTo.
+// verifyLease checks the TTL of a long lease, and that it has the keys that it had at upTo.
 func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int64) error {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: l.id, Keys: true})
 	if err != nil {

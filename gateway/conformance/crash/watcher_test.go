@@ -17,29 +17,28 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// watcher is a client that watches a range from the first revision on, through
-// all kills.
+// watcher is a client that watches a range from the first revision on, across all kills.
 type watcher struct {
 	name     string
 	key, end string
 	prev     bool // asks for the previous states
 	fragment bool
-	// own is set if the watcher has its own stream, and resumes by itself when it breaks. The others leave
-	// that to client/v3.
+	// own is set if the watcher has a raw gRPC stream, and resumes the watch itself. Otherwise client/v3 resumes
+	// it.
 	own bool
 
 	ledger  *ledger
 	history *history // nil unless it watches all keys
 
 	mu sync.Mutex
-	// All below is guarded by mu.
+	// mu guards the fields below.
 
-	reached  int64     // everything up to here has been told
+	reached  int64     // all events up to this revision have been received
 	events   int64     // the revision of the last event
 	pending  []notice  // not yet checked
-	streams  int       // begun
+	streams  int       // number of streams opened
 	progress int       // progress notifications
-	advanced chan bool // of capacity 1: reached has changed
+	advanced chan bool // capacity 1; signals that reached may have changed
 }
 
 // notice is a revision as a watcher received it.
@@ -49,7 +48,7 @@ type notice struct {
 	prev   []*mvccpb.KeyValue
 }
 
-// take notes a response.
+// take records a watch response.
 func (w *watcher) take(header int64, events []*mvccpb.Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -171,7 +170,7 @@ func (w *watcher) watchLibrary(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-// watchOwn watches on a stream of its own, and opens another when that breaks.
+// watchOwn watches on a raw gRPC stream, and opens a new stream whenever it breaks.
 func (w *watcher) watchOwn(ctx context.Context, conn *grpc.ClientConn) {
 	for ctx.Err() == nil {
 		err := w.watchOnce(ctx, conn)
@@ -219,13 +218,13 @@ func openWatch(ctx context.Context, conn *grpc.ClientConn, req *pb.WatchCreateRe
 	return stream, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: req}})
 }
 
-// errCompacted is a watch's end because its revision is compacted.
+// errCompacted reports that a watch was cancelled because its revision is compacted.
 type errCompacted struct{ rev int64 }
 
 func (e errCompacted) Error() string { return fmt.Sprintf("compacted at %d", e.rev) }
 
-// replay reads the history of all keys once, from one revision up to another,
-// which must have events.
+// replay watches all keys from revision from to revision upTo, and calls each for every revision. upTo must have
+// events.
 func replay(ctx context.Context, conn *grpc.ClientConn, from, upTo int64, each func(rev int64, events []event)) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

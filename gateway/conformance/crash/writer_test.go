@@ -23,10 +23,10 @@ const (
 	leaseRoot  = root + "lease/"
 
 	writers    = 8
-	ownKeys    = 10 // of a writer, which nobody else writes
+	ownKeys    = 10 // per writer; no other writer uses them
 	sharedKeys = 15
 	leaseKeys  = 12
-	shortKeys  = 50      // of leases that end by themselves
+	shortKeys  = 50      // for leases that expire
 	mark       = "~mark" // sorts last in each folder
 )
 
@@ -35,27 +35,26 @@ func ownRoot(writer int) string { return fmt.Sprintf("%sown/%d/", root, writer) 
 func numbered(folder string, n int) string { return fmt.Sprintf("%s%02d", folder, n) }
 
 const (
-	// shortTTL is the least that etcd grants with its default timeouts.
+	// shortTTL is the shortest TTL, in seconds, that etcd grants with its default timeouts.
 	shortTTL = 2
 	longTTL  = 3600 // seconds
 
 	maxLongLeases  = 8
-	maxShortLeases = 3 // of a writer in one life
+	maxShortLeases = 3 // per writer and life
 )
 
-// writer is one client in one life of the server. It sends one request at a
-// time, and ends at the first that fails.
+// writer is one client in one life of the server. It sends one request at a time.
 type writer struct {
 	*client
 	clk     clock.Clock
 	number  int
-	name    string // in front of the ids of its ops
+	name    string // the prefix of its ops' IDs
 	random  *rand.Rand
-	library *clientv3.Client // the watchers'
+	library *clientv3.Client // the client that the watchers use
 	watches []*watcher
 
 	sent   int
-	mods   map[string]int64 // of shared keys, as it was last told
+	mods   map[string]int64 // the last known mod revisions of shared keys
 	leases []*lease
 	shorts int
 }
@@ -88,7 +87,7 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 // electionPause is how long a writer waits when there may be no leader.
 const electionPause = 50 * time.Millisecond
 
-// isElection reports whether an error is one that a change of the leader brings about.
+// isElection reports whether a leader change can cause err.
 func isElection(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || strings.Contains(err.Error(), "raft proposal dropped")
@@ -123,7 +122,7 @@ func (w *writer) act(ctx context.Context) error {
 	}
 }
 
-// op begins a write.
+// op returns an empty op with a new ID.
 func (w *writer) op() *op {
 	w.sent++
 	return &op{id: fmt.Sprintf("%s.%d", w.name, w.sent)}
@@ -132,7 +131,7 @@ func (w *writer) op() *op {
 // stone is the filler of values.
 var stone = strings.Repeat("stone ", 3000)
 
-// value is an op's value for a key: mostly small, now and then large.
+// value returns a value for an op. Most values are small, and a few are large.
 func (w *writer) value(o *op) string {
 	n := w.random.IntN(200)
 	if w.random.IntN(50) == 0 {
@@ -150,7 +149,7 @@ func (w *writer) put(ctx context.Context) error {
 	return w.write(ctx, o)
 }
 
-// remove removes one key, or some, whether they exist or not.
+// remove deletes a key or a range, which may not exist.
 func (w *writer) remove(ctx context.Context) error {
 	o := w.op()
 	s := step{remove: true, key: w.ownKey()}
@@ -189,8 +188,7 @@ func (w *writer) update(ctx context.Context) error {
 	return nil
 }
 
-// several is a transaction of several puts and removals. All or nothing of it
-// must be there.
+// several sends a transaction of several puts and deletions, which must be applied atomically.
 func (w *writer) several(ctx context.Context) error {
 	o := w.op()
 	keys := w.random.Perm(ownKeys)[:2+w.random.IntN(5)]
@@ -206,7 +204,7 @@ func (w *writer) several(ctx context.Context) error {
 	return w.write(ctx, o)
 }
 
-// get reads a key, with or without asking whether the member is up to date.
+// get reads a key, either linearizably or serializably.
 func (w *writer) get(ctx context.Context) error {
 	req := &pb.RangeRequest{Key: []byte(w.sharedKey()), Serializable: w.random.IntN(3) == 0}
 	what := "a get"
@@ -251,7 +249,7 @@ func (w *writer) watchNew(ctx context.Context) error {
 	return nil
 }
 
-// getOld reads at a revision that may just be compacted.
+// getOld reads at an old revision, which a concurrent compaction may remove.
 func (w *writer) getOld(ctx context.Context) error {
 	rev := w.between(w.ledger.compactedAtMost(), w.ledger.highest())
 	_, err := w.read(ctx, "a get at a revision", &pb.RangeRequest{
@@ -276,7 +274,7 @@ func (w *writer) isCompacted(err error, rev int64) bool {
 // compact compacts at a revision that no watcher still needs, often the newest such one. A physical
 // compaction returns after the old versions are deleted.
 func (w *writer) compact(ctx context.Context, physical bool) error {
-	// One at a time: of two, the later may be at a lower revision, and is refused.
+	// Serialize compactions: otherwise the second to arrive could have the lower revision, and be refused.
 	w.ledger.compactionTurn.Lock()
 	defer w.ledger.compactionTurn.Unlock()
 	low, high := w.ledger.compactedAtMost()+1, w.ledger.highest()
@@ -321,8 +319,8 @@ func (w *writer) askProgress(ctx context.Context) error {
 	return w.library.RequestProgress(ctx)
 }
 
-// useLease grants a lease, gives it keys, keeps it alive, or revokes it. Some
-// leases end by themselves, some outlive the test.
+// useLease grants a lease, attaches keys to it, renews it, or revokes it. Some leases expire, and some outlive the
+// test.
 func (w *writer) useLease(ctx context.Context) error {
 	if len(w.leases) == 0 || len(w.leases) < maxLongLeases && w.random.IntN(10) == 0 {
 		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL, asked: w.clk.Now()}
@@ -370,7 +368,7 @@ func (w *writer) useLease(ctx context.Context) error {
 	}
 }
 
-// leased puts a key with a lease, which takes it from the lease that it had.
+// leased returns a put that attaches a key to l, and so detaches it from its previous lease.
 func (w *writer) leased(o *op, l *lease) step {
 	key := numbered(leaseRoot, w.random.IntN(leaseKeys))
 	if l.short() {

@@ -17,10 +17,10 @@ import (
 
 // electorate is the set of voters, according to the responses to membership changes.
 type electorate struct {
-	// voters are in the order in which they were given their votes.
+	// voters are in the order in which they became voters.
 	voters []*member
-	// before are the voters before the last change. A member that does not know that the change is
-	// committed may still use them. They equal voters once all members know it.
+	// before are the voters before the last change. A member that does not know that the change is committed may
+	// still use them. Once all members know, before equals voters.
 	before []*member
 }
 
@@ -28,12 +28,12 @@ func (e *electorate) agreed() { e.before = e.voters }
 
 func (e *electorate) change(voters []*member) { e.before, e.voters = e.voters, voters }
 
-// elects reports whether some members can elect a leader even if they do not know the last change.
+// elects reports whether the members in some can elect a leader, whether or not they know the last change.
 func (e *electorate) elects(some []*member) bool {
 	return isMajority(some, e.voters) && isMajority(some, e.before)
 }
 
-// mayElect reports whether some members may elect a leader if they do not know the last change.
+// mayElect reports whether the members in some are a majority of the old or of the new voters.
 func (e *electorate) mayElect(some []*member) bool {
 	return isMajority(some, e.voters) || isMajority(some, e.before)
 }
@@ -53,7 +53,7 @@ func without(all []*member, m *member) []*member {
 	return slices.DeleteFunc(slices.Clone(all), func(o *member) bool { return o == m })
 }
 
-// The changes of a configuration.
+// The kinds of membership changes.
 const (
 	memberAdded    = "addition"
 	memberPromoted = "promotion"
@@ -62,7 +62,7 @@ const (
 
 // act is one step of adding or removing a member.
 type act struct {
-	change string // addition, promotion or removal; "" if the configuration stays as it is
+	change string // addition, promotion or removal; "" if the membership does not change
 	do     func(context.Context) error
 }
 
@@ -137,7 +137,7 @@ func (s *session) dismiss(m *member) []act {
 		err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) error {
 			_, id, err := s.joining(ctx, m, c)
 			if err != nil || id == 0 {
-				return err // A member that is not listed was removed, though the answer was lost.
+				return err // An earlier attempt has removed the member, but its response was lost.
 			}
 			_, err = c.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
 			return err
@@ -150,7 +150,7 @@ func (s *session) dismiss(m *member) []act {
 	}}, {"", func(context.Context) error { return s.destroy(m) }}}
 }
 
-// destroy ends a member for ever.
+// destroy kills a member and deletes its data.
 func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
@@ -175,8 +175,7 @@ func (s *session) reconfigure(ctx context.Context, done string, ask func(context
 	})
 }
 
-// agree waits until all members know the last change, and compares the voters with those that the
-// cluster lists.
+// agree waits until all members know the last change, and checks that the cluster lists the expected voters.
 func (s *session) agree(ctx context.Context) error {
 	for range 2 { // After the second round the logs also record that the change is committed.
 		if err := s.whole(ctx); err != nil {

@@ -16,13 +16,14 @@ import (
 )
 
 const (
-	// troubleTime is how long a member is paused or slow, awayTime how long it is away.
+	// troubleTime is how long a member is paused or slow. awayTime is how long it is down.
 	troubleTime, awayTime = 5 * time.Second, 10 * time.Second
 	// slowRate is the bandwidth of a slow link in each direction.
 	slowRate = "2mbit"
 )
 
-// chores are the weekly work. A chore for one member takes the leader, which clients feel most.
+// chores are routine operations. A chore that affects one member picks the leader, which is the worst case for
+// clients.
 var chores = []struct {
 	name string
 	do   func(*statefulSet)
@@ -37,7 +38,7 @@ var chores = []struct {
 	{"power cut", (*statefulSet).cutPower},
 }
 
-// update replaces the pods as the StatefulSet controller does: from the last to the first.
+// update replaces the pods from the last to the first, like the StatefulSet controller.
 func (s *statefulSet) update() {
 	for _, p := range slices.Backward(s.pods) {
 		p.delete()
@@ -46,7 +47,7 @@ func (s *statefulSet) update() {
 	}
 }
 
-// drain evicts a pod. Its address is silent until its volume is attached to another node.
+// drain evicts the leader's pod. Its address is unreachable until its volume is attached to another node.
 func (s *statefulSet) drain() {
 	p, _ := s.roles()
 	p.delete()
@@ -56,7 +57,7 @@ func (s *statefulSet) drain() {
 	p.start()
 }
 
-// replaceLeader loses a pod with its volume, and follows docs/operations/replace-member.md.
+// replaceLeader destroys the leader's pod and volume, and follows docs/operations/replace-member.md.
 func (s *statefulSet) replaceLeader() {
 	p, via := s.roles()
 	status, err := s.status(s.t.Context(), p.member)
@@ -64,7 +65,7 @@ func (s *statefulSet) replaceLeader() {
 	p.release()
 	require.NoError(s.t, s.kill(p.member))
 	require.NoError(s.t, os.RemoveAll(p.srv.DataDir()))
-	// A step that has timed out may have happened. Then its repetition fails with done.
+	// A step that timed out may have succeeded. Its retry then fails with the error done.
 	step := func(done error, do func(context.Context) (any, error)) {
 		s.await(func(ctx context.Context) error {
 			if _, err := do(ctx); !errors.Is(err, done) {
@@ -89,7 +90,7 @@ func (s *statefulSet) replaceLeader() {
 	})
 }
 
-// renew replaces all certificates, and waits until every member shows clients its new one.
+// renew replaces all certificates, and waits until every member presents its new certificate to clients.
 func (s *statefulSet) renew() {
 	s.issue()
 	for _, p := range s.pods {
@@ -126,7 +127,7 @@ func (s *statefulSet) slowDisks() {
 	}
 }
 
-// slowLinks slows the cable of a follower, and then that of the leader.
+// slowLinks slows the network link of a follower, and then that of the leader.
 func (s *statefulSet) slowLinks() {
 	leader, follower := s.roles()
 	for _, p := range []*pod{follower, leader} {
@@ -136,7 +137,7 @@ func (s *statefulSet) slowLinks() {
 	}
 }
 
-// cutPower kills all members. One comes back at once, the others later.
+// cutPower kills all members. One restarts at once, and the others later.
 func (s *statefulSet) cutPower() {
 	for _, p := range s.pods {
 		p.release()

@@ -21,11 +21,10 @@ const (
 	// requestTimeout is how long clients wait for an answer.
 	requestTimeout = 3 * time.Second
 
-	leaseTTL = 3600 // seconds: none ends by itself
+	leaseTTL = 3600 // in seconds; no lease expires during a test
 )
 
-// dial makes a client of one or several members, as kube-apiserver does. It reconnects at once, without
-// gRPC's backoff of seconds.
+// dial returns a client of one or more members. It reconnects at once, without gRPC's default backoff of seconds.
 func dial(endpoints ...string) (*clientv3.Client, error) { return dialTLS(nil, endpoints...) }
 
 func dialTLS(config *tls.Config, endpoints ...string) (*clientv3.Client, error) {
@@ -45,7 +44,7 @@ type client struct {
 	library  *clientv3.Client
 }
 
-// do sends a request, waits for its outcome and notes it.
+// do sends a request, waits for its outcome, and records it.
 func (c *client) do(ctx context.Context, q request) *op {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -68,13 +67,13 @@ func classify(q *request, err error) outcome {
 	text := err.Error()
 	switch {
 	case status.Code(err) == codes.Unavailable && strings.Contains(text, "Error while dialing"):
-		// There is no connection: gRPC has not sent it.
+		// gRPC had no connection, so it has not sent the request.
 		return refused
 	case strings.Contains(text, compactedText):
 		return refused
 	case q.revoke == 0 && strings.Contains(text, leaseNotFound):
-		// The library repeats a revocation, so that this may be the second
-		// answer. It does not repeat a put.
+		// client/v3 never retries a put, so the put had no effect. It does retry a revocation, whose first attempt
+		// may have succeeded.
 		return refused
 	default:
 		return unknown
@@ -90,9 +89,9 @@ func strange(o *op) bool {
 	for _, usual := range []string{
 		"code = Unavailable", "code = DeadlineExceeded", "code = Canceled",
 		context.DeadlineExceeded.Error(), context.Canceled.Error(), leaseNotFound,
-		// gRPC's own, of a connection that breaks.
+		// gRPC's errors for a broken connection.
 		"code = Internal desc = stream terminated", "server closed the stream without sending trailers",
-		// etcd's, with the codes that it gives them.
+		// etcd's errors during elections, stops and overload.
 		"etcdserver: leader changed", "etcdserver: request timed out", "etcdserver: no leader",
 		"etcdserver: server stopped", "etcdserver: too many requests", "rpc not supported for learner",
 		"etcdserver: not leader", "raft proposal dropped", "raft: stopped",
@@ -216,7 +215,7 @@ func partOfPut(r *pb.PutResponse) part {
 	return part{items: []stored{storedOf(r.PrevKv)}}
 }
 
-// must sends a request until it is answered, which has to be soon.
+// must repeats a request until it is answered, for at most patience.
 func (c *client) must(ctx context.Context, q request) (*op, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

@@ -15,9 +15,8 @@ import (
 // clocks lists the offset and the speed of each member's clock.
 var clocks = []string{"0s 1", "1h 1.05", "-1h 0.95", "24h 1", "-24h 1"}
 
-// withClocks builds this checkout with a clock that can be set wrong. A process cannot be given another
-// wall time from outside: Linux's time namespaces cover only the time since boot, and Go does not use the
-// C library.
+// withClocks builds this checkout with a clock that can be skewed. The wall time of a process cannot be changed
+// from outside: Linux's time namespaces cover only the time since boot, and Go does not use the C library.
 func withClocks(t *testing.T) *server.Binary {
 	t.Helper()
 	root, err := filepath.Abs("../../..")

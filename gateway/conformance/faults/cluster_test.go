@@ -44,12 +44,12 @@ var memberArgs = []string{
 	"--initial-cluster-token=faults",
 }
 
-// member is a place for a process: a namespace, an address, perhaps a disk.
+// member is a place for a process: a namespace, an address, and possibly a disk.
 type member struct {
 	node int // from 1
 	name string
 	disk *disk            // or nil
-	lib  *clientv3.Client // of this member alone
+	lib  *clientv3.Client // connected only to this member
 
 	srv *server.Server
 	// up is set if the member should be running. full is set if its disk has been full since it started,
@@ -63,7 +63,7 @@ type member struct {
 	generation int
 }
 
-// cluster is a few members in a network of their own.
+// cluster is a set of members on a private network.
 type cluster struct {
 	*network
 	clk     clock.Clock
@@ -73,13 +73,13 @@ type cluster struct {
 	folder  string
 	logs    string
 	members []*member // by node, from 1
-	// founders is how many of the members form the cluster. The places of the others are
-	// vacant until members are added there.
+	// founders is the number of initial members. The other places are vacant until members are added.
 	founders int
 	disks    bool
 }
 
-// newCluster starts a cluster that stops with the test. Its network has places for spares more members.
+// newCluster starts a cluster of size members, which stops with the test. spares is the number of additional,
+// vacant places.
 func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size, spares int, disks, shortLogs bool, args ...string) *cluster {
 	t.Helper()
 	c := &cluster{
@@ -110,7 +110,7 @@ func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size,
 	return c
 }
 
-// wrapper is a script that runs the program in a member's namespace.
+// wrapper returns the path of the script that runs the program in a member's namespace.
 func (c *cluster) wrapper(m *member) string {
 	return filepath.Join(c.folder, fmt.Sprintf("m%d.sh", m.node))
 }
@@ -147,7 +147,7 @@ func (c *cluster) endpoints() []string {
 	return all
 }
 
-// initial is --initial-cluster.
+// initial returns the value of --initial-cluster for the founders.
 func (c *cluster) initial() string {
 	var all []string
 	for _, m := range c.members[:c.founders] {
@@ -193,7 +193,7 @@ func (m *member) nextName() string {
 	return fmt.Sprintf("m%d.%d", m.node, m.generation+1)
 }
 
-// argsOf are a member's flags. Every other one has no watch cache, and reads all from
+// argsOf returns a member's flags. Every second member runs without a watch cache, and so reads everything from
 // its disk.
 func (c *cluster) argsOf(m *member) []string {
 	if c.target == server.Pebbledash && m.node%2 == 0 {
@@ -213,7 +213,7 @@ func (c *cluster) together(members []*member, do func(*member) error) error {
 	return errors.Join(errs...)
 }
 
-// kill ends members with SIGKILL, at once.
+// kill sends SIGKILL to the members concurrently.
 func (c *cluster) kill(members ...*member) error {
 	return c.together(members, func(m *member) error {
 		m.up.Store(false)
@@ -221,8 +221,7 @@ func (c *cluster) kill(members ...*member) error {
 	})
 }
 
-// restart starts members again that were killed or have ended, and returns when
-// they serve.
+// restart starts members that were killed or have exited, and returns when they serve.
 func (c *cluster) restart(ctx context.Context, members ...*member) error {
 	return c.together(members, func(m *member) error {
 		m.up.Store(true)
@@ -230,14 +229,14 @@ func (c *cluster) restart(ctx context.Context, members ...*member) error {
 		m.witness.started()
 		err := m.srv.Restart(ctx)
 		if ctx.Err() != nil {
-			m.up.Store(false) // It was not waited for, and killed.
+			m.up.Store(false) // Restart has given up waiting, and killed the process.
 		}
 		return err
 	})
 }
 
-// ensure starts a member unless it runs. It may have ended by itself only if
-// its disk was full.
+// ensure starts a member unless it is running. It fails if the member has exited unexpectedly, unless its disk was
+// full.
 func (c *cluster) ensure(ctx context.Context, m *member) error {
 	switch {
 	case m.leaving.Load():
@@ -312,7 +311,7 @@ func (c *cluster) leader(ctx context.Context) (*member, error) {
 	}
 }
 
-// others are all members but some.
+// others returns all members except the given ones.
 func (c *cluster) others(some ...*member) []*member {
 	var rest []*member
 	for _, m := range c.members {
@@ -339,7 +338,7 @@ func (c *cluster) replace(ctx context.Context, old *member, removed func()) erro
 	if err := c.retry(ctx, func(ctx context.Context) error {
 		_, err := via.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: r.Header.MemberId})
 		if err != nil && strings.Contains(err.Error(), "member not found") {
-			return nil // It was done, though the answer was lost.
+			return nil // An earlier attempt succeeded, but its response was lost.
 		}
 		return err
 	}); err != nil {
@@ -361,7 +360,7 @@ func (c *cluster) replace(ctx context.Context, old *member, removed func()) erro
 	return c.join(ctx, old, via)
 }
 
-// joining is --initial-cluster of a member that has been added, and its id.
+// joining returns the value of --initial-cluster and the ID for a member that has been added.
 func (c *cluster) joining(ctx context.Context, m *member, via pb.ClusterClient) (initial string, id uint64, err error) {
 	list, err := via.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	if err != nil {
@@ -428,12 +427,12 @@ func (c *cluster) repeat(ctx context.Context, do func(context.Context) error) er
 	}
 }
 
-// close ends everything.
+// close releases the disks, kills the members, and closes their clients.
 func (c *cluster) close() error {
 	var errs []error
 	for _, m := range c.members {
 		if m.disk != nil {
-			_ = m.disk.thaw() // An error says that it is not frozen.
+			_ = m.disk.thaw() // This fails if the disk is not frozen.
 			if canThrottle() {
 				errs = append(errs, m.disk.throttle(0))
 			}

@@ -16,8 +16,7 @@ const (
 	// diskBytes is the size of a member's disk. The file is sparse, so only written blocks take space.
 	diskBytes = 4 << 30
 
-	// slowWrites is how many writes a second a slow disk does. A sync needs
-	// several.
+	// slowWrites is the number of writes per second of a slow disk. One sync needs several writes.
 	slowWrites = 40
 
 	// throttleFile limits all writes to a device. It exists with cgroup v1.
@@ -29,13 +28,13 @@ const (
 	diskSuffix = ".disk"
 )
 
-// disk is an ext4 on a file, which can be filled, slowed down and made to hang.
+// disk is an ext4 file system in a file. It can be filled, slowed down and frozen.
 type disk struct {
 	folder string // where it is mounted
 	device string // major:minor
 }
 
-// newDisk makes a disk under a folder that clearDisks will clear.
+// newDisk creates and mounts a disk under scratch. clearDisks removes it.
 func newDisk(scratch, name string) (*disk, error) {
 	if err := os.MkdirAll(scratch, 0o700); err != nil {
 		return nil, err
@@ -75,7 +74,7 @@ func canThrottle() bool {
 	return err == nil
 }
 
-// throttle limits the writes a second; 0 is no limit.
+// throttle limits the writes per second; 0 removes the limit.
 func (d *disk) throttle(writes int) error {
 	return os.WriteFile(throttleFile, fmt.Appendf(nil, "%s %d", d.device, writes), 0o600)
 }
@@ -83,7 +82,7 @@ func (d *disk) throttle(writes int) error {
 // freeze blocks all writers. A blocked process cannot even be killed.
 func (d *disk) freeze() error { return ioctl(d.folder, freezeRequest) }
 
-// thaw ends freeze.
+// thaw undoes freeze.
 func (d *disk) thaw() error { return ioctl(d.folder, thawRequest) }
 
 func ioctl(folder string, request uint) error {
@@ -97,7 +96,7 @@ func ioctl(folder string, request uint) error {
 
 func (d *disk) ballast() string { return filepath.Join(d.folder, "ballast") }
 
-// fill leaves no block free.
+// fill allocates all free blocks.
 func (d *disk) fill() error {
 	f, err := os.Create(d.ballast())
 	if err != nil {
@@ -124,7 +123,7 @@ func (d *disk) isFull() bool {
 	return err == nil
 }
 
-// empty gives the blocks back.
+// empty undoes fill.
 func (d *disk) empty() error {
 	err := os.Remove(d.ballast())
 	if errors.Is(err, os.ErrNotExist) {
@@ -146,7 +145,7 @@ func clearDisks(scratch string) error {
 		if len(fields) < 2 || filepath.Dir(fields[1]) != scratch || !strings.HasSuffix(fields[1], diskSuffix) {
 			continue
 		}
-		// An error says that it is not frozen.
+		// This fails if the disk is not frozen.
 		_ = ioctl(fields[1], thawRequest)
 		errs = append(errs, run("umount", "--lazy", fields[1]))
 	}

@@ -2,18 +2,18 @@
 // read and watch. It then checks all responses. It runs unchanged on Pebbledash and on etcd, and has only
 // tests.
 //
-//	main_test.go        which programs, for how long; one trial a fault
+//	main_test.go        flags, and one trial for each fault
 //	fault_test.go       the faults: how each begins, lasts and ends
 //	stage_test.go       rare operations: restores, membership changes, ...
 //	interruption_test.go  failures in the middle of a stage
 //	changes_test.go     members are added and removed, step by step
-//	outage_test.go      all members go down after that, and come back in another order
+//	outage_test.go      all members are then killed, and restart in another order
 //	witness_test.go     reads the members' logs and metrics
 //	session_test.go     a cluster under load: workers, watchers, the end
 //	cluster_test.go     members: start, kill, pause, replace
-//	network_test.go     a namespace a member, and cables that can be cut one way
+//	network_test.go     a namespace for each member, and links that can be cut one way
 //	disk_test.go        disks that are slow, hang, or are full
-//	clocks_test.go      members whose clocks are apart
+//	clocks_test.go      members whose clocks are skewed
 //	harness_test.go     tests of the network and the disks
 //	load_test.go        the load: random requests over keys of several groups
 //	client_test.go      sends one request and records its outcome
@@ -23,10 +23,10 @@
 //	watchlog_test.go    a watcher's deliveries
 //	truth_test.go       the history, as a watch of all keys delivers it at the end
 //	model_test.go       the specification of the store
-//	judge_test.go       requests against the truth, in linear time
-//	porcupine_test.go   the same by a search for an order
-//	watchjudge_test.go  watches against the truth
-//	planted_test.go     faults planted in made-up histories, which must be found
+//	judge_test.go       checks requests against the truth, in linear time
+//	porcupine_test.go   checks them again, by a search for an order
+//	watchjudge_test.go  checks watches against the truth
+//	planted_test.go     faulty histories that the checkers must reject
 //	report_test.go      the table
 //
 // The benchmark of weekly work (make bench-weekly) uses the same networks and disks:

@@ -15,36 +15,35 @@ import (
 // fault is something that goes wrong with a cluster.
 type fault struct {
 	name string
-	// least is how many members it needs.
+	// least is the minimum number of members that the fault needs.
 	least int
 	// since names the event from which the time to the next write is measured; "" if it is not measured.
 	since string
-	// disks gives members disks of their own.
+	// disks is set if each member needs its own disk.
 	disks bool
 	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
 	calm bool
 	// stages are the stages that the fault interrupts; none if it strikes at any time. With stages,
 	// members keep short logs.
 	stages []string
-	// spares are places for members that are added. At the end of each round there is a member
-	// at every place.
+	// spares is the number of places for added members. At the end of each round every place has a member.
 	spares int
 	// outages is set if the fault kills members whose state on disk lacks membership changes.
 	outages bool
-	// long excludes the fault from runs that make each fault only once.
+	// long is set if the fault runs only with -duration.
 	long bool
 	// once starts the fault, lets it last, and ends it. n counts the calls, and selects a variant.
 	once func(ctx context.Context, s *session, n int) error
 }
 
 const (
-	// lasting is how long a fault lasts before it ends.
+	// lasting is how long most faults last.
 	lasting = 1500 * time.Millisecond
-	// deposed is how long a leader must be away to lose its leadership.
+	// deposed is how long a leader must be unreachable to lose its leadership.
 	deposed = 2500 * time.Millisecond
 
-	// floods values of floodBytes are written to a full disk, and maxFloods in
-	// all: the history is kept in memory.
+	// flood writes up to floods values of floodBytes each. maxFloods bounds their total in a session, because the
+	// test keeps the history in memory.
 	floods, maxFloods, floodBytes = 150, 1000, 250 << 10
 )
 
@@ -97,7 +96,7 @@ func killFollower(ctx context.Context, s *session, n int) error {
 	return s.crash(ctx, m)
 }
 
-// follower is a member that does not lead: another for each n.
+// follower returns a follower, chosen by n. If there is only one member, it returns that member.
 func (s *session) follower(ctx context.Context, n int) (*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -110,8 +109,8 @@ func (s *session) follower(ctx context.Context, n int) (*member, error) {
 	return rest[n%len(rest)], nil
 }
 
-// crash kills a member and starts it again. Where it was the only one, there
-// is no write before it is back.
+// crash kills a member and restarts it. A single member is restarted at once, because no write can succeed without
+// it.
 func (s *session) crash(ctx context.Context, m *member) error {
 	if len(s.members) == 1 {
 		return s.strike(ctx, func() error { return errors.Join(s.kill(m), s.restart(ctx, m)) })
@@ -125,14 +124,14 @@ func (s *session) crash(ctx context.Context, m *member) error {
 	return s.restart(ctx, m)
 }
 
-// killMajority kills so many members that the rest has no quorum.
+// killMajority kills enough members to lose the quorum.
 func killMajority(ctx context.Context, s *session, n int) error {
 	leader, err := s.leader(ctx)
 	if err != nil {
 		return err
 	}
 	victims := s.others(leader)
-	if n%2 == 0 { // The leader is among them, every other time.
+	if n%2 == 0 { // Every other time, kill the leader too.
 		victims = append([]*member{leader}, victims...)
 	}
 	victims = victims[:len(s.members)/2+1]
@@ -145,7 +144,8 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites waits, and checks that no request is answered meanwhile. Only some of all members are up.
+// noWrites waits for d, and checks that no request except serializable reads is answered meanwhile. some and all
+// are the numbers of running and of all members, for the message.
 func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
@@ -168,8 +168,7 @@ func restartAll(ctx context.Context, s *session, _ int) error {
 	return s.strike(ctx, func() error { return s.restart(ctx, s.members...) })
 }
 
-// partition cuts members off from the others, and from clients every other
-// time.
+// partition cuts members off from the other members. If n is odd, it also cuts them off from the clients.
 func (s *session) partition(ctx context.Context, n int, members ...*member) error {
 	var nodes []int
 	for _, m := range members {
@@ -277,7 +276,7 @@ func stopLeader(ctx context.Context, s *session, _ int) error {
 	return errors.Join(s.wait(ctx, deposed), s.resume(m))
 }
 
-// someone is the leader and a follower by turns.
+// someone returns the leader if n is even, and a follower otherwise.
 func (s *session) someone(ctx context.Context, n int) (*member, error) {
 	if n%2 == 0 {
 		return s.leader(ctx)
@@ -364,7 +363,7 @@ func (s *session) flood(ctx context.Context, m *member) {
 	}
 }
 
-// fill leaves a member's disk no room.
+// fill fills a member's disk.
 func (s *session) fill(m *member) error {
 	m.full.Store(true)
 	return m.disk.fill()
@@ -410,7 +409,7 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 
 var errNotMoved = errors.New("the lead was not moved")
 
-// move asks a leader to give the lead to another.
+// move transfers the leadership from one member to another.
 func (s *session) move(ctx context.Context, from, to *member) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
@@ -424,8 +423,7 @@ func (s *session) move(ctx context.Context, from, to *member) error {
 	return nil
 }
 
-// replaceMember removes a follower or the leader by turns, and a new member
-// takes its place.
+// replaceMember replaces a follower or the leader, in turn, with a new member.
 func replaceMember(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n+1)
 	if err != nil {

@@ -78,7 +78,7 @@ func TestNetwork(t *testing.T) {
 	require.Error(t, err, "the kernel does not break connections: it needs CONFIG_INET_DIAG_DESTROY")
 }
 
-// A disk slows down, hangs and fills up, and is well again.
+// A disk can be frozen, filled and slowed down, and recovers each time.
 func TestDisk(t *testing.T) {
 	needs(t)
 	n := newNetwork(t, 0)

@@ -12,13 +12,13 @@ type interruption struct {
 	name string
 	// leader is set if it hits the leader instead of the member that goes through the stage.
 	leader bool
-	// slow is set if it takes a while to begin.
+	// slow is set if begin takes a long time.
 	slow       bool
 	lasts      time.Duration
 	begin, end func(context.Context, *session, *member) error
 }
 
-// moment is how long an interruption lasts that the others need not notice.
+// moment is the duration of an interruption that the other members need not notice.
 const moment = 300 * time.Millisecond
 
 // interruptions lists the failures that can hit a stage.

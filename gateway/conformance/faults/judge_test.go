@@ -9,11 +9,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// history is all that is known when a session is over.
+// history is everything that a session has recorded.
 type history struct {
 	ops   []*op
 	truth *truth
-	// sightings are revisions that watchers were told.
+	// sightings are the revisions that watchers have received.
 	sightings []sighting
 	// mayLeaveGaps is set if the fault excuses missing revisions.
 	mayLeaveGaps bool
@@ -23,7 +23,7 @@ type history struct {
 type sighting struct {
 	at  time.Duration
 	rev int64
-	op  *op    // that was answered, or nil
+	op  *op    // the answered op, or nil
 	by  string // the observer, if it is not an op
 }
 
@@ -66,9 +66,9 @@ type judge struct {
 
 	byID      map[int64]*op
 	changes   map[int64]*op // answered, by revision
-	removers  []*op         // have no value to know them by, and no place yet
+	removers  []*op         // deletions and revocations that have no place yet; no value identifies them
 	revokedAt map[int64]int64
-	floors    []sighting // by time; each rev is the greatest until then
+	floors    []sighting // sorted by time; rev is the running maximum
 }
 
 // pass checks a history, and returns the judge with its results.
@@ -180,8 +180,8 @@ func (j *judge) explain(rev int64, events []event) *op {
 	return j.explainRemoval(rev, events)
 }
 
-// explainRemoval finds the request that made a removal. If several fit, any will do, provided that the
-// others can still explain later revisions. So it prefers those that fit nothing else.
+// explainRemoval finds the request that made a removal. If several requests fit, it prefers the most specific one,
+// so that the others can still explain later revisions.
 func (j *judge) explainRemoval(rev int64, events []event) *op {
 	rank := func(o *op) int {
 		switch {
@@ -265,7 +265,7 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// One that was answered, and had nothing to remove.
+		// The revocation was acknowledged, and had no keys to delete.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev
@@ -279,7 +279,7 @@ func (j *judge) attach(rev int64, events []event) {
 	}
 }
 
-// lost looks for changes that were answered and are not there.
+// lost reports acknowledged changes that are missing from the history.
 func (j *judge) lost() {
 	for _, rev := range sortedKeys(j.changes) {
 		if o := j.changes[rev]; o.place == 0 {
@@ -314,11 +314,11 @@ func (j *judge) answers() {
 	}
 }
 
-// leaseNotFound is in the error of a put with a lease that is not there.
+// leaseNotFound is part of the error for a put with a lease that does not exist.
 const leaseNotFound = "lease not found"
 
-// refusal checks that a lease that was not found may have been revoked by
-// then.
+// refusal checks a "lease not found" error: a revocation of the lease must have been sent before the error
+// returned.
 func (j *judge) refusal(o *op) {
 	for _, s := range o.then {
 		if s.lease == 0 {
@@ -362,7 +362,7 @@ func (j *judge) future() {
 			sent[o.place] = o.call
 		}
 	}
-	latest := make([]time.Duration, 0, len(j.truth.revs)) // of all revisions up to each
+	latest := make([]time.Duration, 0, len(j.truth.revs)) // latest[i] is the latest send time of revs[:i+1]
 	for i, rev := range j.truth.revs {
 		at := sent[rev]
 		if i > 0 {

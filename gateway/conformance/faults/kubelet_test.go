@@ -20,19 +20,19 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// pod is a member of a statefulSet, with the work of its kubelet.
+// pod is a member of a statefulSet. Its methods do the work of the kubelet.
 type pod struct {
 	*member
 	set *statefulSet
 	// readySince is nil while the pod is not ready.
 	readySince atomic.Pointer[time.Time]
-	// release ends probes and restarts, and leaves the process as it is.
+	// release stops the probes and restarts, and leaves the process running.
 	release func()
 }
 
 func seconds[N int32 | int64](n N) time.Duration { return time.Duration(n) * time.Second }
 
-// start starts the container, and starts it again whenever it ends or is not alive.
+// start starts the container, and restarts it whenever it exits or fails its startup or liveness probe.
 func (p *pod) start(more ...string) {
 	s := p.set
 	var initial []string
@@ -63,7 +63,7 @@ func (p *pod) start(more ...string) {
 	s.t.Cleanup(p.release)
 }
 
-// watch runs the probes until the container has ended or is not alive.
+// watch runs the probes until the container exits or fails its startup or liveness probe.
 func (p *pod) watch(ctx context.Context) {
 	defer p.readySince.Store(nil)
 	var readiness sync.WaitGroup
@@ -96,7 +96,7 @@ func (p *pod) watchReadiness(ctx context.Context, probe *corev1.Probe) {
 	}
 }
 
-// awaitPeriod reports whether the probe's period has passed before ctx ended.
+// awaitPeriod waits for the probe's period. It returns false if ctx is done first.
 func (p *pod) awaitPeriod(ctx context.Context, probe *corev1.Probe) bool {
 	select {
 	case <-p.set.clk.After(seconds(probe.PeriodSeconds) / p.set.haste):
@@ -125,7 +125,7 @@ func (p *pod) passes(ctx context.Context, probe *corev1.Probe) bool {
 func (p *pod) terminate() {
 	s := p.set
 	if err := p.srv.Signal(syscall.SIGTERM); err != nil {
-		s.t.Error(err) // This may not be the test's goroutine.
+		s.t.Error(err) // Not Fatal, because this may not be the test's goroutine.
 	}
 	select {
 	case <-p.srv.Exited():
@@ -134,7 +134,7 @@ func (p *pod) terminate() {
 	}
 }
 
-// delete does what kubectl delete pod does.
+// delete imitates kubectl delete pod.
 func (p *pod) delete() {
 	p.release()
 	p.terminate()

@@ -10,24 +10,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The keys under /registry/ are Kubernetes', and have groups of their own. The last prefix belongs to the
-// default group. The keys are few, so that workers often collide.
+// prefixes are the key prefixes of the load. Those under /registry/ belong to Kubernetes' resources, and the last
+// belongs to the default group. There are few keys, so that workers often collide.
 var prefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "plain/"}
 
 const (
 	registry = "/registry/"
 
-	sharedKeys = 8 // of a prefix
-	leasedKeys = 4 // of a prefix
-	maxLeases  = 2 // of a worker
+	sharedKeys = 8 // per prefix
+	leasedKeys = 4 // per prefix
+	maxLeases  = 2 // per worker
 
-	// pause is the longest wait between two requests of a worker. It keeps the load within reach of three
-	// members on two cores.
+	// pause is the longest wait between two requests of a worker. It keeps the load low enough for three members
+	// on two cores.
 	pause = 12 * time.Millisecond
-	// failurePause is how long it waits when a request has failed.
+	// failurePause is the additional wait after a failed request.
 	failurePause = 40 * time.Millisecond
 
-	maxAge = 60 // of revisions that are read again
+	maxAge = 60 // how many revisions back old reads go
 )
 
 func numbered(prefix string, n int) string { return fmt.Sprintf("%sk%02d", prefix, n) }
@@ -38,8 +38,8 @@ type worker struct {
 	*client
 	random *rand.Rand
 
-	mods   map[string]int64 // of shared keys, as it was last told
-	seen   int64            // the newest revision that it was told
+	mods   map[string]int64 // the last known mod revisions of shared keys
+	seen   int64            // the newest revision in any of its responses
 	leases []int64
 }
 
@@ -128,10 +128,10 @@ func (w *worker) request() request {
 func (w *worker) prefix() string { return prefixes[w.random.IntN(len(prefixes))] }
 func (w *worker) key() string    { return numbered(w.prefix(), w.random.IntN(sharedKeys)) }
 
-// oneIn is true once in n times.
+// oneIn returns true with a probability of 1/n.
 func (w *worker) oneIn(n int) bool { return w.random.IntN(n) == 0 }
 
-// filler makes values of different lengths.
+// filler returns a value of random length.
 func (w *worker) filler() string { return strings.Repeat("pebble ", w.random.IntN(24)) }
 
 func (w *worker) putStep(key string) step { return step{verb: put, key: key, value: w.filler()} }
@@ -159,7 +159,7 @@ func (w *worker) update() request {
 	return q
 }
 
-// some are a few prefixes, all different.
+// some returns two to four different prefixes.
 func (w *worker) some() []string {
 	var some []string
 	for _, i := range w.random.Perm(len(prefixes))[:2+w.random.IntN(3)] {
@@ -168,7 +168,7 @@ func (w *worker) some() []string {
 	return some
 }
 
-// several changes keys of several groups, and looks at others.
+// several changes keys of several groups in one transaction, sometimes with guards and a read.
 func (w *worker) several() request {
 	q := request{txn: true}
 	for i, prefix := range w.some() {
@@ -191,7 +191,7 @@ func (w *worker) several() request {
 	return q
 }
 
-// look reads keys of several groups at one time.
+// look reads keys of several groups in one transaction.
 func (w *worker) look() request {
 	q := request{txn: true}
 	for _, prefix := range w.some() {
@@ -226,7 +226,7 @@ func (w *worker) listAll() request {
 	return request{then: []step{s}}
 }
 
-// old reads at a revision of some time ago.
+// old reads at a recent past revision.
 func (w *worker) old() request {
 	q := w.listAll()
 	if w.oneIn(2) {
@@ -250,7 +250,7 @@ func (w *worker) removeRange() request {
 	return request{then: []step{s}}
 }
 
-// useLease grants a lease, gives it keys of several groups, or revokes it.
+// useLease grants a lease, attaches keys of several groups to it, or revokes it.
 func (w *worker) useLease() request {
 	if len(w.leases) == 0 || len(w.leases) < maxLeases && w.oneIn(4) {
 		return request{grant: true}

@@ -44,8 +44,7 @@ func envNumber(name string, otherwise uint64) uint64 {
 	return n
 }
 
-// rows are the table's, in the order in which they were made. Tests do not run
-// in parallel.
+// rows are the rows of the closing table. They need no lock, because the tests do not run in parallel.
 var rows []row
 
 func TestMain(m *testing.M) {
@@ -57,7 +56,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// programs are those under test.
+// programs returns the programs under test.
 func programs(t *testing.T) []*server.Binary {
 	t.Helper()
 	under, err := server.Resolve(context.Background())
@@ -151,7 +150,7 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	}
 }
 
-// judge checks a session that has come to its end.
+// judge checks the history of a finished session.
 func (s *session) judge(t *testing.T, r *row) {
 	t.Helper()
 	h, err := s.history(t.Context())

@@ -24,7 +24,7 @@ type execution struct {
 	events []event // in the order of steps
 }
 
-// execute runs a request on a snapshot, as revision rev if it changes anything. It is the complete
+// execute runs a request on a snapshot. Any changes get the revision rev. This function is the complete
 // specification of the store.
 func execute(s snapshot, q *request, rev int64) execution {
 	if q.revoke != 0 {
@@ -136,10 +136,10 @@ func with(items []stored, e event) []stored {
 	}
 }
 
-// model is the store with all its past.
+// model is the expected store, with all its revisions.
 type model struct {
-	revision int64    // what has been applied
-	keys     []string // ever written; sorted
+	revision int64    // the last applied revision
+	keys     []string // all keys ever written, sorted
 	states   map[string][]state
 }
 
@@ -152,10 +152,10 @@ type state struct {
 
 func newModel() *model { return &model{revision: firstRevision - 1, states: map[string][]state{}} }
 
-// firstRevision is that of a new store's first change.
+// firstRevision is the revision of a new store's first change.
 const firstRevision = 2
 
-// at is a key at a revision, if it existed.
+// at returns a key's state at a revision, and whether the key existed.
 func (m *model) at(key string, rev int64) (stored, bool) {
 	states := m.states[key]
 	i := sort.Search(len(states), func(i int) bool { return states[i].mod > rev })

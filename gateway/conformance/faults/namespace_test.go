@@ -18,8 +18,8 @@ func needs(t *testing.T) {
 	}
 }
 
-// inNamespace runs a function on a thread that is in a namespace meanwhile.
-// Sockets that it opens stay there.
+// inNamespace calls do on a thread that is temporarily in the named network namespace. Sockets that do opens stay
+// in that namespace.
 func inNamespace(t *testing.T, name string, do func() error) {
 	t.Helper()
 	home, err := os.Open("/proc/self/ns/net")

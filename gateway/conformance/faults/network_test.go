@@ -17,19 +17,18 @@ import (
 )
 
 const (
-	// slots is how many networks there can be at a time on this machine.
+	// slots is the maximum number of networks on one machine at a time.
 	slots = 16
 
-	// clients is the node that the test itself is.
+	// clients is the node number of the test process.
 	clients = 254
 
 	// nowhere is an address that no node has. Packets to it are lost silently.
 	nowhere = "02:00:0a:61:ff:ff"
 )
 
-// network is a switch, a namespace for each member with a cable to it, and a
-// cable for the clients. The switch is in a namespace of its own, so that
-// packet filters of the machine have no part in it.
+// network is a switch, a namespace with a link to the switch for each member, and a link for the clients. The
+// switch has its own namespace, so that the machine's packet filters do not affect it.
 //
 //	           namespace pbf0s
 //	          +---------------+
@@ -42,7 +41,7 @@ const (
 // an address that no node has. Packets are then lost silently, also on open connections, which continue
 // when the right address is back.
 //
-// Names and addresses carry a slot, which a lock keeps for this network.
+// Names and addresses include a slot number, which a file lock reserves for this network.
 type network struct {
 	slot int
 	lock *os.File
@@ -69,7 +68,7 @@ func capable() string {
 	return ""
 }
 
-// run runs a command; an error quotes what it said.
+// run runs a command. An error includes the command's output.
 func run(name string, args ...string) error {
 	out, err := exec.Command(name, args...).CombinedOutput()
 	if err != nil {
@@ -78,7 +77,7 @@ func run(name string, args ...string) error {
 	return nil
 }
 
-// newNetwork makes a network. It is gone when the test ends.
+// newNetwork creates a network, which is removed when the test ends.
 func newNetwork(t *testing.T, size int) *network {
 	t.Helper()
 	n := &network{size: size}
@@ -100,7 +99,7 @@ func newNetwork(t *testing.T, size int) *network {
 	return n
 }
 
-// reserve takes a slot. The lock ends with this process, however that ends.
+// reserve locks a free slot. The kernel releases the lock when this process exits.
 func (n *network) reserve() error {
 	for n.slot = range slots {
 		lock, err := os.OpenFile(filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d.lock", n.slot)), os.O_CREATE|os.O_RDWR, 0o600)
@@ -118,7 +117,7 @@ func (n *network) reserve() error {
 
 func (n *network) name(suffix string) string { return fmt.Sprintf("pbf%d%s", n.slot, suffix) }
 
-// namespace is where a member lives.
+// namespace returns the name of a member's network namespace.
 func (n *network) namespace(node int) string { return n.name("m" + strconv.Itoa(node)) }
 
 func (n *network) address(node int) string { return fmt.Sprintf("10.97.%d.%d", n.slot, node) }
@@ -132,7 +131,7 @@ func (n *network) scratch() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d", n.slot))
 }
 
-// nodes are all that have an address.
+// nodes returns the numbers of all nodes, including clients.
 func (n *network) nodes() []int {
 	all := []int{clients}
 	for i := range n.size {
@@ -160,7 +159,7 @@ func (n *network) build() error {
 	return n.heal()
 }
 
-// plug gives a node its cable.
+// plug connects a node to the switch.
 func (n *network) plug(node int) error {
 	sw, port := n.name("s"), fmt.Sprintf("p%d", node)
 	if node != clients {
@@ -191,7 +190,7 @@ func (n *network) device(node int) string {
 	return "eth0"
 }
 
-// in runs ip for a node.
+// in runs the ip command in a node's namespace.
 func (n *network) in(node int, args ...string) error {
 	if node != clients {
 		args = append([]string{"-n", n.namespace(node)}, args...)
@@ -202,14 +201,14 @@ func (n *network) in(node int, args ...string) error {
 // cut drops all packets from one node to another. The other direction still works.
 func (n *network) cut(from, to int) error { return n.tell(from, to, nowhere) }
 
-// mend ends cut.
+// mend undoes cut.
 func (n *network) mend(from, to int) error { return n.tell(from, to, n.hardware(to)) }
 
 func (n *network) tell(from, to int, hardware string) error {
 	return n.in(from, "neigh", "replace", n.address(to), "lladdr", hardware, "dev", n.device(from), "nud", "permanent")
 }
 
-// limit sets the rate of a member's cable, in both directions and in the units of tc.
+// limit sets the bandwidth of a member's link in both directions. rate is in the syntax of tc.
 func (n *network) limit(node int, rate string) error {
 	end := func(namespace, device string) error {
 		return run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "16k", "limit", "1m")
@@ -217,11 +216,10 @@ func (n *network) limit(node int, rate string) error {
 	return errors.Join(end(n.namespace(node), n.device(node)), end(n.name("s"), fmt.Sprintf("p%d", node)))
 }
 
-// split cuts both directions between some members and all others. Clients reach
-// all of them.
+// split cuts both directions between some members and the other members. Clients can still reach all members.
 func (n *network) split(some ...int) error { return n.around(some, false, n.cut) }
 
-// isolate cuts both directions between some members and everybody else.
+// isolate is like split, and also cuts the members off from the clients.
 func (n *network) isolate(some ...int) error { return n.around(some, true, n.cut) }
 
 // around calls do for both directions of each link between some nodes and the others.
@@ -253,7 +251,7 @@ func (n *network) sever(node int) error {
 	return nil
 }
 
-// heal mends everything.
+// heal mends all links.
 func (n *network) heal() error {
 	var errs []error
 	for _, a := range n.nodes() {
@@ -283,7 +281,7 @@ func (n *network) clear() error {
 	for _, name := range mine {
 		errs = append(errs, killAll(name))
 	}
-	// Those that hang on a frozen disk end here.
+	// Killed processes that hang on a frozen disk exit when clearDisks thaws it.
 	errs = append(errs, clearDisks(n.scratch()))
 	for _, name := range mine {
 		errs = append(errs, run("ip", "netns", "del", name))

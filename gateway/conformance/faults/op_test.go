@@ -55,11 +55,11 @@ const (
 type step struct {
 	verb     verb
 	key, end string // a put has no end
-	value    string // of a put
-	lease    int64  // of a put
-	prev     bool   // a put or a removal that asks what was there
-	rev      int64  // of a get alone, 0 for the newest
-	limit    int64  // of a get, 0 for none
+	value    string // only for a put
+	lease    int64  // only for a put
+	prev     bool   // a put or a removal returns the previous values
+	rev      int64  // only for a get outside a transaction; 0 is the current revision
+	limit    int64  // only for a get; 0 is no limit
 }
 
 func (s step) String() string {
@@ -100,10 +100,10 @@ type request struct {
 	then      []step
 	otherwise []step
 
-	serializable bool // a get that may be old
+	serializable bool // only for a plain get
 
-	grant  bool  // of a lease, and nothing else
-	revoke int64 // the lease that this revokes, and nothing else
+	grant  bool  // the request is a lease grant
+	revoke int64 // if not 0, the request revokes this lease
 }
 
 // puts reports whether the request may write a value, which would identify it.
@@ -138,7 +138,7 @@ func (q *request) String() string {
 // part is the response to one step. For a put or a removal, items are the previous values.
 type part struct {
 	items []stored
-	count int64 // of keys that were found or removed
+	count int64 // number of keys found or removed
 	more  bool
 }
 
@@ -163,7 +163,7 @@ type answer struct {
 	rev   int64 // the header's
 	held  bool  // the guards held; true if there are none
 	parts []part
-	lease int64 // granted
+	lease int64 // the ID of a granted lease
 }
 
 // outcome is the client's knowledge of whether its request took effect.
@@ -191,7 +191,7 @@ type op struct {
 	// since the start of the session.
 	call, ret time.Duration
 
-	// place is the revision that it made, if the history tells; else 0.
+	// place is the revision that the request made according to the history, or 0.
 	place int64
 }
 
@@ -221,7 +221,7 @@ func (o *op) changes() bool {
 	return false
 }
 
-// branch is the side of a transaction that is done.
+// branch returns the steps that run, depending on whether the guards held.
 func (q *request) branch(held bool) []step {
 	if held {
 		return q.then
@@ -229,7 +229,7 @@ func (q *request) branch(held bool) []step {
 	return q.otherwise
 }
 
-// valueOf is an op's value; idIn takes the op's id from it.
+// valueOf returns a value that contains an op's ID. idIn extracts the ID.
 func valueOf(id int64, filler string) string { return fmt.Sprintf("%d|%s", id, filler) }
 
 func idIn(value string) int64 {

@@ -22,10 +22,10 @@ const (
 	// which a member is killed.
 	electing = 40 * time.Second
 
-	// apart is how many requests are answered while some members are away.
+	// apart is the number of requests that are answered while some members are down.
 	apart = 100
 
-	// slowly is how many writes are made one by one.
+	// slowly is the number of writes that writeSlowly makes.
 	slowly = 3
 )
 
@@ -77,10 +77,10 @@ func addMembers(ctx context.Context, s *session, n int) error {
 	return s.outage(ctx, nil, s.rounds%2 == 0)
 }
 
-// loseMembers loses most members for ever, one after the other, and replaces each. Then all go down.
+// loseMembers destroys and replaces a majority of the members, one at a time, and then kills all members.
 //
-// A leader writes its state to disk when it sends a snapshot to a new member. So that some members
-// have their old state on disk, the leader is the last that is lost, and a new member leads then.
+// A leader writes its state to disk when it sends a snapshot to a new member. Some members must keep an old state
+// on disk, so the leader is destroyed last, and a new member then takes over.
 func loseMembers(ctx context.Context, s *session, _ int) error {
 	s.beginChanges()
 	old := slices.Clone(s.voters)
@@ -149,7 +149,8 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, members that continued would soon know everything that the others have forgotten.
+	// After a removal, kill all members together: any that kept running would soon learn everything that the
+	// others have forgotten.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
@@ -188,7 +189,7 @@ func (s *session) giveLead(ctx context.Context, to *member) error {
 	}
 	waiting, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_ = s.repeat(waiting, func(ctx context.Context) error { // Another may lead again by now.
+	_ = s.repeat(waiting, func(ctx context.Context) error { // Ignore the error: the leader may have changed again.
 		metrics, err := s.groupMetrics(ctx, to)
 		for group, leads := range metrics[metricLeads] {
 			if leads == 0 {
@@ -200,7 +201,7 @@ func (s *session) giveLead(ctx context.Context, to *member) error {
 	return ctx.Err()
 }
 
-// writeSlowly writes a few times, and leaves each write the time to be committed everywhere.
+// writeSlowly makes a few writes, with pauses in which all members learn that they are committed.
 func (s *session) writeSlowly(ctx context.Context) error {
 	c := &client{name: "slow client", recorder: s.recorder, library: s.all}
 	for i := range slowly {
@@ -214,9 +215,9 @@ func (s *session) writeSlowly(ctx context.Context) error {
 	return nil
 }
 
-// outage kills all members and restarts them. Those that were away longest restart first, while the others
-// stay down. No request may be answered while only a minority is up, and writes must succeed with a
-// majority. If leader is nil, outage finds it. See goDown for together.
+// outage kills all members and restarts them in the order of their deaths: first a minority, then a majority, then
+// the rest. No request may be answered while only a minority is up, and writes must succeed with a majority. If
+// leader is nil, outage finds it. See goDown for together.
 func (s *session) outage(ctx context.Context, leader *member, together bool) (err error) {
 	if leader == nil {
 		if leader, err = s.leader(ctx); err != nil {
@@ -281,7 +282,8 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 		}
 	}
 	for _, m := range s.voters {
-		// The leader knows the last change. Others may not, and may not be able to replace it.
+		// Keep the leader: it knows the last change. Without that change the others may be unable to elect a new
+		// leader.
 		left := without(rest, m)
 		if !together && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
@@ -308,7 +310,7 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 			}
 		}
 	}
-	// Those that were removed end too.
+	// Also kill removed members that are still running.
 	up := slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.up.Load() })
 	err := s.kill(up...)
 	s.recorder.goOn()
@@ -331,7 +333,7 @@ func (s *session) beginChanges() {
 	}
 }
 
-// examine counts a killed member whose state on disk is older than the last change of members.
+// examine increments s.behind if a killed member's state on disk is older than the last membership change.
 func (s *session) examine(ctx context.Context, m *member) error {
 	if s.target != server.Pebbledash {
 		return nil

@@ -12,8 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// scene is a made-up session: a correct store, its clients, and a watcher of all keys. Tests plant faults
-// in it.
+// scene is a synthetic session: a correct store, its clients, and a watcher of all keys. Tests plant faults in it.
 type scene struct {
 	history
 	model *model
@@ -30,7 +29,7 @@ func newScene() *scene {
 	return s
 }
 
-// tick is how long a request takes; it is done in the middle of that.
+// tick is the duration of a request.
 const tick = 2 * time.Millisecond
 
 // do sends, executes and answers a request.
@@ -68,7 +67,7 @@ func (s *scene) execute(o *op) {
 	o.answer = answer{rev: s.model.revision, held: x.held, parts: x.parts}
 }
 
-// reveal makes a revision, and tells it to the watcher.
+// reveal applies a revision, and delivers it to the watcher.
 func (s *scene) reveal(rev int64, all []event, at time.Duration) {
 	d := delivery{at: at, kind: events, rev: rev, prev: make([]stored, len(all))}
 	for i, e := range all {
@@ -80,7 +79,7 @@ func (s *scene) reveal(rev int64, all []event, at time.Duration) {
 	s.watch.take(d)
 }
 
-// verdicts are those of the judge, of porcupine, and of the watchers' judge.
+// verdicts returns the violations that the judge, porcupine and the watch judge find.
 func (s *scene) verdicts() (string, string, string) {
 	var v [3]verdict
 	s.sightings = s.watch.sightings()
@@ -108,14 +107,14 @@ func swapping(key string, mod int64) request {
 	}
 }
 
-// lose removes revisions from the truth and from the watcher's log.
+// lose removes a revision from the truth and from the watcher's log.
 func (s *scene) lose(rev int64) {
 	s.truth.revs = slices.DeleteFunc(s.truth.revs, func(r int64) bool { return r == rev })
 	delete(s.truth.at, rev)
 	s.watch.deliveries = slices.DeleteFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// of is the watcher's delivery of a revision.
+// of returns the index of the watcher's delivery of a revision.
 func (s *scene) of(rev int64) int {
 	return slices.IndexFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
@@ -483,7 +482,7 @@ func (s *scene) split(fragment bool) {
 	s.watch.deliveries = slices.Replace(s.watch.deliveries, i, i+1, first, second)
 }
 
-// crowd is a scene of several clients whose requests overlap.
+// crowd returns a scene of n random requests that overlap in time.
 func crowd(random *rand.Rand, n int) *scene {
 	s := newScene()
 	keys := []string{"/a", "/b", "/c", "/d"}
@@ -511,7 +510,7 @@ func crowd(random *rand.Rand, n int) *scene {
 		if o.changes() && len(o.then) > 0 && o.then[0].verb == put {
 			mods[o.then[0].key] = o.rev
 		}
-		// It was sent earlier and known later than it was done.
+		// Widen the request's interval, so that it overlaps with others.
 		o.call -= time.Duration(random.Int64N(int64(12 * tick)))
 		o.ret += time.Duration(random.Int64N(int64(12 * tick)))
 		if random.IntN(8) == 0 {
@@ -548,8 +547,7 @@ func TestPlantedInCrowd(t *testing.T) {
 			o := pick(random, s.ops, func(o *op) bool {
 				return o.outcome == answered && len(o.then) == 1 && o.then[0].verb == get && o.rev > 20
 			})
-			// As it was before the latest change that was answered before it was
-			// sent.
+			// Return the state from before the latest change that was acknowledged before the read was sent.
 			var known int64
 			for _, other := range s.ops {
 				if other.changes() && other.ret < o.call {

@@ -17,26 +17,25 @@ const (
 	// windowOps is the number of requests in one search. Porcupine's memory grows with its square.
 	windowOps = 10_000
 
-	// porcupineTimeout is ample for one window. Reaching it is a failure.
+	// porcupineTimeout is ample for one window. Exceeding it is a failure.
 	porcupineTimeout = time.Minute
 )
 
-// placed is a request at its place in the order: a change is its revision; a
-// read follows the change of the revision in its header.
+// placed is a request at its place in the order. A change is placed at its revision, and a read after the change
+// that made the revision in its header.
 type placed struct {
 	*op
 	rev    int64
 	change bool
-	before int64 // of a change: the revision that it follows
+	before int64 // for a change, the previous revision
 }
 
-// line is porcupine's state: the whole store at a revision. It is never
-// changed, so that the search can come back to it.
+// line is porcupine's state: the whole store at a revision. It is immutable, so that the search can backtrack.
 type line struct {
 	rev    int64
-	reads  int      // done at rev
+	reads  int      // number of reads applied at rev
 	items  []stored // sorted by key
-	parent *line    // at the revision before
+	parent *line    // the state at the previous revision
 }
 
 func (l *line) scan(key, end string) []stored {
@@ -75,7 +74,7 @@ func order(h *history) []placed {
 		all = append(all, p)
 	}
 	slices.Sort(changes)
-	upTo := func(rev int64) int64 { // the last change that is not later
+	upTo := func(rev int64) int64 { // the last change at or before rev
 		i := sort.Search(len(changes), func(i int) bool { return changes[i] > rev })
 		return changes[max(i-1, 0)]
 	}
@@ -145,7 +144,7 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 	return append(ops, porcupine.Operation{Input: look, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
 }
 
-// storeModel is the store, from a state on.
+// storeModel returns porcupine's model of the store, starting from the state begin.
 func storeModel(all []placed, begin past) porcupine.Model {
 	// A change must follow all reads of the previous revision, which could not succeed later. This
 	// excludes no valid order, and prunes the search.

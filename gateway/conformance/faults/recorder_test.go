@@ -12,7 +12,7 @@ import (
 type recorder struct {
 	clk   clock.Clock
 	start time.Time
-	// compacting is the greatest revision that anybody has asked to compact at.
+	// compacting is the highest revision whose compaction was requested.
 	compacting atomic.Int64
 
 	mu  sync.Mutex
@@ -20,9 +20,9 @@ type recorder struct {
 	// failures counts errors by their text.
 	failures map[string]int // guarded by mu
 	answers  int            // guarded by mu
-	reached  chan struct{}  // closed when there are so many answers as atLeast; guarded by mu
+	reached  chan struct{}  // closed when answers reaches atLeast; guarded by mu
 	atLeast  int            // guarded by mu
-	// quiet is closed when workers may go on. It is nil while they need not wait. Guarded by mu.
+	// quiet is closed when paused workers may resume. It is nil while they are not paused. Guarded by mu.
 	quiet chan struct{}
 }
 
@@ -42,7 +42,7 @@ func (r *recorder) lull() {
 	}
 }
 
-// goOn ends a lull, if there is one.
+// goOn resumes the workers if they are paused.
 func (r *recorder) goOn() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -52,7 +52,7 @@ func (r *recorder) goOn() {
 	}
 }
 
-// await waits for the end of a lull, and returns whether stop was not closed before.
+// await blocks while the workers are paused. It returns false if stop is closed first.
 func (r *recorder) await(stop <-chan struct{}) bool {
 	r.mu.Lock()
 	quiet := r.quiet
@@ -99,9 +99,9 @@ func (r *recorder) end(o *op) {
 	}
 }
 
-// after is closed when n more requests have been answered.
+// after returns a channel that is closed when n more requests have been answered.
 //
-// REQUIRES: an earlier one is closed.
+// REQUIRES: the channel of the previous call is closed.
 func (r *recorder) after(n int) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,7 +14,7 @@ type row struct {
 	fault, program string
 	since          string
 	members        int
-	failed         bool // also for other reasons than violations
+	failed         bool // the trial failed without a violation
 	duration       time.Duration
 	faults         int
 	ops            int
@@ -24,15 +24,15 @@ type row struct {
 	events         int
 	watches        int
 	violations     int
-	truncated      int // logs, as far as it is known
-	restored       int // groups, or an etcd's whole store
+	truncated      int // log truncations; a lower bound
+	restored       int // restored snapshots: of a group, or of etcd's whole store
 	stages         []string
 	reached        map[spot]int
 	next           []time.Duration // from each fault to the next write
-	pause          time.Duration   // the longest between two writes
+	pause          time.Duration   // the longest time between two writes
 }
 
-// sum has one row for each fault and program, where they were run several times.
+// sum merges the rows that have the same fault and program.
 func sum(rows []row) []row {
 	var all []row
 	for _, r := range rows {
@@ -113,7 +113,7 @@ func reportStages(w io.Writer, rows []row) {
 	_ = table.Flush() // To the test's own output.
 }
 
-// longestPause is how long no write was answered.
+// longestPause returns the longest time between two acknowledged writes.
 func longestPause(ops []*op) time.Duration {
 	var rets []time.Duration
 	for _, o := range ops {

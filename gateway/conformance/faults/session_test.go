@@ -24,8 +24,8 @@ const (
 	// that catches up. Exceeding it is a violation.
 	patience = 60 * time.Second
 
-	workersPerMember = 2 // bound to it
-	workersOfAll     = 3 // that use whichever member they get
+	workersPerMember = 2 // workers that use only that member
+	workersOfAll     = 3 // workers that use all members
 
 	probeInterval = 10 * time.Millisecond
 
@@ -41,7 +41,7 @@ type session struct {
 	random   *rand.Rand
 	fault    *fault
 
-	all     *clientv3.Client // of all members
+	all     *clientv3.Client // connected to all members
 	running sync.WaitGroup   // watchers
 
 	mu   sync.Mutex
@@ -53,17 +53,16 @@ type session struct {
 	trims   trims
 
 	electorate
-	unchanged uint64 // core's index before the last change of members
-	behind    int    // members that were killed, and whose state on disk lacks that change
+	unchanged uint64 // core's applied index before the last membership change
+	behind    int    // number of killed members whose state on disk lacked that change
 
 	next    []time.Duration // from each fault to the next write
-	struck  int             // faults
-	flooded int             // large values
-	until   int64           // what watchers were waited for
+	struck  int             // number of faults injected
+	flooded int             // number of large values written
+	until   int64           // the revision that all lasting watchers have reached at the end
 }
 
-// newSession starts a cluster with clients and watchers, and waits until there
-// is something to disturb.
+// newSession starts a cluster for a fault, and connects a client to it.
 func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fault, size int, seed uint64) *session {
 	t.Helper()
 	var args []string
@@ -127,7 +126,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	return s.finish(ctx, stopWatching)
 }
 
-// await waits for something that must happen in the end.
+// await waits until done is closed, for at most patience.
 func (s *session) await(ctx context.Context, done <-chan struct{}) error {
 	select {
 	case <-done:
@@ -139,7 +138,7 @@ func (s *session) await(ctx context.Context, done <-chan struct{}) error {
 	}
 }
 
-// wait lets time pass.
+// wait sleeps for d, or until ctx is done.
 func (s *session) wait(ctx context.Context, d time.Duration) error {
 	select {
 	case <-s.clk.After(d):
@@ -179,7 +178,7 @@ func (s *session) newest() int64 {
 	return max(s.logs[0].at()-1, firstRevision)
 }
 
-// log makes a watch that lasts.
+// log adds the log of a watch that lasts for the whole session.
 func (s *session) log(name, key, end string) *watchLog {
 	l := newWatchLog(name, key, end, firstRevision)
 	l.whole = true
@@ -189,12 +188,12 @@ func (s *session) log(name, key, end string) *watchLog {
 
 // startWatchers begins the watches:
 //
-//   - of each member, on a stream that lasts as long as it can: everything, with
+//   - at each member, on a long-lived stream: all keys, with
 //     previous states, and progress;
-//   - of each member, on a stream that is broken every now and then: each prefix,
-//     in different ways, and progress of the whole stream is asked for;
-//   - of each member, short ones of old revisions;
-//   - of all, by client/v3.
+//   - at each member, on a stream that is reopened periodically: each prefix,
+//     with different options and with progress requests;
+//   - at each member, short watches from old revisions;
+//   - across all members, with client/v3.
 func (s *session) startWatchers(ctx context.Context, seed uint64) {
 	for _, m := range s.members {
 		who := fmt.Sprintf("member %d's", m.node)
@@ -231,8 +230,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.all, lasting, false) })
 }
 
-// strike makes a fault and measures how long it takes until a write that is
-// sent after it is answered.
+// strike calls do to inject a fault, and measures the time until a later write is answered.
 func (s *session) strike(ctx context.Context, do func() error) error {
 	since := s.recorder.now()
 	if err := do(); err != nil {
@@ -242,7 +240,7 @@ func (s *session) strike(ctx context.Context, do func() error) error {
 	return s.nextWrite(ctx, since)
 }
 
-// nextWrite waits until a write is answered, and notes how long that has taken.
+// nextWrite waits until a write is answered, and records the time elapsed from since.
 func (s *session) nextWrite(ctx context.Context, since time.Duration) error {
 	at, err := s.write(ctx)
 	if err == nil {
@@ -291,7 +289,7 @@ func (s *session) whole(ctx context.Context) error {
 		}
 		ended, err := s.serves(ctx, m)
 		if ended {
-			// It was about to end because its disk was full, and had not yet.
+			// The member had a full disk, and exited only after ensure had checked it.
 			if err := s.ensure(ctx, m); err != nil {
 				return err
 			}
@@ -304,7 +302,7 @@ func (s *session) whole(ctx context.Context) error {
 	return nil
 }
 
-// serves waits until a member serves, or has ended.
+// serves waits until a member serves or has exited.
 func (s *session) serves(ctx context.Context, m *member) (ended bool, err error) {
 	ctx, cancel := s.whileUp(ctx, m)
 	defer cancel()
@@ -403,7 +401,7 @@ func (s *session) history(ctx context.Context) (*history, error) {
 	}
 }
 
-// revision is the store's.
+// revision returns the store's current revision.
 func (s *session) revision(ctx context.Context) (int64, error) {
 	r, err := s.all.Get(ctx, numbered(prefixes[0], 0))
 	if err != nil {

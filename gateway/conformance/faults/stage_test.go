@@ -24,11 +24,11 @@ import (
 // stage is a rare operation of a cluster, which the test interrupts.
 type stage struct {
 	name string
-	// who is the member that goes through the stage, or is asked to run it.
+	// who is the member that goes through the stage, or that receives its request.
 	who *member
 	// do runs the stage. It is repeated if it fails, and must tolerate that.
 	do func(context.Context) error
-	// under returns once the stage is under way. If it is nil, the stage is under way at once.
+	// under blocks until the stage has begun. If it is nil, the stage begins at once.
 	under func(context.Context) error
 }
 
@@ -36,8 +36,8 @@ type stage struct {
 type spot struct{ stage, interruption string }
 
 const (
-	// Something goes wrong at once in the first stage of a kind, up to firstSpan
-	// later in the second, and up to longestSpan later at most.
+	// The first interruption of a stage begins at once. Later ones begin after a random delay, whose bound doubles
+	// from firstSpan up to longestSpan; see meet.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
@@ -57,7 +57,7 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	begin := func() { go func() { over <- st.do(ctx) }() }
 	var err error
 	if i.slow && st.under == nil {
-		// The stage would be over before a disk is full.
+		// Interrupt first, or the stage would end before the disk is full or slow.
 		err = i.begin(ctx, s, who)
 		begin()
 		s.reached[spot{st.name, i.name}]++
@@ -90,14 +90,14 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	return s.nextWrite(ctx, since)
 }
 
-// revive starts a member that ends because its disk was full, until ctx ends: it may
-// do so some time later, and others may need it.
+// revive restarts m whenever it exits because of a full disk, until ctx is done. The exit may come long after the
+// disk was full, and the quorum may depend on m.
 func (s *session) revive(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
 		if m.up.Load() && m.full.Load() && m.ended() {
-			_ = s.ensure(ctx, m) // An error comes again when all must serve.
+			_ = s.ensure(ctx, m) // s.whole reports a persistent error later.
 		}
-		_ = s.wait(ctx, retryPause) // It ends with ctx.
+		_ = s.wait(ctx, retryPause) // The loop checks ctx.
 	}
 }
 
@@ -147,7 +147,7 @@ func (s *session) rarest(name string) *interruption {
 	return best
 }
 
-// stages are those of this session's fault that the program knows.
+// stages returns the fault's stages that the program supports.
 func (s *session) stages() []string {
 	return slices.DeleteFunc(slices.Clone(s.fault.stages), func(name string) bool {
 		return name == "backup" && s.target != server.Pebbledash
@@ -179,9 +179,9 @@ func (s *session) unreached() []string {
 	return all
 }
 
-// outrun keeps a member away until the others have truncated the entries that it lacks in core's log, or
-// etcd's. It returns a function that brings the member back. The member is cut off, paused or killed, in
-// turn.
+// outrun makes a member unreachable until the others have truncated the entries that it lacks in core's log (or
+// etcd's only log). n selects whether the member is cut off, paused or killed. outrun returns a function that
+// brings the member back.
 func (s *session) outrun(ctx context.Context, m *member, n int) (back func(context.Context) error, err error) {
 	lacks, err := s.lacking(ctx, m)
 	if err != nil {
@@ -204,7 +204,7 @@ func (s *session) outrun(ctx context.Context, m *member, n int) (back func(conte
 	if err := s.repeat(waiting, lacks); err != nil {
 		return nil, errors.Join(err, back(ctx))
 	}
-	// Messages that others have sent meanwhile would bring it up to date.
+	// Discard buffered messages, which would let the member catch up without a snapshot.
 	return back, s.sever(m.node)
 }
 
@@ -217,14 +217,14 @@ func (s *session) stall(m *member) error {
 	return s.sever(m.node)
 }
 
-// soon is how many entries a member may still be sent before it is away.
+// soon is how many entries a member may still receive before it becomes unreachable.
 const soon = 30
 
 // lacking returns a function that fails until all other members have truncated the entries that m would
 // need if it left now. Any of them may lead when m is back.
 func (s *session) lacking(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
-		// It says when it truncates, and up to where it was before at the first time.
+		// etcd logs each truncation. Wait for two, because the first may only reach the member's current position.
 		had := map[*member]int{}
 		for _, o := range s.others(m) {
 			had[o] = o.witness.count(func() int { return o.witness.truncated })
@@ -257,8 +257,8 @@ func (s *session) lacking(ctx context.Context, m *member) (func(context.Context)
 	}, nil
 }
 
-// calmRestores is the number of undisturbed restores before a disturbed one. Bugs of the restore itself
-// show only once in many.
+// calmRestores is the number of undisturbed restores before a disturbed one. Bugs in the restore itself show up
+// only rarely.
 const calmRestores = 4
 
 // inRestore repeatedly restores a follower.
@@ -286,7 +286,7 @@ func inRestore(ctx context.Context, s *session, n int) error {
 	return s.disturb(ctx, s.restoring("restore", m, back))
 }
 
-// restoring is the stage in which a member comes back and is restored.
+// restoring returns the stage in which a member comes back and is restored from a snapshot.
 func (s *session) restoring(name string, m *member, back func(context.Context) error) *stage {
 	w := m.witness
 	began, restored := w.count(func() int { return w.began }), w.count(func() int { return w.restored })
@@ -310,12 +310,12 @@ func (s *session) restoring(name string, m *member, back func(context.Context) e
 	}
 }
 
-// closeClients is the number of clients that keep reading a member's own state during a restore, to catch
-// the short moment in which rows are replaced. They also write while a member is away, so that the logs
-// are truncated soon.
+// closeClients is the number of clients that send requests without a pause. During a restore they read the
+// member's own state, to catch the short moment in which rows are replaced. While a member is unreachable they
+// write, so that the logs are truncated soon.
 const closeClients = 8
 
-// closely keeps the close clients sending requests to some members until ctx ends.
+// closely starts closeClients clients, which send requests to the given members until ctx is done.
 func (s *session) closely(ctx context.Context, members []*member, ask func(key string) request) *sync.WaitGroup {
 	clients := &sync.WaitGroup{}
 	for i := range closeClients {
@@ -325,7 +325,7 @@ func (s *session) closely(ctx context.Context, members []*member, ask func(key s
 			for n := i; ctx.Err() == nil; n++ {
 				key := numbered(prefixes[n%len(prefixes)], n/len(prefixes)%sharedKeys)
 				if o := c.do(ctx, ask(key)); o.outcome != answered {
-					_ = s.wait(ctx, failurePause) // It ends with ctx.
+					_ = s.wait(ctx, failurePause) // The loop checks ctx.
 				}
 			}
 		})
@@ -391,7 +391,7 @@ func inStart(ctx context.Context, s *session, n int) error {
 	return s.ensure(ctx, m)
 }
 
-// stop ends a member as an operator does. It is an error if it was killed before.
+// stop stops a member with SIGTERM. It returns an error if the member was killed instead.
 func (s *session) stop(m *member) error {
 	m.up.Store(false)
 	state, err := m.srv.Stop()
@@ -427,7 +427,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 			attempt++
 			err := do(ctx, pb.NewClusterClient(others[attempt%len(others)].lib.ActiveConnection()))
 			if err != nil && done != "" && strings.HasSuffix(err.Error(), done) {
-				return nil // It was done, though the answer was lost.
+				return nil // An earlier attempt succeeded, but its response was lost.
 			}
 			return err
 		}})
@@ -500,12 +500,12 @@ func inCopy(ctx context.Context, s *session, n int) error {
 func (s *session) compact(ctx context.Context, m *member, at int64) error {
 	_, err := pb.NewKVClient(m.lib.ActiveConnection()).Compact(ctx, &pb.CompactionRequest{Revision: at, Physical: true})
 	if err != nil && strings.Contains(err.Error(), compactedText) {
-		return nil // It was done, though the answer was lost.
+		return nil // An earlier attempt succeeded, but its response was lost.
 	}
 	return err
 }
 
-// snapshot takes a snapshot of a member, and reads it again.
+// snapshot saves a snapshot of a member, and checks that it can be read.
 func (s *session) snapshot(ctx context.Context, m *member) error {
 	ctx, cancel := s.whileUp(ctx, m)
 	defer cancel()
@@ -561,8 +561,8 @@ func (s *session) verifyBackups(ctx context.Context) {
 // succeed.
 const margin = 400
 
-// dispensable waits until there is something to compact. It returns the revision that all lasting watchers
-// have reached.
+// dispensable waits until there is something to compact. It returns a revision that all lasting watchers have
+// passed by margin.
 func (s *session) dispensable(ctx context.Context) (int64, error) {
 	for {
 		at := s.told() - margin

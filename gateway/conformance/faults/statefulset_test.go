@@ -27,19 +27,19 @@ import (
 
 const manifestPath = "../../../manifests/statefulset/pebbledash.yaml"
 
-// statefulSet is a cluster that runs as the shipped manifest says. Each pod has its own network
-// namespace and disk, so the manifest's flags change only in their paths and the number of members.
+// statefulSet is a cluster that runs as the shipped manifest specifies. Each pod has its own network namespace and
+// disk, so only the paths and the number of members differ from the manifest's flags.
 type statefulSet struct {
 	*cluster
 	t        *testing.T
 	manifest appsv1.StatefulSet
 	pods     []*pod
-	// haste divides the periods of probes, and the time for which a member is away.
+	// haste divides the periods of probes, and the downtimes of members.
 	haste time.Duration
 	// authorities sign the certificates of the secret volumes, by the volume's name.
 	authorities map[string]*certs.Authority
 	clientTLS   *tls.Config
-	// unalive counts failed startup and liveness probes, restarts the containers that were started again.
+	// unalive counts failed startup and liveness probes. restarts counts container restarts.
 	unalive, restarts atomic.Int64
 }
 
@@ -108,7 +108,7 @@ func (s *statefulSet) issue() {
 		var names []string
 		for _, p := range s.pods {
 			if names = append(names, p.host()); v.Name == "server" {
-				names = append(names, s.address(p.node)) // The clients are outside, where no name resolves.
+				names = append(names, s.address(p.node)) // The clients run outside the pods, and cannot resolve their names.
 			}
 		}
 		a, mount := s.authorities[v.Name], filepath.Join(s.folder, v.Name)
@@ -131,7 +131,7 @@ func (s *statefulSet) await(do func(context.Context) error) {
 	}
 }
 
-// awaitReady returns when the pods have been ready for some time.
+// awaitReady waits until each pod has been ready for the duration least.
 func (s *statefulSet) awaitReady(least time.Duration, pods ...*pod) {
 	s.t.Helper()
 	s.await(func(context.Context) error {

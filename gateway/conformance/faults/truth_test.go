@@ -12,7 +12,7 @@ import (
 type truth struct {
 	revs []int64 // increasing
 	at   map[int64][]told
-	upTo int64 // everything up to this revision is known from the beginning
+	upTo int64 // revisions up to upTo are compacted, and come from a watcher's log
 }
 
 func newTruth() *truth { return &truth{at: map[int64][]told{}, upTo: firstRevision - 1} }
@@ -45,7 +45,7 @@ func (t *truth) in(key, end string, from, to int64) []told {
 	return events
 }
 
-// plain takes the events out of their handles, and handles makes them anew.
+// plain converts interned events to values. handles does the reverse.
 func plain(all []told) []event {
 	events := make([]event, 0, len(all))
 	for _, e := range all {

@@ -20,18 +20,17 @@ const (
 	roamInterval = 400 * time.Millisecond
 )
 
-// stream has watches on a stream of its own, and opens another when that
-// breaks; now and then it breaks it itself.
+// stream runs watches on a raw gRPC stream, and opens a new stream whenever it breaks.
 type stream struct {
 	*verdict
 	recorder *recorder
 	conn     *grpc.ClientConn
 	logs     []*watchLog
-	// ask is whether it asks for progress.
+	// ask is set if the stream sends progress requests.
 	ask bool
 	// leader is set if the member must end the stream when it has no leader, as kube-apiserver requests.
 	leader bool
-	// life is how long a stream is kept; 0 is for ever.
+	// life is the time after which the client breaks the stream; 0 means never.
 	life time.Duration
 }
 
@@ -91,7 +90,7 @@ func tooLate(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 		logs[0].name, compacted, logs[0].at(), asked)
 }
 
-// askForProgress is the only sender once all watches are asked for.
+// askForProgress sends progress requests until ctx is done. No other goroutine may send on w meanwhile.
 func (s *stream) askForProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	for {
 		select {
@@ -115,7 +114,7 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 		return false
 	}
 	if r.WatchId == clientv3.InvalidWatchID {
-		// How far all watches of the stream are.
+		// This progress notification is for all watches of the stream.
 		for i, l := range s.logs {
 			if isCreated[i] {
 				l.take(deliveryOf(now, r.Header.Revision, false, nil))
@@ -219,8 +218,7 @@ func (r *roamer) once(ctx context.Context, n int) {
 		s := &stream{verdict: r.verdict, recorder: r.recorder, conn: r.conn, logs: []*watchLog{l}, ask: true}
 		s.once(watching)
 	}()
-	// An error says that the member is cut off, or stopped; the next will do
-	// better.
+	// Ignore the error: the member may be cut off or stopped.
 	_ = l.wait(ctx, newest)
 	stop()
 	<-done

@@ -8,14 +8,14 @@ import (
 
 // watchJudge checks a watcher's deliveries against the truth:
 //
-//   - ordered: revisions come in order, and the events of one as its request
-//     made them;
+//   - ordered: revisions come in order, and the events of a revision in the order
+//     of its request's steps;
 //   - unique: no event is repeated, and none is from before the start;
 //   - atomic: all of a revision comes in one response, or in the fragments of
-//     one, and so never before and after a broken stream;
+//     one response, and is never split across a broken stream;
 //   - complete: nothing in between is left out, and each event is as in the
-//     truth, with the state before if that was asked for;
-//   - resumable: all this holds over broken streams, for a watcher that goes on
+//     truth, with the previous state if it was requested;
+//   - resumable: all this holds across broken streams, for a watcher that resumes
 //     where it was;
 //   - progress to a revision arrives only after all events up to it.
 type watchJudge struct {
@@ -24,10 +24,10 @@ type watchJudge struct {
 	truth *truth
 	model *model
 
-	next   int64    // the first revision that has not been told
-	parts  []told   // of a response that comes in fragments
-	prevs  []stored // of the parts
-	right  int      // events
+	next   int64    // the first revision that has not been delivered
+	parts  []told   // the events of a fragmented response so far
+	prevs  []stored // the previous states of parts
+	right  int      // number of correct events
 	stream int64    // the greatest revision in this stream
 	begun  bool     // next is known
 }
@@ -131,7 +131,7 @@ func (j *watchJudge) happened(d delivery) bool {
 	return true
 }
 
-// before checks the state that was there before an event.
+// before checks an event's previous state.
 func (j *watchJudge) before(e event, got stored) bool {
 	var want stored
 	if j.prev {

@@ -14,8 +14,7 @@ import (
 type kind int
 
 const (
-	// opened is a watcher's own note that it asked for a watch; rev is where it
-	// asked to begin.
+	// opened records that the watcher requested a watch; rev is the start revision.
 	opened kind = iota
 	created
 	events
@@ -27,9 +26,9 @@ type delivery struct {
 	at       time.Duration
 	kind     kind
 	rev      int64 // the header's
-	fragment bool  // more of the same comes
+	fragment bool  // more fragments of this response follow
 	events   []told
-	prev     []stored // of each event, the zero handle for none; nil if there are none at all
+	prev     []stored // by event, with the zero handle for none; nil if no event has a previous state
 }
 
 // watchLog records a watcher's requests and deliveries.
@@ -39,15 +38,15 @@ type watchLog struct {
 	prev     bool
 	fragment bool
 	progress bool
-	// library is client/v3, which goes on by itself after a broken stream.
+	// library is set if the watch uses client/v3, which resumes a broken stream itself.
 	library bool
-	// whole watches are waited for in the end.
+	// whole is set if the watch lasts for the whole session, and must receive the last write.
 	whole bool
 
 	mu         sync.Mutex
 	deliveries []delivery    // guarded by mu
-	next       int64         // what has not been told yet; guarded by mu
-	advanced   chan struct{} // of capacity 1: next has changed
+	next       int64         // the first revision that has not been delivered; guarded by mu
+	advanced   chan struct{} // capacity 1; signals that next may have changed
 }
 
 func newWatchLog(name, key, end string, start int64) *watchLog {
@@ -61,7 +60,7 @@ func (w *watchLog) at() int64 {
 	return w.next
 }
 
-// open notes that a watch is asked for.
+// open records that a watch is requested, and returns its start revision.
 func (w *watchLog) open(at time.Duration) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -139,8 +138,8 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the watcher's events up to a revision, which no member has any more after a compaction. It
-// skips duplicates and events out of order; passWatch reports those.
+// truth returns the watcher's events up to a revision, for use after the members have compacted them. It skips
+// duplicates and events out of order; passWatch reports those.
 //
 // REQUIRES: it watches all keys, without fragments, and has received more than upTo.
 func (w *watchLog) truth(upTo int64) *truth {

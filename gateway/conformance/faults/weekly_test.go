@@ -26,9 +26,9 @@ var (
 )
 
 const (
-	// A client sends a request every callInterval, also while earlier ones wait, and gives it callTimeout.
+	// A client sends a request every callInterval, without waiting for earlier ones. Each has callTimeout.
 	callInterval, callTimeout = 20 * time.Millisecond, 10 * time.Second
-	// callBytes is the size of the values that clients write, fillBytes of those that fill the store.
+	// callBytes is the size of the values that clients write, and fillBytes the size of those that fill the store.
 	callBytes, fillBytes = 1000, 32_000
 )
 
@@ -146,8 +146,8 @@ type caller struct {
 	mu sync.Mutex // guards the fields below
 	// failures counts failed requests by their error.
 	failures map[string]int
-	// answered is when a request last succeeded, pause the longest time in which none did, and
-	// resumed its end.
+	// answered is the time of the last successful request. pause is the longest time without one, and resumed is
+	// the end of that pause.
 	answered, resumed time.Time
 	pause, slowest    time.Duration
 }

@@ -22,8 +22,8 @@ import (
 var (
 	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
-	// etcd truncates its log when it has saved a snapshot, unless it says that it does
-	// not. Pebbledash has a metric.
+	// etcd truncates its log after saving a snapshot, unless it logs that it skips this. For Pebbledash a metric
+	// counts truncations.
 	truncatedLines    = [][]byte{[]byte(`"saved snapshot to disk"`)}
 	notTruncatedLines = [][]byte{[]byte(`"skip compaction since there is an inflight snapshot"`)}
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
@@ -32,10 +32,10 @@ var (
 // witness follows a member's log.
 type witness struct {
 	mu        sync.Mutex
-	taking    map[string]uint64 // the groups that are being restored, and the index that they come to; guarded by mu
-	began     int               // restores; guarded by mu
+	taking    map[string]uint64 // the snapshot index of each group that is being restored; guarded by mu
+	began     int               // number of restores begun; guarded by mu
 	restored  int               // guarded by mu
-	truncated int               // etcd's log; guarded by mu
+	truncated int               // number of truncations of etcd's log; guarded by mu
 	broken    string            // the first line of a panic; guarded by mu
 	changed   chan struct{}     // closed at the next change; guarded by mu
 }
@@ -53,14 +53,14 @@ func isOne(line []byte, of [][]byte) bool {
 	return false
 }
 
-// groupIn is the group that a line names, "" if it names none.
+// groupIn returns the group in a log line, or "".
 func groupIn(line []byte) string {
 	_, rest, _ := bytes.Cut(line, []byte(`"group":"`))
 	name, _, _ := bytes.Cut(rest, []byte(`"`))
 	return string(name)
 }
 
-// indexIn is the index that a line names, 0 if it names none.
+// indexIn returns the index in a log line, or 0.
 func indexIn(line []byte) uint64 {
 	_, rest, _ := bytes.Cut(line, []byte(`"index":`))
 	var index uint64
@@ -92,14 +92,14 @@ func (w *witness) line(line []byte) {
 	w.changed = make(chan struct{})
 }
 
-// started notes that there is a new process.
+// started records that the member has a new process.
 func (w *witness) started() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.taking)
 }
 
-// await waits until is returns true. It calls is with mu held.
+// await waits until the function is returns true. It calls the function with mu held.
 func (w *witness) await(ctx context.Context, is func() bool) error {
 	for {
 		w.mu.Lock()
@@ -148,7 +148,7 @@ const (
 	metricTruncations = "pebbledash_group_log_truncations_total"
 )
 
-// groupMetrics are a member's metrics of groups: by metric, and then by group.
+// groupMetrics returns a member's per-group metrics, indexed by metric and then by group.
 func (c *cluster) groupMetrics(ctx context.Context, m *member) (map[string]map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -234,7 +234,7 @@ func (s *session) countTruncations(ctx context.Context) {
 		for _, m := range s.members {
 			metrics, err := s.groupMetrics(ctx, m)
 			if err != nil {
-				continue // It is away.
+				continue // The member is down or cut off.
 			}
 			for group, n := range metrics[metricTruncations] {
 				key := m.name + group
@@ -253,7 +253,7 @@ func (s *session) countTruncations(ctx context.Context) {
 	}
 }
 
-// truncations are those of all members.
+// truncations returns the number of log truncations of all members.
 func (s *session) truncations() int {
 	n := s.trims.count
 	for _, m := range s.members {

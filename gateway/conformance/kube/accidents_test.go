@@ -23,20 +23,21 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// The environment of make kube-undo.
+// The environment variables of `make kube-undo`.
 const (
 	envUndo        = "PEBBLEDASH_KUBE_UNDO"
 	envUndoObjects = "PEBBLEDASH_KUBE_OBJECTS"
 )
 
-// An accident is a mistake that "history apply -A" is to undo.
+// An accident is a mistake that "history apply -A" must undo.
 type accident struct {
 	name string
-	// commands are those of kubectl, or begin with helm. $CLAIMED is the volume of billing's claim.
+	// commands are kubectl arguments, or command lines that begin with "helm". $CLAIMED is the volume of the claim
+	// in the namespace billing.
 	commands []string
-	// byName are the arguments of a second undo, for objects that the first must leave out.
+	// byName has the arguments of a second undo, which names the objects that "apply -A" must skip.
 	byName string
-	// stays matches the keys of objects that the undo must leave as the accident has left them.
+	// stays matches the keys of objects that the undo must not change.
 	stays string
 }
 
@@ -124,7 +125,7 @@ func TestAccidents(t *testing.T) {
 	}
 	require.NoError(t, table.Flush())
 	t.Log("\n" + report.String())
-	for _, release := range []string{"blog", "wiki"} { // Helm can go on.
+	for _, release := range []string{"blog", "wiki"} { // Helm must still be able to upgrade them.
 		c.run(t, "helm upgrade "+release+" testdata/chart -n blog --set=tag=3")
 		require.JSONEq(t, `{"theme-3":"plain"}`, c.field(t, "-n blog configmap/"+release, ".data"))
 	}
@@ -137,7 +138,7 @@ func (c *cluster) populate(t *testing.T) {
 	c.define(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
 	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
 	c.define(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
-	for i := range 8 { // Three stay free, for claims that lose their bond.
+	for i := range 8 { // Three stay free, so that a claim that loses its binding would get a wrong volume.
 		c.declare(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
 	}
 	c.run(t, "apply -f testdata/applications.yaml")
@@ -150,7 +151,7 @@ func (c *cluster) populate(t *testing.T) {
 	c.run(t, `patch serviceaccount default -n store -p {"automountServiceAccountToken":false}`)
 }
 
-// liveOn returns the flag for a moment, and then makes changes that no undo may take back.
+// liveOn returns the --at flag for the current revision, and then makes changes that an undo must keep.
 func (c *cluster) liveOn(t *testing.T, round int) (moment string) {
 	t.Helper()
 	finish := c.startJob(t, fmt.Sprint("pay-", round))
@@ -167,7 +168,7 @@ func (c *cluster) liveOn(t *testing.T, round int) (moment string) {
 	return moment
 }
 
-// run runs a command of an accident.
+// run runs a command in the syntax of accident.commands.
 func (c *cluster) run(t *testing.T, command string) {
 	t.Helper()
 	args := strings.Fields(os.Expand(command, func(string) string {
@@ -215,7 +216,7 @@ func (c *cluster) contents(t *testing.T) map[string]string {
 			delete(annotations, name)
 		}
 		fresh := []string{"status", "spec.claimRef.uid", "spec.claimRef.resourceVersion", "data.token"}
-		if obj.GetNamespace() == "blog" { // The other Service declares its address.
+		if obj.GetNamespace() == "blog" { // The Service in "store" has a fixed address.
 			fresh = append(fresh, "spec.clusterIP", "spec.clusterIPs")
 		}
 		for _, path := range fresh {

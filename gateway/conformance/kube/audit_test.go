@@ -27,13 +27,13 @@ import (
 
 const (
 	auditManifests = "../../../manifests/audit/"
-	// auditPort is the first member's port for operators.
+	// auditPort is the operators' port of the first member.
 	auditPort = 2383
 	// confidential is in the bodies of requests, and must not get into the audit log.
 	confidential = "confidential-text"
 )
 
-// audited is three members and a kube-apiserver that posts its audit events to the first.
+// audited is a cluster of three members, and a kube-apiserver that posts its audit events to the first member.
 type audited struct {
 	*cluster
 	tokens map[string]string
@@ -100,7 +100,7 @@ func startAudited(t *testing.T, b binaries) *audited {
 
 func (c *audited) client(user string) *api { return newAPI(apiURL, c.tokens[user], c.creds.ca) }
 
-// as runs kubectl in the shop.
+// as runs kubectl as a user, in the namespace nsShop.
 func (c *audited) as(t *testing.T, user string, args ...string) string {
 	t.Helper()
 	return c.kubectl(t, append([]string{"--token=" + c.tokens[user], "-n", nsShop}, args...)...)
@@ -118,8 +118,8 @@ func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
 	return out
 }
 
-// wantAuthors waits until a member names the authors of all versions of an object, and returns these.
-// The authors are bylines without groups and addresses.
+// wantAuthors waits until a member reports the given authors for the versions of an object, and returns the
+// versions. want has bylines without groups and addresses.
 func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...string) (records []*historyclient.Record) {
 	t.Helper()
 	for began := now(); ; pauseFor(t.Context(), time.Second) {
@@ -169,7 +169,7 @@ func (c *audited) testDeploymentAuthors(t *testing.T) {
 	}
 }
 
-// page returns a page of the last member's listener for operators.
+// page fetches a page from the last member's operators' port.
 func (c *audited) page(t *testing.T, path string) string {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(c.creds.path("server.crt"), c.creds.path("server.key"))
@@ -186,7 +186,7 @@ func (c *audited) page(t *testing.T, path string) string {
 	return string(body)
 }
 
-// testTwoWriters lets two users of the same tool take turns, until two of their writes have the same time.
+// testTwoWriters lets two users of the same tool write in turn, so fast that some writes have the same timestamp.
 func (c *audited) testTwoWriters(t *testing.T) {
 	const with = " with Go-http-client"
 	c.as(t, "carol", "create", "configmap", "turns", "--from-literal=turn=none")
@@ -202,12 +202,12 @@ func (c *audited) testTwoWriters(t *testing.T) {
 	require.Less(t, len(slices.CompactFunc(records[1:], func(a, b *historyclient.Record) bool { return a.Time.Equal(*b.Time) })), 10,
 		"no two writes were in one second")
 
-	// The events of Secrets have no bodies.
+	// The audit events of Secrets have no bodies.
 	for i, client := range clients {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// On a slow machine the writes may be far enough apart.
+	// On a slow machine the writes may be far enough apart to attribute them, so accept both forms.
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))
@@ -238,12 +238,12 @@ func (c *audited) testDeletionAuthors(t *testing.T) {
 	c.wantAuthors(t, 1, "pods/evicted", creator, "probably bob", "probably bob", "bob")
 }
 
-// testWebhookOutage kills the member that receives the events, for a minute. With -short it is down until
-// kube-apiserver has answered the users.
+// testWebhookOutage kills the member that receives the audit events, and keeps it down for a minute. With -short
+// it restarts as soon as the users' requests are done.
 func (c *audited) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
 	killed, receiver := now(), c.store[0]
-	c.store = c.store[1:] // check expects the others to run.
+	c.store = c.store[1:] // c.check expects all members of c.store to run.
 	// A write that reaches the dead member fails.
 	waitFor(t, "kube-apiserver to write again", func() bool {
 		_, err := c.api.patch(t.Context(), "/api/v1/namespaces/shop", `{"metadata":{"labels":{"outage":"yes"}}}`)
@@ -259,7 +259,7 @@ func (c *audited) testWebhookOutage(t *testing.T) {
 	}
 	c.store = append([]*storeMember{receiver}, c.store...)
 	c.startStore(t, receiver)
-	// The receiver may have missed the deployment itself, if it has caught up by a snapshot.
+	// Skip the receiver: if it has caught up by a snapshot, it may lack the deployment's versions.
 	for member := 1; member < len(c.store); member++ {
 		c.wantAuthors(t, member, "deployments/api", "carol with kubectl-create", "alice with kubectl(scale)", "bob with kubectl-set", "carol")
 	}

@@ -18,13 +18,13 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/backups"
 )
 
-// envFollow is how long TestBackups follows the cluster.
+// envFollow names the variable that sets how long TestBackups runs.
 const envFollow = "PEBBLEDASH_KUBE_FOLLOW"
 
-// maxLoss is how much of the last writes a disaster may take.
+// maxLoss is the longest period of writes that a disaster may lose.
 const maxLoss = 10 * time.Second
 
-// backedUp is a cluster with a follower.
+// backedUp is a cluster with a backup follower.
 type backedUp struct {
 	*cluster
 	repository backups.Repository
@@ -32,8 +32,8 @@ type backedUp struct {
 	follower   *backups.Follower
 }
 
-// TestBackups follows a cluster under load into a bucket, with faults, and compares 20 restored moments
-// with the history. Then all members and their disks are lost.
+// TestBackups continuously backs up a loaded cluster into a bucket, with faults, and compares 20 restored
+// revisions with the history. It then destroys all members and their disks, and restores them.
 func TestBackups(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envFollow) == "" || targetIsEtcd() {
 		t.Skip("follows a cluster for ten minutes: use `make kube-backup`")
@@ -57,7 +57,7 @@ func TestBackups(t *testing.T) {
 	defer stopLoad()
 	loading.Go(func() { c.churn(ctx) })
 
-	// The last member is never killed, so its history is whole.
+	// The last member is never killed, so its history is complete.
 	witness := c.storeClient(t, c.endpoints(clientPort)[2])
 	c.repository.WaitFor(t, c.revisionNow(t))
 	c.withFaults(t, length)
@@ -90,7 +90,7 @@ func (c *cluster) churn(ctx context.Context) {
 	}
 }
 
-// withFaults causes one fault after the other for a time, and each at least once.
+// withFaults injects faults in turn for the given time, and each fault at least once.
 func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 	t.Helper()
 	failing := func(share float64, d time.Duration) {
@@ -111,7 +111,7 @@ func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 				c.follower.End(t, os.Kill)
 				c.follow(t)
 			},
-			// Longer than kube-apiserver keeps changes, so there is a gap.
+			// Fail for so long that kube-apiserver compacts changes that are not backed up yet.
 			func() { failing(1, 2*compactionInterval+5*time.Second) },
 		} {
 			fault()
@@ -122,7 +122,7 @@ func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 	}
 }
 
-// disaster loses all members with their disks, and restores them as docs/operations/backup.md says.
+// disaster destroys all members and their disks, and restores them as described in docs/operations/backup.md.
 func (c *backedUp) disaster(t *testing.T) {
 	t.Helper()
 	c.kubectl(t, "-n", nsShop, "create", "configmap", "before-the-disaster")

@@ -27,11 +27,11 @@ type object struct {
 	Status     json.RawMessage `json:"status,omitempty"`
 	Items      []object        `json:"items,omitempty"`
 
-	// Of events.
+	// Set in events.
 	InvolvedObject dict   `json:"involvedObject,omitempty"`
 	Type           string `json:"type,omitempty"`
 
-	// Of discovery.
+	// Set in discovery responses.
 	Groups []struct {
 		Versions []struct {
 			GroupVersion string `json:"groupVersion"`
@@ -42,7 +42,7 @@ type object struct {
 		Verbs []string `json:"verbs"`
 	} `json:"resources,omitempty"`
 
-	// Of failures, whose kind is Status.
+	// Set in failures, whose kind is Status.
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"`
 	Code    int    `json:"code,omitempty"`
@@ -60,12 +60,12 @@ type metadata struct {
 	Finalizers        []string `json:"finalizers,omitempty"`
 	DeletionTimestamp string   `json:"deletionTimestamp,omitempty"`
 
-	// Of lists.
+	// Set in lists.
 	Continue           string `json:"continue,omitempty"`
 	RemainingItemCount *int64 `json:"remainingItemCount,omitempty"`
 }
 
-// revision is the object's resourceVersion as the number that the store gave.
+// revision returns the object's resourceVersion as a number.
 func (o *object) revision(t *testing.T) int64 {
 	t.Helper()
 	return parseRevision(t, o.Metadata.ResourceVersion)
@@ -201,7 +201,7 @@ func (a *api) status(ctx context.Context, path string) int {
 	return resp.StatusCode
 }
 
-// pairs makes a query of keys and values in turn.
+// pairs builds a query from alternating keys and values.
 func pairs(kv []string) url.Values {
 	q := url.Values{}
 	for i := 0; i+1 < len(kv); i += 2 {
@@ -241,7 +241,7 @@ func (a *api) watch(ctx context.Context, path string, query ...string) (*watch, 
 	return &watch{body: resp.Body, dec: json.NewDecoder(resp.Body)}, nil
 }
 
-// next is the next event, or io.EOF when kube-apiserver has ended the watch.
+// next returns the next event, or io.EOF when kube-apiserver has ended the watch.
 func (w *watch) next() (event, error) {
 	var e event
 	err := w.dec.Decode(&e)
@@ -250,8 +250,8 @@ func (w *watch) next() (event, error) {
 
 func (w *watch) close() { _ = w.body.Close() }
 
-// nextOf skips to an event of that type and name; another event of that name
-// on the way, an ERROR, or the end of the watch fails the test.
+// nextOf returns the next event for the named object. It fails the test if that event has another type, or if the
+// watch fails or ends first.
 func (w *watch) nextOf(t *testing.T, eventType, name string) event {
 	t.Helper()
 	for {

@@ -35,13 +35,12 @@ const (
 	slow = 90 * time.Second
 )
 
-// nodeNames are addresses: that is how a kubelet without a default route knows
-// its own.
+// nodeNames are IP addresses, because a kubelet without a default route takes its address from its name.
 var nodeNames = []string{"192.0.2.11", "192.0.2.12"}
 
 // cluster is the store with a whole control plane above it.
 type cluster struct {
-	t      *testing.T // the whole session's, which processes live as long as
+	t      *testing.T // the whole session's test; processes live until it ends
 	layout layout
 	dir    string // logs, keys and data of this run
 	bin    binaries
@@ -49,7 +48,7 @@ type cluster struct {
 
 	creds      *credentials
 	kubeconfig string // the administrator's
-	viewer     string // the token of a user without rights of its own
+	viewer     string // the token of a user who initially has no permissions
 
 	store     []*storeMember
 	apiserver *process
@@ -59,8 +58,8 @@ type cluster struct {
 
 	// firstPage is the metadata of testPaging's first page.
 	firstPage metadata
-	// outages are the parts of kube-apiserver's log that an absence of the store affects. logged is the
-	// offset at which kube-apiserver's stop begins.
+	// outages are the parts of kube-apiserver's log that were written during an outage of the store. logged is the
+	// size of that log just before kube-apiserver is stopped.
 	outages []span
 	logged  int64
 }
@@ -102,14 +101,14 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 		"--root-ca-file="+c.creds.path("ca.crt"),
 		"--kube-api-qps=200", "--kube-api-burst=400",
 		"--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
-		// It shall outlive the store's absence.
+		// The controller manager must keep its lease through an outage of the store.
 		"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s",
 	), startProcess(t, dir, "kube-scheduler", b.scheduler,
 		"--kubeconfig="+c.creds.kubeconfig(t, "scheduler", apiURL, scheduler),
 		"--bind-address=127.0.0.1",
 		"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s",
 	))
-	// Cleanups run last in, first out: this one after the nodes' ends.
+	// Cleanups run in reverse order, so this one runs after the nodes are killed.
 	t.Cleanup(func() { c.tidyNodes(t) })
 	for i, node := range nodeNames {
 		c.others = append(c.others, startProcess(t, dir, "node-"+node, b.hollowNode,
@@ -128,19 +127,19 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 
 func (c *cluster) apiserverArgs() []string {
 	return append(slices.Concat(c.storeFlags(), c.creds.files.APIServerFlags()),
-		// With these, kube-apiserver proves to other API servers that it acts for its users.
+		// These flags let kube-apiserver authenticate to aggregated API servers on behalf of its users.
 		"--requestheader-client-ca-file="+c.creds.path("ca.crt"), "--requestheader-allowed-names="+frontProxy,
 		"--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group",
 		"--requestheader-extra-headers-prefix=X-Remote-Extra-",
 		"--proxy-client-cert-file="+c.creds.path("proxy.crt"), "--proxy-client-key-file="+c.creds.path("proxy.key"),
 		"--event-ttl="+cmp.Or(c.layout.eventTTL, eventTTL).String(),
-		// Shorten intervals of minutes, so that this run reaches them.
+		// Shorten intervals that default to minutes, so that they elapse during the test.
 		"--etcd-compaction-interval="+compactionInterval.String(),
 		"--etcd-count-metric-poll-period=10s",
 		"--etcd-db-metric-poll-interval=10s")
 }
 
-// waitReady waits until kube-apiserver's readyz says ok.
+// waitReady waits until kube-apiserver's /readyz returns 200.
 func (c *cluster) waitReady(t *testing.T, within time.Duration) {
 	t.Helper()
 	poll(t, within, "kube-apiserver's readyz", func(ctx context.Context) bool {
@@ -149,7 +148,7 @@ func (c *cluster) waitReady(t *testing.T, within time.Duration) {
 	})
 }
 
-// check fails the test if any process has ended by itself.
+// check fails the test if any process has exited unexpectedly.
 func (c *cluster) check(t *testing.T) {
 	t.Helper()
 	for _, m := range c.store {
@@ -166,7 +165,7 @@ func (c *cluster) stop(t *testing.T) {
 	for i := len(c.others) - 1; i >= 0; i-- {
 		c.others[i].stop(t, 10*time.Second)
 	}
-	// A graceful kube-apiserver waits for its watchers; nobody is served here.
+	// Kill kube-apiserver, because a graceful stop would wait for its watchers.
 	c.apiserver.kill(t)
 	for _, m := range c.store {
 		m.process.stop(t, 10*time.Second)
@@ -180,7 +179,7 @@ func (c *cluster) kubectl(t *testing.T, args ...string) string {
 	return c.kubectlIn(t, "", args...)
 }
 
-// kubectlIn is kubectl with something on its standard input.
+// kubectlIn is like kubectl, and passes stdin as the standard input.
 func (c *cluster) kubectlIn(t *testing.T, stdin string, args ...string) string {
 	t.Helper()
 	out, err := c.tryKubectl(t, stdin, args...)
@@ -190,7 +189,7 @@ func (c *cluster) kubectlIn(t *testing.T, stdin string, args ...string) string {
 	return out
 }
 
-// tryKubectl includes kubectl's standard error in the error.
+// tryKubectl is like kubectlIn, but returns an error, which includes kubectl's standard error.
 func (c *cluster) tryKubectl(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
 	cmd := c.kubectlCommand(t.Context(), args...)

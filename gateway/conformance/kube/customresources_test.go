@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// stoneDefinition is a custom resource with a schema and a status of its own.
+// stoneDefinition defines a custom resource with a schema and a status subresource.
 const stoneDefinition = `
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

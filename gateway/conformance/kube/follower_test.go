@@ -11,17 +11,17 @@ import (
 	"sync"
 )
 
-// errStop ends a follower from within.
+// errStop is returned by a follower's callback to stop the follower.
 var errStop = errors.New("seen enough")
 
-// follower watches as a client library does: when kube-apiserver ends a watch, it resumes from the last
-// revision that it has seen. A refusal to resume is an error, because events could be lost.
+// follower watches like a client library: when kube-apiserver ends a watch, it resumes from the last revision that
+// it has seen. A refusal to resume is an error, because events could be lost.
 type follower struct {
 	api   *api
 	path  string
 	query []string
 
-	// reopened counts the watches after the first. It is read after run.
+	// reopened counts the watches after the first. Read it only after run has returned.
 	reopened int
 }
 
@@ -62,12 +62,12 @@ func away(err error) bool {
 		refused(err, http.StatusGatewayTimeout) || refused(err, http.StatusTooManyRequests)
 }
 
-// read reads one watch to its end and returns the revision to go on from.
+// read reads a watch to its end, and returns the revision from which to resume.
 func (f *follower) read(w *watch, revision string, see func(event) error) (string, error) {
 	for {
 		e, err := w.next()
 		if err != nil {
-			return revision, nil // The end of a watch is no failure.
+			return revision, nil // kube-apiserver may end a watch at any time.
 		}
 		if e.Type == "ERROR" {
 			return revision, &apiError{code: e.Object.Code, reason: e.Object.Reason, message: e.Object.Message}
@@ -100,7 +100,7 @@ func goesBack(last, next string) (bool, error) {
 // ledger records the objects of one collection, from the responses to writes or from a watch.
 type ledger struct {
 	mu      sync.Mutex
-	changed *sync.Cond        // of mu
+	changed *sync.Cond        // uses mu
 	noted   map[string]string // name to resourceVersion; guarded by mu
 }
 
@@ -110,7 +110,7 @@ func newLedger() *ledger {
 	return l
 }
 
-// note refuses a name that was noted before.
+// note records an object. It fails if the name is already recorded.
 func (l *ledger) note(o *object) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,12 +19,12 @@ import (
 
 const (
 	nsShop = "shop"
-	// viewer is a user.
+	// viewer is the name of a user with read-only permissions.
 	viewer = "viewer"
 )
 
-// testHistory follows an incident: objects are changed and then deleted with their namespace,
-// kube-apiserver compacts, and the README's commands show and restore them.
+// testHistory plays an incident: objects are changed and then deleted with their namespace, and kube-apiserver
+// compacts. The README's commands must then show and restore the objects.
 func testHistory(t *testing.T, dir string, b binaries) {
 	t.Helper()
 	c := startCluster(t, layout{members: 1}, dir, b, &report{})
@@ -40,7 +40,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.wantShop(t)
 	good := "--at=" + format(c.revisionNow(t))
 
-	// A change is undone in place.
+	// First undo changes to objects that still exist.
 	change := func() {
 		in("scale", "deployment", "web", "--replicas=5")
 		in("set", "image", "deployment/web", "web="+image+":2")
@@ -67,7 +67,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.history(t, "apply", "namespaces/"+nsShop, good, "--yes")
 	c.kubectl(t, "delete", "namespace", nsShop)
 	gone := c.revisionNow(t)
-	t.Run("no harm", c.testUndoDoesNoHarm) // while the compactions are awaited
+	t.Run("no harm", c.testUndoDoesNoHarm) // uses the time until the compactions
 	store := c.storeClient(t)
 	poll(t, 2*slow, "two compactions", func(ctx context.Context) bool {
 		_, err := store.Get(ctx, "k", clientv3.WithRev(gone))
@@ -95,7 +95,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 
 	c.testHistoryByKubeconfig(t, changed, good)
 
-	// kubectl takes the same as manifests, here for another namespace.
+	// kubectl must accept the same objects as manifests. Apply them to another namespace.
 	manifests := c.history(t, "manifests", "-n", nsShop, good)
 	manifests = strings.NewReplacer("name: "+nsShop+"\n", "name: copy\n", "namespace: "+nsShop+"\n", "namespace: copy\n").Replace(manifests)
 	for _, want := range []string{" created\n", " unchanged\n"} {
@@ -107,8 +107,8 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.check(t)
 }
 
-// testHistoryByKubeconfig asks kube-apiserver, as the administrator and as a user who may view the shop,
-// but none of its Secrets.
+// testHistoryByKubeconfig reads the history through kube-apiserver: as the administrator, and as a user who may
+// view the shop but not its Secrets.
 func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	t.Helper()
 	c.installOperators(t)
@@ -150,7 +150,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	c.wantShop(t)
 }
 
-// wantShop waits until all of the shop runs as it did at first.
+// wantShop waits until the shop's pods and settings are in their original state.
 func (c *cluster) wantShop(t *testing.T) {
 	t.Helper()
 	want := []string{image + ":1 Running", image + ":1 Running"}
@@ -186,7 +186,7 @@ func (c *cluster) history(t *testing.T, args ...string) string {
 	return out
 }
 
-// tryHistory includes the command's standard error in the error.
+// tryHistory is like history, but returns an error, which includes the command's standard error.
 func (c *cluster) tryHistory(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
 	args = append(args, "--endpoints="+c.endpoints(clientPort)[0])

@@ -21,12 +21,12 @@ const (
 	// killAfter is how many creations are acknowledged before each kill and
 	// after each recovery.
 	killAfter = 150
-	// storeTimeout is how long a request to a store without a leader may take: as
-	// in etcd, with its default election timeout.
+	// storeTimeout is how long a request may take while the store has no leader. It equals etcd's request timeout
+	// for the default election timeout.
 	storeTimeout = 7 * time.Second
 )
 
-// span is a piece of kube-apiserver's log.
+// span is a range of byte offsets in kube-apiserver's log.
 type span struct{ from, to int64 }
 
 // testKill kills the store, or its leader, twice while config maps are created. The first time it restarts
@@ -86,7 +86,7 @@ func (c *cluster) testKill(t *testing.T) {
 		}
 		c.waitSeen(t, acked, seen)
 	}()
-	if err := <-ended; err != nil { // the follower's
+	if err := <-ended; err != nil { // the follower's result
 		t.Error(err)
 	}
 	began := now()
@@ -101,9 +101,8 @@ func (c *cluster) testKill(t *testing.T) {
 	c.report.measure("kill -9, twice: comparing it all", now().Sub(began))
 }
 
-// killOnce kills the store when enough has been acknowledged, waits as asked
-// before it starts it again, and returns when all writers' creations are
-// acknowledged and watched again.
+// killOnce kills the store's leader after killAfter more creations, calls away, and restarts the member. It
+// returns when every writer has succeeded again, and the watch has caught up.
 func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away func()) {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(t.Context(), slow, errors.New(what+": not recovered in "+slow.String()))
@@ -153,14 +152,15 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	c.touchEverything(t)
 	c.report.measure(what+": every resource again, from store ready", now().Sub(up))
 	if len(c.store) > 1 {
-		// Another member eventually answers the requests that it had forwarded to the leader.
+		// Wait until the requests that were forwarded to the dead leader have failed, so that the outage covers
+		// their log lines.
 		waitFor(t, "requests to time out", func() bool { return now().Sub(began) > storeTimeout })
 	}
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 }
 
-// touchEverything lists one object of every resource. kube-apiserver has a connection to the store for
-// each, and each reconnects at its next attempt.
+// touchEverything lists one object of every resource. kube-apiserver has a connection to the store for each
+// resource, and a request makes it reconnect.
 func (c *cluster) touchEverything(t *testing.T) {
 	t.Helper()
 	for _, path := range c.resources(t) {
@@ -174,8 +174,7 @@ func (c *cluster) touchEverything(t *testing.T) {
 	}
 }
 
-// resources are the paths of everything that can be listed, in the first
-// version that each group offers.
+// resources returns the paths of all resources that can be listed, in the first version of each API group.
 func (c *cluster) resources(t *testing.T) []string {
 	t.Helper()
 	discover := func(path string) *object {
@@ -200,7 +199,7 @@ func (c *cluster) resources(t *testing.T) []string {
 	return paths
 }
 
-// waitSeen waits until the watch has shown everything acknowledged by now.
+// waitSeen waits until the watch has delivered all creations that are acknowledged at the time of the call.
 func (c *cluster) waitSeen(t *testing.T, acked, seen *ledger) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), slow)
@@ -356,7 +355,7 @@ func (c *cluster) compareRevisions(t *testing.T, what string, want, got map[stri
 	}
 }
 
-// censusPaths are the collections that a census counts. The still ones are not written between two
+// censusPaths are the collections that a census reads. still is set if a collection is not written between two
 // censuses.
 var censusPaths = []struct {
 	path  string
@@ -405,7 +404,7 @@ func (c *cluster) verifyCensus(t *testing.T, before []map[string]object) {
 	for i, collection := range censusPaths {
 		for uid, was := range before[i] {
 			if was.Metadata.DeletionTimestamp != "" {
-				continue // on its way out
+				continue // it is terminating
 			}
 			c.report.verified.Add(1)
 			is, ok := after[i][uid]

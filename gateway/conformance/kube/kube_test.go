@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestKube is a session for each layout of the store; see README.md.
+// TestKube runs a session for each layout of the store; see README.md.
 func TestKube(t *testing.T) {
 	if os.Getenv(envRun) != "1" {
 		t.Skipf("runs a Kubernetes control plane for some minutes: use `make kube`, or set %s=1", envRun)
@@ -56,7 +56,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	expiry := c.createExpiringEvent(t, "early")
 	t.Run("config maps", c.testConfigMaps)
 	t.Run("optimistic updates", c.testOptimisticUpdates)
-	// Early, because its revision must be old enough for "compaction".
+	// Run this early: the "compaction" test needs its first page's revision to be old.
 	t.Run("paging", c.testPaging)
 	if !brief {
 		t.Run("secrets", c.testSecrets)
@@ -90,7 +90,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 		t.Run("restores", c.testRestores)
 	}
 	t.Run("caches", c.testCaches)
-	t.Run("compaction", c.testCompaction) // wants failures
+	t.Run("compaction", c.testCompaction) // causes failed requests on purpose
 	compacted := c.countStoreRequests(t)
 	t.Run("custom resource definition's deletion", c.testDefinitionDeletion)
 	t.Run("namespace deletion", c.testNamespaceDeletion)
@@ -103,7 +103,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	r.measure("whole session", now().Sub(began))
 }
 
-// workFolder holds the processes' files. It is kept if the test fails.
+// workFolder returns a folder for the processes' files. It is kept if the test fails.
 func workFolder(t *testing.T) string {
 	t.Helper()
 	if keep := os.Getenv(envKeep); keep != "" {

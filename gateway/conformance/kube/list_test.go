@@ -18,9 +18,8 @@ const (
 	pageSize   = 70 // leaves a last page that is not full
 )
 
-// testPaging reads several hundred config maps in pages while others are written
-// and deleted: all pages show the store at the first one's revision, and each
-// says how many are left.
+// testPaging reads several hundred config maps in pages, with a creation and a deletion in between. All pages must
+// show the revision of the first page, and report the number of remaining items.
 func (c *cluster) testPaging(t *testing.T) {
 	c.begin(t)
 	ctx, path := t.Context(), configMaps(nsPages)
@@ -41,7 +40,7 @@ func (c *cluster) testPaging(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.firstPage = first.Metadata
-	// Neither may be seen by the pages to come.
+	// The remaining pages must show neither of the next two changes.
 	last := want[len(want)-1]
 	if _, err := c.api.delete(ctx, path+"/"+last, nil); err != nil {
 		t.Fatal(err)
@@ -65,7 +64,7 @@ func (c *cluster) testPaging(t *testing.T) {
 	}
 	c.report.verified.Add(int64(len(got)))
 
-	// The same revision asked for by its number, then the present.
+	// List the first page's revision explicitly, and then the current revision.
 	c.wantListAt(t, path, want, "resourceVersion", first.Metadata.ResourceVersion, "resourceVersionMatch", "Exact")
 	present := append(slices.Clone(want[:len(want)-1]), "page-0599-late")
 	slices.Sort(present)
@@ -77,7 +76,7 @@ func (c *cluster) testPaging(t *testing.T) {
 	}
 	c.report.verified.Add(int64(len(present)))
 
-	// With a selector nobody can know how many are left.
+	// With a selector, kube-apiserver cannot count the remaining items.
 	selected, err := c.api.get(ctx, path, "limit", "10", "labelSelector", "parity=odd")
 	if err != nil {
 		t.Fatal(err)
@@ -119,7 +118,7 @@ func (c *cluster) wantListAt(t *testing.T, path string, want []string, query ...
 	c.report.verified.Add(int64(len(want)))
 }
 
-// createMany creates page-0000 and so on with several clients.
+// createMany concurrently creates n config maps: page-0000, page-0001, and so on.
 func (c *cluster) createMany(t *testing.T, path string, n int) {
 	t.Helper()
 	next := make(chan int)
@@ -198,7 +197,7 @@ func (c *cluster) testCompaction(t *testing.T) {
 	c.report.verified.Add(int64(len(present.Items)))
 }
 
-// testNamespaceDeletion has the controller manager clear the namespaces.
+// testNamespaceDeletion deletes the namespaces, and checks that the controller manager deletes their objects.
 func (c *cluster) testNamespaceDeletion(t *testing.T) {
 	c.begin(t)
 	c.kubectl(t, "delete", "namespace", nsSession, nsPages, nsCrash, "--timeout=150s")

@@ -25,16 +25,17 @@ import (
 )
 
 const (
-	// envMove is the size of TestMove's etcd in MB.
+	// envMove names the variable that sets the size of TestMove's etcd, in MB.
 	envMove = "PEBBLEDASH_KUBE_MOVE_MB"
-	// Ballast gives the etcd its size. It is random, and of no resource: kube-apiserver would keep that in memory.
+	// Ballast is random data that fills etcd. Its keys belong to no resource, so that kube-apiserver does not
+	// cache them.
 	ballastPrefix = "/registry/ballast/"
 	ballastBytes  = 125_000
-	// moveLimit is for steps that read all data.
+	// moveLimit bounds the steps that read all data.
 	moveLimit = 30 * time.Minute
 )
 
-// move is a kube-apiserver whose store changes.
+// move is a kube-apiserver whose data moves from one store to another.
 type move struct {
 	*cluster
 	megabytes int
@@ -141,7 +142,7 @@ func (m *move) serve(t *testing.T, program string, i int, more ...string) *moved
 	return &movedStore{p, m.storeClient(t, url), url, data}
 }
 
-// patiently repeats a request that times out, as those to a large etcd do on a busy machine.
+// patiently retries a request while it times out, which happens with a large etcd on a busy machine.
 func patiently[R any](request func() (R, error)) (R, error) {
 	for {
 		if r, err := request(); !errors.Is(err, rpctypes.ErrTimeout) {
@@ -195,7 +196,7 @@ func (m *move) fill(t *testing.T, s *movedStore) {
 	m.report.add("etcd: size in use", fmt.Sprint(status.DbSizeInUse/1_000_000, " MB"))
 }
 
-// useStore starts kube-apiserver.
+// useStore starts kube-apiserver on the store s.
 func (m *move) useStore(t *testing.T, s *movedStore) {
 	t.Helper()
 	// etcd reads all its data for a compaction, so a larger one is compacted less often.
@@ -217,7 +218,7 @@ func (m *move) change(ctx context.Context) error {
 		_, err = m.api.delete(ctx, stormPath(fmt.Sprint("configmaps/", m.changes/2)), nil)
 	}
 	if refused(err, http.StatusNotFound) {
-		return nil // Its creation has failed.
+		return nil // The config map to delete was never created.
 	}
 	return err
 }
@@ -245,7 +246,7 @@ func (m *move) write(t *testing.T) (stop func()) {
 // movePauses is how often the first copy is killed. A key of the ballast is deleted in each pause.
 const movePauses = 2
 
-// copyWithPauses returns a migration that is in step.
+// copyWithPauses runs the migration with movePauses interruptions, and returns the mirror once it has caught up.
 func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string) (mirror *process) {
 	t.Helper()
 	start := func() {

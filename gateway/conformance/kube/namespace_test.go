@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/netns"
 )
 
-// The environment that the tests read. README.md explains each.
+// The environment variables of these tests. README.md explains them.
 const (
 	envRun     = "PEBBLEDASH_KUBE"
 	envBinary  = "PEBBLEDASH_BINARY"
@@ -26,18 +26,16 @@ const (
 	envStormEvents = "PEBBLEDASH_KUBE_EVENTS"
 	envStormPods   = "PEBBLEDASH_KUBE_PODS"
 
-	// envInside carries the binaries to the process inside the namespace, and
-	// tells it that it is there.
+	// envInside passes the paths of the binaries to the child process, and marks it as running in the namespace.
 	envInside = "PEBBLEDASH_KUBE_INSIDE"
 )
 
-// binaries are the absolute paths of what the cluster is made of.
+// binaries are the absolute paths of the cluster's programs.
 type binaries struct {
 	store, apiserver, controllers, scheduler, hollowNode, kubectl string
 }
 
-// TestMain runs the tests as they are, unless the session was asked for: then
-// it runs this same test binary again in a new network namespace.
+// TestMain runs the tests. If envRun is set, it runs them in a child process in a new network namespace.
 func TestMain(m *testing.M) {
 	if os.Getenv(envRun) != "1" {
 		os.Exit(m.Run())
@@ -67,7 +65,7 @@ func runInside() (int, error) {
 	return netns.Rerun(envInside + "=" + b.encode())
 }
 
-// moduleRoot is found from the folder that `go test` starts tests in.
+// moduleRoot returns the module's root, relative to the folder in which `go test` runs this package.
 func moduleRoot() (string, error) {
 	root, err := filepath.Abs(filepath.Join("..", "..", ".."))
 	if err != nil {
@@ -82,7 +80,7 @@ func moduleRoot() (string, error) {
 // targetIsEtcd reports whether the session runs against etcd instead.
 func targetIsEtcd() bool { return os.Getenv(envTarget) == "etcd" }
 
-// findBinaries builds missing peers, which takes long the first time.
+// findBinaries locates the programs, and builds those that are missing, which takes long.
 func findBinaries() (binaries, error) {
 	root, err := moduleRoot()
 	if err != nil {

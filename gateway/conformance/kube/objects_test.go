@@ -18,7 +18,7 @@ import (
 const (
 	nsSession = "session" // for kubectl
 	nsPages   = "pages"   // several hundred config maps, left alone
-	nsCrash   = "crash"   // what is written while the store is killed
+	nsCrash   = "crash"   // written while the store is killed
 )
 
 func configMaps(namespace string) string {
@@ -29,7 +29,7 @@ func newConfigMap(name string, data dict) object {
 	return object{APIVersion: "v1", Kind: "ConfigMap", Metadata: metadata{Name: name}, Data: data}
 }
 
-// kubectlGet is `kubectl get -o json`.
+// kubectlGet returns the result of `kubectl get -o json`.
 func (c *cluster) kubectlGet(t *testing.T, args ...string) *object {
 	t.Helper()
 	o := &object{}
@@ -68,7 +68,7 @@ func (c *cluster) testNamespaces(t *testing.T) {
 		c.kubectl(t, "label", "namespace", ns, "suite=kube")
 	}
 	c.refuseKubectl(t, "AlreadyExists", "", "create", "namespace", nsSession)
-	// The controller manager furnishes namespaces.
+	// The controller manager creates these objects in every namespace.
 	for _, ns := range []string{nsSession, nsPages, nsCrash} {
 		c.kubectl(t, "wait", "-n", ns, "--for=create", "serviceaccount/default", "configmap/kube-root-ca.crt", "--timeout=90s")
 	}
@@ -227,7 +227,7 @@ func (c *cluster) testLeases(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Two candidates have read the same lease; one of them gets it.
+	// Two candidates have read the same lease, and only one may acquire it.
 	second := *first
 	second.Spec = json.RawMessage(`{"holderIdentity":"second","leaseDurationSeconds":15,"renewTime":"2026-01-02T03:04:20.000000Z"}`)
 	if _, err := c.api.update(ctx, path+"/quarry", second); err != nil {
@@ -246,8 +246,7 @@ func (c *cluster) testLeases(t *testing.T) {
 	}
 }
 
-// nodeRenewal is the time at which a node renewed its lease last, or "" if it
-// has none yet.
+// nodeRenewal returns the time at which a node last renewed its lease, or "" if it has no lease yet.
 func (c *cluster) nodeRenewal(t *testing.T, node string) string {
 	t.Helper()
 	o, err := c.api.get(t.Context(), leasesPath+"kube-node-lease/leases/"+node)

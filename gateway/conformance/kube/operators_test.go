@@ -49,7 +49,7 @@ func (c *cluster) installOperators(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := regexp.MustCompile(`caBundle:.*`).ReplaceAllString(string(manifest), "caBundle: "+base64.StdEncoding.EncodeToString(ca))
-	// Nothing routes to a service here, and a loopback address can't be an endpoint.
+	// This cluster has no service routing, and a loopback address cannot be an endpoint.
 	text = strings.Replace(text, "spec:\n  ports:", "spec:\n  type: ExternalName\n  externalName: localhost\n  ports:", 1)
 	c.kubectlIn(t, text, "apply", "-f", "-")
 	c.kubectl(t, "create", "clusterrolebinding", "store-asks", "--clusterrole=system:auth-delegator", "--user="+storeUser)
@@ -57,7 +57,7 @@ func (c *cluster) installOperators(t *testing.T) {
 	c.kubectl(t, "wait", "--for=condition=Available", "apiservice/v1alpha1.pebbledash.github.io", "--timeout=90s")
 }
 
-// testOperators requests these objects as users with and without permission.
+// testOperators calls the operators' API as users with and without permission.
 func (c *cluster) testOperators(t *testing.T) {
 	c.installOperators(t)
 	c.kubectl(t, "create", "clusterrolebinding", "viewer", "--clusterrole=pebbledash-operators-view", "--user=viewer")
@@ -78,7 +78,8 @@ func (c *cluster) testOperators(t *testing.T) {
 	}
 	t.Run("rights", c.testOperatorsRights)
 	t.Run("direct", c.testOperatorsDirectly)
-	// These wait for the cache of decisions, and for kube-aggregator, which retries after minutes.
+	// These tests are slow: they wait for cached authorization decisions to expire, and for kube-aggregator, which
+	// retries after minutes.
 	if !testing.Short() && c.layout.name == layouts[0].name {
 		t.Run("revocation", c.testOperatorsRevocation)
 		poll(t, 3*slow, "kubectl explain to work", func(context.Context) bool {
@@ -89,7 +90,7 @@ func (c *cluster) testOperators(t *testing.T) {
 	c.kubectl(t, "delete", "apiservice", "v1alpha1.pebbledash.github.io")
 }
 
-// testOperatorsDirectly asks the member without a certificate, and as kube-aggregator does.
+// testOperatorsDirectly calls the member directly: without a certificate, and with that of kube-aggregator.
 func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	const member = "https://127.0.0.1:" + operatorsPort
 	if code := newAPI(member, "", c.creds.ca).status(t.Context(), operatorsPath+"clustermembers"); code != http.StatusUnauthorized {
@@ -111,8 +112,8 @@ func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	}
 }
 
-// testOperatorsRights has the rows of the table of rights (../rights) for users of kube-apiserver. The
-// reader has the role view in one namespace, and the owner has admin there.
+// testOperatorsRights checks the table of rights (../rights) for users of kube-apiserver. In one namespace,
+// "reader" has the role view and "owner" has the role admin.
 func (c *cluster) testOperatorsRights(t *testing.T) {
 	const ns = "tenant"
 	c.kubectl(t, "create", "namespace", ns)
@@ -167,7 +168,7 @@ func (c *cluster) apiAs(user string) *api {
 	return &as
 }
 
-// plantedIn returns the status of an answer, and the planted objects in it.
+// plantedIn lists path, and returns the status code and the names of the "planted-" objects in the response.
 func plantedIn(t *testing.T, client *api, path, fields string) string {
 	t.Helper()
 	list, err := client.get(t.Context(), path, "fieldSelector", fields)

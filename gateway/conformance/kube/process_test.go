@@ -23,7 +23,7 @@ type process struct {
 	log  string // path of the file with its stdout and stderr; a restart appends
 	cmd  *exec.Cmd
 
-	// gone is closed when the process has ended; err is set before.
+	// gone is closed when the process has exited, after err is set.
 	gone chan struct{}
 	err  error
 	// expected is set before this test ends the process.
@@ -55,7 +55,7 @@ func startProcess(t *testing.T, dir, name, bin string, args ...string) *process 
 	return p
 }
 
-// check fails the test if the process has ended without being asked to.
+// check fails the test if the process has exited unexpectedly.
 func (p *process) check(t *testing.T) {
 	t.Helper()
 	select {
@@ -67,7 +67,7 @@ func (p *process) check(t *testing.T) {
 	}
 }
 
-// kill is kill -9. It returns when the process is gone.
+// kill sends SIGKILL, and waits until the process has exited.
 func (p *process) kill(t *testing.T) {
 	t.Helper()
 	p.expected.Store(true)
@@ -77,7 +77,7 @@ func (p *process) kill(t *testing.T) {
 	<-p.gone
 }
 
-// stop is SIGTERM, and kill -9 if that does not end it within the grace.
+// stop sends SIGTERM, and then SIGKILL if the process does not exit within grace.
 func (p *process) stop(t *testing.T, grace time.Duration) {
 	t.Helper()
 	p.check(t)
@@ -95,7 +95,7 @@ func (p *process) stop(t *testing.T, grace time.Duration) {
 	}
 }
 
-// logSize is a place in the log that readLog can start or end at.
+// logSize returns the current size of the log, for use as an offset.
 func (p *process) logSize(t *testing.T) int64 {
 	t.Helper()
 	info, err := os.Stat(p.log)
@@ -128,8 +128,8 @@ func (p *process) tail(n int) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// poll calls ready every few milliseconds until it returns true. After within it fails the test, and names
-// what. Use it for states that no event announces.
+// poll calls ready every 50 ms until it returns true. If that takes longer than within, it fails the test with a
+// message that includes what. Use it for states that no event announces.
 func poll(t *testing.T, within time.Duration, what string, ready func(context.Context) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), within)
@@ -145,13 +145,13 @@ func poll(t *testing.T, within time.Duration, what string, ready func(context.Co
 	}
 }
 
-// waitFor is poll with the timeout slow.
+// waitFor is like poll, with a timeout of slow.
 func waitFor(t *testing.T, what string, ready func() bool) {
 	t.Helper()
 	poll(t, slow, what, func(context.Context) bool { return ready() })
 }
 
-// pause is how long a client leaves a server alone that has just refused it.
+// pause waits before a client retries a refused request.
 func pause(ctx context.Context) { pauseFor(ctx, 100*time.Millisecond) }
 
 func pauseFor(ctx context.Context, d time.Duration) {
@@ -160,7 +160,7 @@ func pauseFor(ctx context.Context, d time.Duration) {
 	<-ctx.Done()
 }
 
-// now is the only reading of the clock here.
+// now returns the current time. The rest of the package reads the clock only through it.
 func now() time.Time {
 	return time.Now() //nolint:forbidigo // What is measured are other processes.
 }

@@ -57,12 +57,12 @@ func (c *cluster) begin(t *testing.T) {
 	c.check(t)
 }
 
-// storeRequests are kube-apiserver's counts of all and of failed requests to the store, by operation. It
-// works around some failures without logging them.
+// storeRequests has kube-apiserver's counts of all requests and of failed requests to the store, by operation. The
+// counts reveal failures that kube-apiserver works around without logging them.
 type storeRequests struct{ all, failed map[string]float64 }
 
-// countStoreRequests reads them from kube-apiserver's metrics. A watch that kube-apiserver cancels itself counts
-// as a failed request there. Its log tells of each, and they are left out.
+// countStoreRequests reads the counts from kube-apiserver's metrics. The metrics count a watch that kube-apiserver
+// cancels itself as a failure. Each such cancellation is logged, and is subtracted here.
 func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	t.Helper()
 	resp, err := c.api.open(t.Context(), http.MethodGet, "/metrics", nil, "", nil)
@@ -78,7 +78,7 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 		labels, ok := strings.CutPrefix(lines.Text(), "etcd_requests_total{")
 		if !ok {
 			sums = counted.failed
-			// From 1.38 on, a transaction whose comparison is false counts too. The store has answered it.
+			// Since Kubernetes 1.38 a failed comparison counts as an error, although the store has answered.
 			labels, ok = strings.CutPrefix(lines.Text(), "etcd_request_errors_total{")
 			if !ok || strings.Contains(labels, `reason="Conflict"`) {
 				continue
@@ -106,7 +106,7 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	return counted
 }
 
-// wantNoFailures compares two counts between which the store was always there.
+// wantNoFailures requires that no request failed between two counts. The store must have been up all that time.
 func (c *cluster) wantNoFailures(t *testing.T, what string, before, after storeRequests) {
 	t.Helper()
 	var made []string

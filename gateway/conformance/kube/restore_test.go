@@ -19,12 +19,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// restoreRounds is how often a member is restored, at least.
+// restoreRounds is the minimum number of times that a member is restored.
 const restoreRounds = 20
 
-// testRestores repeatedly restores a follower from snapshots while config maps are created. The follower
-// is paused until the others have truncated the entries that it lacks; the test's writes make that quick.
-// kube-apiserver keeps watching and reading through it, and may notice only delays.
+// testRestores repeatedly makes a follower catch up by snapshots while config maps are created. The follower is
+// paused until the other members have truncated the entries that it lacks. kube-apiserver keeps watching and
+// reading through the follower, and must notice nothing but delays.
 func (c *cluster) testRestores(t *testing.T) {
 	c.begin(t)
 	victim := (c.place(c.leader(t)) + 1) % len(c.store)
@@ -73,7 +73,7 @@ func (c *cluster) place(m *storeMember) int {
 	return -1
 }
 
-// soon is how many entries of a group a member may still be sent before it stands still.
+// soon is how many entries of a group a member may still receive before the pause takes effect.
 const soon = 30
 
 // restoreOnce pauses a member, writes through filler until the member needs a snapshot, and resumes it.
@@ -85,21 +85,21 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // If the test fails amid it.
-	// Open connections to other members would buffer their messages until it resumes. New ones cannot be
-	// made while it is paused.
+	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // In case the test fails while the member is paused.
+	// Cut the member's peer connections, which would otherwise buffer messages until it resumes. New connections
+	// cannot be established while it is paused.
 	port := strconv.Itoa(peerPort + victim*portStep)
 	if out, err := exec.CommandContext(t.Context(), "ss", "--kill", "sport", "=", port, "or", "dport", "=", port).CombinedOutput(); err != nil {
 		t.Fatalf("ss: %v: %s", err, out)
 	}
 	waitFor(t, "logs to be truncated", func() bool {
-		// Leases of 15 seconds, which kube-apiserver takes for itself, may not end meanwhile.
+		// Write quickly, so that kube-apiserver's own leases of 15 seconds do not expire during the pause.
 		for range soon {
 			if _, err := filler.Put(t.Context(), "/pebbledash/restores", ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		// Any of the others may lead the group by then.
+		// Any other member may lead the group later, so all of them must have truncated.
 		lacks := map[string]int{}
 		for i := range c.store {
 			if i == victim {
@@ -124,7 +124,7 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 	waitFor(t, "a member to be restored", func() bool { return c.restores(t, victim) > had })
 }
 
-// restores counts the snapshots that a member has taken since the beginning.
+// restores returns the number of snapshots that member i has applied so far.
 func (c *cluster) restores(t *testing.T, i int) int {
 	t.Helper()
 	log, err := os.ReadFile(c.store[i].process.log)
@@ -134,7 +134,7 @@ func (c *cluster) restores(t *testing.T, i int) int {
 	return strings.Count(string(log), `"applied a snapshot"`)
 }
 
-// groupMetric is a metric of a member's groups.
+// groupMetric returns a metric of member i, by group.
 func (c *cluster) groupMetric(t *testing.T, i int, name string) map[string]float64 {
 	t.Helper()
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: c.storeTLS(t), DisableKeepAlives: true}}
@@ -181,7 +181,7 @@ func (c *cluster) testCaches(t *testing.T) {
 	}
 }
 
-// compareCache compares a list with all keys beside those of its objects.
+// compareCache compares a list with the store's keys for the same resource, at the list's revision.
 func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what string, list *object) {
 	t.Helper()
 	stored, err := client.Get(t.Context(), "/registry/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(list.revision(t)))
@@ -189,7 +189,7 @@ func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what strin
 		t.Errorf("%s: the store at %s: %v", what, list.Metadata.ResourceVersion, err)
 		return
 	}
-	keys := map[int64]string{} // by revision; kube-apiserver changes one at a time
+	keys := map[int64]string{} // by revision; kube-apiserver changes one key per revision
 	for _, kv := range stored.Kvs {
 		keys[kv.ModRevision] = string(kv.Key)
 	}

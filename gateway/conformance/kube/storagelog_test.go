@@ -33,16 +33,16 @@ const (
 )
 
 var (
-	// klogLine is a line of kube-apiserver's own; its etcd client writes JSON.
+	// klogLine matches kube-apiserver's own log lines. Its etcd client logs JSON instead.
 	klogLine = regexp.MustCompile(`^([IWEF])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ ([^ ]+\.go):\d+\] (.*)$`)
 
 	// aboutStorage selects relevant lines by their source file or text. beside excludes false matches.
 	aboutStorage = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
-	// "Use of closed" and "canceled" say that kube-apiserver itself gave up what it was still
-	// connecting: gRPC tries the store's next address after 250 ms, and closes the others
-	// when one answers. The last is about the store's own APIService: two of kube-apiserver's controllers write its
-	// status, and etcd's session has none.
+	// beside matches lines that are not the store's fault. "Use of closed" and "canceled" mean that kube-apiserver
+	// abandoned a connection attempt: gRPC tries the store's next address after 250 ms, and closes the other
+	// attempts when one succeeds. The last pattern is a conflict between two of kube-apiserver's controllers over
+	// the status of the store's APIService, which does not exist with etcd.
 	beside = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
 		`apiservices\.apiregistration\.k8s\.io \\"v1alpha1\.pebbledash\.github\.io\\": the object has been modified`)
@@ -70,7 +70,7 @@ var normalise = []struct {
 	{regexp.MustCompile(`\b\d+(\.\d+)?\b`), "N"},
 }
 
-// complaint is one line about storage, normalised, or "" if it is none.
+// complaint returns the normalised form of a warning or error about storage, and "" for any other line.
 func complaint(line string) string {
 	level, source, text := "W", "etcd-client", ""
 	if m := klogLine.FindStringSubmatch(line); m != nil {
@@ -92,7 +92,7 @@ func complaint(line string) string {
 	return level + " " + source + "] " + text
 }
 
-// complaints are normalised lines, each with one of the raw ones behind it.
+// complaints maps each normalised line to one of its raw lines.
 type complaints map[string]string
 
 func (c complaints) addFrom(log []byte) {
@@ -145,8 +145,8 @@ func (b baseline) write(path string) error {
 	return os.WriteFile(path, []byte(out.String()), 0o644)
 }
 
-// unknown returns the raw lines that neither the baseline nor, while the store
-// is away, the loss of a connection explains.
+// unknown returns the raw lines that are not in the baseline. Lines about lost connections are allowed during an
+// outage of the store.
 func (b baseline) unknown(always, away complaints) (raw []string) {
 	for _, line := range slices.Sorted(maps.Keys(always)) {
 		if _, known := b[sectionAlways][line]; !known {
@@ -222,7 +222,7 @@ func TestUnknown(t *testing.T) {
 	}
 }
 
-// readStorageLog reads kube-apiserver's log up to a place in it.
+// readStorageLog reads kube-apiserver's log up to the offset to.
 func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaints) {
 	t.Helper()
 	log, err := os.ReadFile(c.apiserver.log)
@@ -262,7 +262,7 @@ func (c *cluster) explain(t *testing.T) {
 	}
 }
 
-// testStorageLog reads kube-apiserver's log up to where it was stopped.
+// testStorageLog compares kube-apiserver's log, up to its shutdown, with the baseline.
 func (c *cluster) testStorageLog(t *testing.T) {
 	c.begin(t)
 	always, away := c.readStorageLog(t, c.logged)

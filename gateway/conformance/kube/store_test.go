@@ -25,13 +25,13 @@ import (
 type layout struct {
 	name    string
 	members int
-	// overrides gives the resources of overridden sockets of their own.
+	// overrides is set if the resources in overridden have their own client ports.
 	overrides bool
-	// flags are more flags for the members. etcd does not get them.
+	// flags are additional flags for Pebbledash members. etcd does not get them.
 	flags []string
-	// eventTTL is kube-apiserver's --event-ttl, if not the usual one.
+	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief is set if the layout also runs with -short, without the parts that do not depend on it.
+	// brief is set if the layout also runs with -short. It then skips the tests that do not depend on the layout.
 	brief bool
 }
 
@@ -40,23 +40,23 @@ var layouts = []layout{
 	{name: "three members", members: 3},
 	{name: "overrides to one member", members: 1, overrides: true},
 	{name: "overrides to three members", members: 3, overrides: true, brief: true},
-	// Requests often wait here. That may be slow, but must be correct.
+	// With these limits requests often queue. They may be slow, but must be correct.
 	{name: "few seats", members: 1, flags: []string{"--max-requests-inflight=20", "--max-mutating-requests-inflight=10"}},
 }
 
-// overridden are resources as kube-apiserver's --etcd-servers-overrides has them,
-// with the group of the store that has them.
+// overridden lists the resources for kube-apiserver's --etcd-servers-overrides, each with the store's group for
+// it.
 var overridden = []struct{ resource, group string }{
 	{"/events", "events"},
 	{"coordination.k8s.io/leases", "leases"},
 	{"/pods", "pods"},
 }
 
-// The ports of the store's first member; another's are portStep above.
+// The ports of the store's first member. Each further member's ports are portStep higher.
 const (
 	clientPort = 2379
 	peerPort   = 2380
-	groupPort  = 2479 // and those after it
+	groupPort  = 2479 // the first of consecutive ports, one for each entry of overridden
 	portStep   = 10000
 )
 
@@ -64,10 +64,10 @@ const (
 type storeMember struct {
 	name    string
 	args    []string
-	process *process // the latest
+	process *process // the most recently started process
 }
 
-// address is where member i listens.
+// address returns the address of member i for one of the ports above.
 func address(port, i int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port+i*portStep))
 }
@@ -79,7 +79,7 @@ func scheme() string {
 	return "http://"
 }
 
-// endpoints are the URLs of a port of all members.
+// endpoints returns all members' URLs for a port.
 func (c *cluster) endpoints(port int) []string {
 	var urls []string
 	for i := range c.layout.members {
@@ -118,7 +118,7 @@ func (c *cluster) makeStore() {
 		client, peer := scheme()+address(clientPort, i), scheme()+address(peerPort, i)
 		listen := client
 		if c.layout.overrides {
-			// etcd has nothing but more URLs.
+			// etcd has no groups, so it only listens on the additional URLs.
 			for j, o := range overridden {
 				url := scheme() + address(groupPort+j, i)
 				if targetIsEtcd() {
@@ -151,15 +151,14 @@ func (c *cluster) makeStore() {
 			if by := os.Getenv(server.TransportVariable); by != "" {
 				m.args = append(m.args, "--grpc-transport="+by)
 			}
-			// A member that was away is restored by snapshots: see testRestores.
+			// With short logs, a member that was down catches up by snapshots; see testRestores.
 			m.args = append(m.args, server.LogArgs(server.Pebbledash, c.layout.members > 1)...)
 		}
 		c.store = append(c.store, m)
 	}
 }
 
-// startStore starts members, for the first time or on the data of the last one,
-// and returns how long they took to say that they are ready.
+// startStore starts or restarts members, and returns how long they took to become ready.
 func (c *cluster) startStore(t *testing.T, members ...*storeMember) time.Duration {
 	t.Helper()
 	began := now()
@@ -191,7 +190,7 @@ func (c *cluster) storeTLS(t *testing.T) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots}
 }
 
-// storeClient is a client of these members, or of all, until the test ends.
+// storeClient returns a client for the given endpoints, or for all members. It is closed when the test ends.
 func (c *cluster) storeClient(t *testing.T, endpoints ...string) *clientv3.Client {
 	t.Helper()
 	if endpoints == nil {
@@ -205,7 +204,7 @@ func (c *cluster) storeClient(t *testing.T, endpoints ...string) *clientv3.Clien
 	return client
 }
 
-// leader is the member that leads: the one to kill.
+// leader returns the member that leads the store.
 func (c *cluster) leader(t *testing.T) *storeMember {
 	t.Helper()
 	if len(c.store) == 1 {

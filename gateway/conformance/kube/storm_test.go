@@ -18,10 +18,10 @@ import (
 
 const (
 	nsStorm = "storm"
-	// stormClients is how many objects are on their way at a time.
+	// stormClients is the number of concurrent creations.
 	stormClients = 48
-	// stormTTL is added to the events' TTL of a minute for each event. So even on a slow machine the last
-	// is created before the first expires.
+	// stormTTL is the time per event that is added to the events' TTL of one minute. It ensures that even a slow
+	// machine creates the last event before the first expires.
 	stormTTL = 4 * time.Millisecond
 	// besidePause is the interval at which another client changes an object.
 	besidePause = 50 * time.Millisecond
@@ -120,7 +120,7 @@ func stormPod(i int) object {
 	}
 }
 
-// createAll creates objects, each by one call, which must not fail.
+// createAll creates n objects, with one request each. No request may fail.
 func (c *cluster) createAll(t *testing.T, resource string, n int, object func(i int) object) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -143,7 +143,7 @@ func (c *cluster) createAll(t *testing.T, resource string, n int, object func(i 
 	}
 }
 
-// countOf returns how many objects there are.
+// countOf returns the number of objects of a resource.
 func (c *cluster) countOf(t *testing.T, resource string) int64 {
 	t.Helper()
 	list, err := c.api.get(t.Context(), stormPath(resource), "limit", "1")

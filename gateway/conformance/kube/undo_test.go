@@ -26,7 +26,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// testUndoDoesNoHarm has cases in which putting everything back would be a second accident.
+// testUndoDoesNoHarm tests cases in which restoring every object would cause new damage.
 func (c *cluster) testUndoDoesNoHarm(t *testing.T) {
 	t.Run("volumes", c.testUndoVolumes)
 	t.Run("lost disk", c.testUndoLostDisk)
@@ -38,7 +38,7 @@ func (c *cluster) testUndoDoesNoHarm(t *testing.T) {
 	t.Run("requests", c.testUndoRequests)
 }
 
-// moment returns the flag for the present revision.
+// moment returns the --at flag for the current revision.
 func (c *cluster) moment(t *testing.T) string {
 	t.Helper()
 	return "--at=" + format(c.revisionNow(t))
@@ -55,7 +55,7 @@ func (c *cluster) field(t *testing.T, object, path string) string {
 	return c.kubectl(t, append(strings.Fields("get "+object), "--ignore-not-found", "-o=jsonpath={"+path+"}")...)
 }
 
-// wantPlan checks the line of a plan about an object.
+// wantPlan checks the plan's line for an object.
 func wantPlan(t *testing.T, plan, action, object, reason string) {
 	t.Helper()
 	assert.Regexp(t, fmt.Sprintf(`(?m)^%s +%s +.*%s`, action, regexp.QuoteMeta(object), reason), plan)
@@ -118,7 +118,7 @@ func (c *cluster) testUndoLostDisk(t *testing.T) {
 	c.boundVolume(t, "db")
 	good := c.moment(t)
 	c.kubectl(t, "delete", "pvc/db")
-	c.kubectl(t, "delete", "pv/dynamic", "--ignore-not-found") // as the provisioner does, after the disk
+	c.kubectl(t, "delete", "pv/dynamic", "--ignore-not-found") // like the provisioner, after it has erased the disk
 
 	plan, err := c.tryHistory(t, "", "apply", "pv,pvc", "-A", good, "--yes")
 	require.Empty(t, c.field(t, "pv/dynamic", ".metadata.name")+c.field(t, "pvc/db", ".metadata.name"))
@@ -260,7 +260,7 @@ func (c *cluster) testUndoUnknownField(t *testing.T) {
 	wantPlan(t, plan, "refuse", "configmaps/newer -n default", "does not know field 99")
 }
 
-// testUndoServerSideApply checks that a tool can change and remove its fields after an undo.
+// testUndoServerSideApply checks that a field manager can still change and remove its fields after an undo.
 func (c *cluster) testUndoServerSideApply(t *testing.T) {
 	apply := func(data string) {
 		c.kubectlIn(t, `{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "applied"}, "data": `+data+"}",

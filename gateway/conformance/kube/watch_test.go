@@ -45,7 +45,7 @@ func (c *cluster) testWatch(t *testing.T) {
 	c.wantInitialEvents(t, open("sendInitialEvents", "true", "allowWatchBookmarks", "true",
 		"resourceVersionMatch", "NotOlderThan", "resourceVersion", written[len(written)-1].revision))
 
-	// The cache of custom resources began long after revision 1, and says so.
+	// The watch cache of the custom resource began long after revision 1, so it must refuse this watch.
 	tooOld, err := c.api.watch(ctx, stonesPath, "resourceVersion", "1")
 	if err == nil {
 		e, nextErr := tooOld.next()
@@ -85,15 +85,15 @@ func (c *cluster) writeWatched(t *testing.T, path string) []change {
 			if _, err := c.api.delete(ctx, path+"/"+name, nil); err != nil {
 				t.Fatal(err)
 			}
-			// Only the event says at which revision the deletion was.
+			// The revision of a deletion is known only from its event.
 			written = append(written, change{"DELETED", name, ""})
 		}
 	}
 	return written
 }
 
-// wantChanges reads as many events as changes and compares one by one. It
-// fills in the revisions of deletions.
+// wantChanges reads one event for each change in want, and compares them. It fills in the revisions of deletions
+// in want.
 func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change) {
 	t.Helper()
 	var last int64
@@ -118,7 +118,7 @@ func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change
 	c.report.verified.Add(int64(len(want)))
 }
 
-// wantBookmark requires only bookmarks up to the end of the watch, at or after a revision.
+// wantBookmark requires that the rest of the watch is one or more bookmarks, none older than the revision behind.
 func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 	t.Helper()
 	seen := 0
@@ -138,7 +138,7 @@ func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 	}
 }
 
-// wantInitialEvents reads a watch that begins with all objects there are.
+// wantInitialEvents checks that a watch begins with an event for every existing object.
 func (c *cluster) wantInitialEvents(t *testing.T, w *watch) {
 	t.Helper()
 	seen := map[string]bool{}
@@ -200,12 +200,12 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 		}
 		c.report.verified.Add(1)
 	}
-	// It would watch forever, so it is ended by a signal.
+	// kubectl would watch forever, so kill it.
 	cancel()
 	_ = cmd.Wait()
 }
 
-// expiry is an event that will expire, and the watch that waits for that.
+// expiry is an Event object with a TTL, and the watch that waits for its deletion.
 type expiry struct {
 	name    string
 	created time.Time // before the request
@@ -231,7 +231,7 @@ func (c *cluster) createExpiringEvent(t *testing.T, name string) *expiry {
 	return x
 }
 
-// follow watches the event until it is gone.
+// follow watches the event until it is deleted.
 func (x *expiry) follow(ctx context.Context, path, revision string) {
 	f := &follower{api: x.cluster.api, path: path, query: []string{"fieldSelector", "metadata.name=" + x.name}}
 	err := f.run(ctx, revision, func(e event) error {
@@ -246,7 +246,7 @@ func (x *expiry) follow(ctx context.Context, path, revision string) {
 	}
 }
 
-// test waits for the DELETED: not before the TTL, and soon after it.
+// test waits until the event is deleted, which must not happen before its TTL has passed.
 func (x *expiry) test(t *testing.T) {
 	x.cluster.begin(t)
 	ctx, cancel := context.WithTimeout(t.Context(), slow)

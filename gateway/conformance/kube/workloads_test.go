@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// Nothing is pulled: the hollow nodes' runtime only pretends.
+// image is never pulled, because the hollow nodes have a fake runtime.
 const image = "example.invalid/web"
 
 func (c *cluster) testDeployments(t *testing.T) {
@@ -43,8 +43,8 @@ func (c *cluster) scale(t *testing.T, replicas string) {
 	c.kubectl(t, "scale", "deployment/web", "-n", nsSession, "--replicas="+replicas)
 }
 
-// wantRollout waits for the deployment, then for its pods: a hollow node calls
-// them ready even before they run. Those on their way out do not count.
+// wantRollout waits for the deployment and then for its pods, because a hollow node reports pods as ready before
+// they run. It ignores terminating pods.
 func (c *cluster) wantRollout(t *testing.T, replicas int, image string) {
 	t.Helper()
 	c.kubectl(t, "rollout", "status", "deployment/web", "-n", nsSession, "--timeout=90s")
@@ -63,7 +63,7 @@ func (c *cluster) wantRollout(t *testing.T, replicas int, image string) {
 	c.report.verified.Add(int64(len(got)))
 }
 
-// pods lists image and phase of the pods that are not on their way out.
+// pods returns the image and phase of each matching pod that is not terminating.
 func (c *cluster) pods(t *testing.T, selector string) []string {
 	t.Helper()
 	return c.podsIn(t, nsSession, selector)
@@ -91,8 +91,8 @@ func (c *cluster) podsIn(t *testing.T, namespace, selector string) []string {
 	return pods
 }
 
-// A hollow node's containers run for ever, unless their node stops them: here
-// because the hook after their start fails. The pretended exit code is 0.
+// quarryJob is a Job that completes on hollow nodes. Their containers run until the node stops them, so the Job
+// has a postStart hook that fails. The fake runtime then reports exit code 0.
 const quarryJob = `
 apiVersion: batch/v1
 kind: Job
@@ -116,7 +116,7 @@ func (c *cluster) testJobs(t *testing.T) {
 	if got := c.kubectl(t, "get", "job", "quarry", "-n", nsSession, "-o", "jsonpath={.status.succeeded}"); got != "4" {
 		t.Fatalf("%s pods of the job succeeded, want 4", got)
 	}
-	// Its pods go with it.
+	// Deleting the Job must delete its pods.
 	c.kubectl(t, "delete", "job", "quarry", "-n", nsSession, "--cascade=foreground", "--timeout=90s")
 	if out := c.kubectl(t, "get", "pods", "-n", nsSession, "-l", "job-name=quarry", "-o", "name"); out != "" {
 		t.Fatalf("pods outlived their job:\n%s", out)

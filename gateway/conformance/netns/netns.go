@@ -15,7 +15,7 @@ import (
 )
 
 // Rerun runs this program with the same arguments in a new network namespace, and returns its exit code.
-// marker is a NAME=value that is added to the environment, so that the child knows that it is inside.
+// marker is a NAME=value pair that is added to the environment, so that the child can detect the rerun.
 // The child must call RaiseLoopback. SIGINT and SIGTERM are passed on to it.
 func Rerun(marker string) (int, error) {
 	self, err := os.Executable()
@@ -47,7 +47,7 @@ func Rerun(marker string) (int, error) {
 	}
 	go func() {
 		for s := range signals {
-			_ = cmd.Process.Signal(s) // It may have ended.
+			_ = cmd.Process.Signal(s) // The child may have exited.
 		}
 	}()
 	err = cmd.Wait()

@@ -24,34 +24,34 @@ import (
 )
 
 const (
-	// founders form the cluster, which grows to most members.
+	// founders is the initial number of members, and most the final number.
 	founders, most = 3, 5
 	// patience bounds every wait.
 	patience = time.Minute
 	// poll is the interval of polling.
 	poll = 20 * time.Millisecond
-	// electionTimeout is the members'.
+	// electionTimeout is the members' --election-timeout.
 	electionTimeout = time.Second
-	// maxAnswer is more than all keys.
+	// maxAnswer is a response size in bytes that is enough for all keys.
 	maxAnswer = 1 << 30
 )
 
-// member is a place for a process, with addresses.
+// member is a member's name and addresses, and its process once started.
 type member struct {
 	name                  string
 	client, peer, metrics string
 	conn                  *grpc.ClientConn
 	kv                    pb.KVClient
-	// srv is its process; nil if it was never started. isDead is set if it was killed since.
+	// srv is nil if the member was never started. isDead is set from a kill until the next start.
 	srv    *server.Server
 	isDead bool
-	id     uint64 // of one that was added
+	id     uint64 // set only for added members
 }
 
 // runs reports whether a member was started and not killed.
 func (m *member) runs() bool { return m.srv != nil && !m.isDead }
 
-// cluster are the members of a round.
+// cluster holds the members of a round.
 type cluster struct {
 	t      *testing.T
 	clk    clock.Clock
@@ -60,7 +60,8 @@ type cluster struct {
 	// program is the path of the members' program.
 	program string
 	members []*member // m1 first; the last ones are added
-	// voters are the members with a vote: two sets if it is not known whether a change was made.
+	// voters has the possible sets of voting members: one set, or two if the outcome of a membership change is
+	// unknown.
 	voters [][]*member
 }
 
@@ -112,7 +113,7 @@ func (c *cluster) begin(m *member, initial []*member, state string) {
 	m.srv, m.isDead = srv, false
 }
 
-// serves waits until members serve.
+// serves waits until the members serve clients.
 func (c *cluster) serves(members ...*member) {
 	c.t.Helper()
 	late := c.clk.After(patience)
@@ -127,7 +128,7 @@ func (c *cluster) serves(members ...*member) {
 	}
 }
 
-// found starts the first members.
+// found starts the founding members.
 func (c *cluster) found() {
 	c.t.Helper()
 	first := c.members[:founders]
@@ -138,7 +139,7 @@ func (c *cluster) found() {
 	c.voters = [][]*member{first}
 }
 
-// kill ends members with SIGKILL, at once.
+// kill sends SIGKILL to the members concurrently.
 func (c *cluster) kill(members []*member) {
 	c.t.Helper()
 	errs := make([]error, len(members))
@@ -155,7 +156,7 @@ func (c *cluster) running() []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.runs() })
 }
 
-// votes counts how many of some members are among voters.
+// votes returns how many members of some are in voters.
 func votes(voters, some []*member) (n int) {
 	for _, m := range some {
 		if slices.Contains(voters, m) {
@@ -175,8 +176,8 @@ func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }
 
-// change asks each member in turn for a membership change, until it succeeds or ctx ends. done reports
-// whether an error means that an earlier attempt succeeded.
+// change asks each member of by in turn for a membership change, until it succeeds or ctx is done. An error that
+// contains the text done means that an earlier attempt succeeded.
 func (c *cluster) change(ctx context.Context, by []*member, done string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, patience/4)
@@ -217,7 +218,7 @@ func (c *cluster) add(ctx context.Context, by []*member, m *member, learner bool
 	})
 }
 
-// promote gives a learner its vote.
+// promote makes a learner a voter.
 func (c *cluster) promote(ctx context.Context, by []*member, m *member) error {
 	return c.change(ctx, by, "can only promote a learner member", func(ctx context.Context, api pb.ClusterClient) error {
 		_, err := api.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: m.id})
@@ -228,7 +229,7 @@ func (c *cluster) promote(ctx context.Context, by []*member, m *member) error {
 // hasLeader is the metric that reports whether a member knows a leader.
 const hasLeader = "etcd_server_has_leader"
 
-// isSet asks a member for a metric, which is 0 or 1. ok is false if it does not answer yet.
+// isSet reports whether a member's metric is 1. ok is false if the member does not answer.
 func (c *cluster) isSet(ctx context.Context, m *member, metric string) (is, ok bool) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.metrics+"/metrics", http.NoBody)
 	require.NoError(c.t, err)

@@ -1,25 +1,23 @@
-// Package outage kills all members of a cluster at once, as a power cut of a rack does, while the cluster
-// grows and takes writes. It has only tests.
+// Package outage kills all members of a cluster at once, like a power cut in a rack, while the cluster grows and
+// takes writes. It has only tests.
 //
-// A round is a cluster of its own, of real processes. Three members form it, and two more are added, as
-// voters or as learners that are promoted. Clients write all the time. At some moment, which the seed
-// chooses, all members are killed (SIGKILL): some a little earlier than the others, or all just after a
-// change of members was acknowledged, or during one. Then they are started again in any order, and some
-// stay away. A round requires:
+// Each round runs a new cluster of real processes. Three members form it, and two more are added, as voters or as
+// learners that are then promoted. Clients write all the time. At a moment that the seed chooses, all members get
+// SIGKILL: some a little earlier than the others, or all during or just after a membership change. Then they
+// restart in random order, and some stay down. A round requires:
 //
-//  1. Without a majority nobody leads, and no linearizable read is answered.
+//  1. Without a majority there is no leader, and no linearizable read is answered.
 //  2. With any majority there is a leader.
-//  3. Every write that was acknowledged is there, with the same value and revision.
-//  4. No member ends by itself.
+//  3. Every acknowledged write is present, with the same value and revision.
+//  4. No member exits by itself.
 //
-// Writes that are not synced survive SIGKILL, so this is less than a power cut.
+// Unsynced writes survive SIGKILL, so this test is weaker than a power cut.
 //
 //	go test ./gateway/conformance/outage -count=1 -v -args -rounds=100 -programs=today
 //	PEBBLEDASH_SEED=7 go test ./gateway/conformance/outage -count=1 -v -args -rounds=1
 //
-// -programs has one or more of: today, the program under test; released, the one of c6eac26; upgraded,
-// where the program under test opens the data directories that members of c6eac26 have left when they
-// were killed. For upgraded, the second requirement is that there is a leader when all members run.
+// -programs lists one or more of "today" (the program under test), "released" (c6eac26) and "upgraded" (c6eac26
+// until the kill, then the program under test). For "upgraded", requirement 2 applies only once all members run.
 //
 //	main_test.go     flags, rounds and the table
 //	round_test.go    the events of a round

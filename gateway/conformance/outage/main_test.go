@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// figures are counted over all rounds with a program.
+// figures are the counters of one round, or of all rounds with one program.
 type figures struct {
 	rounds, bad, kills           int
 	acknowledged, lost           int

@@ -15,24 +15,24 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// round is a cluster that loses all its members.
+// round is one run of the scenario in doc.go.
 type round struct {
 	*cluster
 	figures
 	rng    *rand.Rand
 	ledger *ledger
-	// early are the members that were killed before the others, while those went on.
+	// early are the members that were killed while the others kept running.
 	early []*member
 	// isUpgrade reports whether an older version has written the data directories.
 	isUpgrade bool
-	// lostKeys are those of acknowledged writes that any member did not have.
+	// lostKeys are the keys of acknowledged writes that are missing on at least one member.
 	lostKeys map[string]bool
 }
 
-// stream makes the first rounds some of those in which c6eac26 loses writes.
+// stream is the second seed of the random generator. With this value c6eac26 loses writes in the first rounds.
 const stream = 265
 
-// play plays a round: the members run the program before until they are killed, and after from then on.
+// play runs a round. before is the members' program until they are killed, and after their program from then on.
 func play(t *testing.T, before, after string, seed uint64) *figures {
 	t.Helper()
 	r := &round{
@@ -40,7 +40,7 @@ func play(t *testing.T, before, after string, seed uint64) *figures {
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
 	r.found()
-	// A busy member often stores the commit index beside the entries of its log, an idle one seldom.
+	// A busy member often stores the commit index with its log entries, and an idle member seldom does.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
 	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
@@ -81,7 +81,7 @@ func names(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// goOn waits for fewer than n more acknowledged writes.
+// goOn waits for a random number of further acknowledged writes, less than n.
 func (r *round) goOn(n int) {
 	n = r.rng.IntN(n)
 	select {
@@ -92,7 +92,7 @@ func (r *round) goOn(n int) {
 	}
 }
 
-// grow adds members. The last change may be still under way at the end, or just acknowledged.
+// grow adds members. It may return right after the last change, or kill all members during that change.
 func (r *round) grow() {
 	for i, m := range r.members[founders:] {
 		ctx, cancel := context.WithTimeout(r.t.Context(), 2*patience)
@@ -134,7 +134,7 @@ func (r *round) grow() {
 	}
 }
 
-// amid ends all members while a change is under way.
+// amid kills all members during a membership change. now and with are the voters before and after the change.
 func (r *round) amid(ctx context.Context, change func(context.Context) error, now, with []*member) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -162,7 +162,7 @@ func (r *round) killNow(members []*member) {
 	r.kills += len(members)
 }
 
-// end kills all members that run: some of them earlier, while a majority goes on.
+// end kills all running members. It may kill some of them earlier, while a majority keeps running.
 func (r *round) end() {
 	running := r.running()
 	if len(running) == 0 {
@@ -172,7 +172,7 @@ func (r *round) end() {
 	case 1:
 		r.early = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Founders that have never led: the state on their disks may be as old as the cluster.
+		// Choose founders that do not lead: the state on their disks may be as old as the cluster.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.early) < founders-1 {
 				r.early = append(r.early, m)
@@ -189,9 +189,9 @@ func (r *round) end() {
 	r.killNow(r.running())
 }
 
-// comeBack starts members again, and checks their answers.
+// comeBack restarts members, and checks their answers.
 func (r *round) comeBack() {
-	// One that was never started needs the others to join them.
+	// Leave out members that were never started: they cannot join without a running cluster.
 	order := slices.DeleteFunc(slices.Clone(r.members), func(m *member) bool { return m.srv == nil })
 	r.rng.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	if r.rng.IntN(4) > 0 {
@@ -214,8 +214,8 @@ func (r *round) comeBack() {
 		enough += r.rng.IntN(len(order) - enough + 1)
 	}
 	if r.isUpgrade {
-		// c6eac26 does not store that the last change of members is committed. So all members may be
-		// needed.
+		// c6eac26 does not persist that the last membership change is committed, so an election may need all
+		// members.
 		enough = len(order)
 	}
 	r.start(order[few:enough], "a majority is there")
@@ -257,7 +257,8 @@ func (r *round) waitInVain(some []*member) {
 			}
 		}
 	}
-	// All run. Each stands for election within two timeouts, and once more if nobody has won.
+	// All members of some are running. Each campaigns within two election timeouts, and again if no member has
+	// won.
 	ctx, cancel = context.WithTimeout(r.t.Context(), 5*electionTimeout)
 	defer cancel()
 	var answered sync.Map
@@ -296,7 +297,7 @@ func (r *round) look(some []*member) bool {
 	for _, m := range some {
 		there, err := r.readSoon(ctx, m)
 		if isLearner(err) && slices.ContainsFunc(r.voters, func(v []*member) bool { return !slices.Contains(v, m) }) {
-			continue // Its promotion was not made.
+			continue // The member was not promoted.
 		}
 		if err != nil {
 			select {

@@ -12,22 +12,22 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// attempt bounds one write; another member is asked then.
+// attempt is the timeout of one write.
 const attempt = 5 * time.Second
 
-// load is how many clients write at once, and for how long each pauses at most between two writes.
+// load is the number of concurrent clients, and each client's longest pause between two writes.
 type load struct {
 	clients int
 	pause   time.Duration
 }
 
-// families are where keys are put: one of each group that there is by default, and one of core.
+// families are key prefixes: one for each default group, and one for core.
 var families = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "core/"}
 
-// ledger has the revision of every write that was acknowledged, by its key. A key is written once, and is
-// its own value.
+// ledger maps the key of every acknowledged write to its revision. Each key is written once, and its value equals
+// the key.
 type ledger struct {
-	mu      sync.Mutex // guards the fields below; nothing is taken after it
+	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	written map[string]int64
 	// reached is closed when goal writes have been acknowledged; nil if there is no waiter.
 	goal    int
@@ -85,7 +85,7 @@ func (l *ledger) write(ctx context.Context, clk clock.Clock, members []*member, 
 				if err == nil {
 					l.add(key, r.Header.Revision)
 				} else {
-					wait = poll // The member may not run.
+					wait = poll // The member may be down.
 				}
 				if wait > 0 {
 					select {

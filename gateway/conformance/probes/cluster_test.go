@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// patience bounds a test: one that takes so long hangs.
+	// patience bounds a test. Only a test that hangs reaches it.
 	patience = 5 * time.Minute
 	// pace is the time between two polls.
 	pace = 20 * time.Millisecond
@@ -46,7 +46,7 @@ type cluster struct {
 	peers []string
 }
 
-// newCluster starts a cluster that checks its data at every start, as those of the manifests do.
+// newCluster starts a cluster that checks its data at every start, like the clusters of the manifests.
 func newCluster(t *testing.T, size int, args ...string) *cluster {
 	t.Helper()
 	t.Parallel()
@@ -70,7 +70,7 @@ func newCluster(t *testing.T, size int, args ...string) *cluster {
 	return c
 }
 
-// begin starts the member of the next of c.peers.
+// begin starts a member for the first unused URL in c.peers.
 func (c *cluster) begin(args ...string) *member {
 	t, i := c.t, len(c.members)
 	urls, err := server.FreeURLs(2)
@@ -78,7 +78,7 @@ func (c *cluster) begin(args ...string) *member {
 	dir := t.TempDir()
 	maxBack := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
-		maxBack = 2 * chunkBytes // A member that calls back would get its entries past its own link.
+		maxBack = 2 * chunkBytes // Otherwise a member could get entries over a connection that it has dialed, and bypass its link.
 	}
 	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}
 	m.Server, err = server.New(server.Config{
@@ -108,7 +108,7 @@ func (m *member) serves() bool {
 	}
 }
 
-// until polls done. The test fails if m ends meanwhile.
+// until polls until done returns true. The test fails if m exits first.
 func (c *cluster) until(m *member, done func() bool) {
 	c.t.Helper()
 	for !done() {
@@ -179,7 +179,7 @@ func (c *cluster) expect(m *member, livez, readyz, health int) {
 				assert.Equal(c.t, ok, m.probe(c.ctx, path), path)
 				return
 			}
-			// To a kubelet no answer is a failure too.
+			// A kubelet also treats a timeout as a failure.
 			ctx, cancel := context.WithTimeout(c.ctx, time.Second)
 			defer cancel()
 			assert.Contains(c.t, []int{want, 0}, m.probe(ctx, path), path)

@@ -1,5 +1,5 @@
-// Package probes puts members into the states of the table of probes in docs/http.md, and asks them
-// as a kubelet and a client do. It has tests only. They also run on etcd:
+// Package probes tests the table of probes in docs/http.md. It puts members into each state, and sends the
+// requests of a kubelet and of a client. It has only tests, which also run against etcd:
 //
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./gateway/conformance/probes
 package probes

@@ -65,7 +65,7 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 	}
 }
 
-// turn lets one chunk pass, and reports whether a connection has waited for that.
+// turn lets one chunk pass, and reports whether a connection was waiting to send it.
 func (l *link) turn() bool {
 	select {
 	case l.turns <- struct{}{}:

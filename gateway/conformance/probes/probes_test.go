@@ -17,7 +17,7 @@ import (
 
 const ok, fails = http.StatusOK, http.StatusServiceUnavailable
 
-// A member that lags all the time passes the check of its data, and serves.
+// A member that lags continuously still passes its initial data check, and serves.
 func TestStartWhileLagging(t *testing.T) {
 	c := newCluster(t, 3)
 	if c.program.Target == server.Etcd {
@@ -34,7 +34,7 @@ func TestStartWhileLagging(t *testing.T) {
 	for range 8 {
 		c.until(m, m.link.turn)
 	}
-	// At a chunk for each poll these take longer than a request may.
+	// At one chunk per poll, replicating these writes takes longer than the request timeout.
 	for range 24 {
 		c.put(leader, 20)
 		m.link.turn()
@@ -49,7 +49,7 @@ func TestStartWhileLagging(t *testing.T) {
 	c.expect(m, ok, fails, fails)
 }
 
-// A member has heard of a revision that it lacks when the others die.
+// The other members die while one member knows of a revision that it has not received.
 func TestQuorumLost(t *testing.T) {
 	c := newCluster(t, 3)
 	leader, m := c.roles()
@@ -75,7 +75,7 @@ func TestQuorumLost(t *testing.T) {
 	if ours {
 		require.Less(t, c.shown(m), c.status(m).Header.Revision)
 	}
-	// If each waited for an election timeout, they would exhaust the test's patience.
+	// If each request waited for an election timeout, this loop would exceed patience.
 	for range int(patience.Seconds()) {
 		c.shown(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
@@ -157,7 +157,7 @@ func TestProbesWithAlarms(t *testing.T) {
 	c.expect(m, ok, fails, fails)
 }
 
-// Writes that reach a paused leader go to its successor when it wakes.
+// A paused leader forwards the writes that it has received to its successor when it resumes.
 func TestWritesAtPausedLeader(t *testing.T) {
 	c := newCluster(t, 3)
 	if c.program.Target == server.Etcd {

@@ -26,7 +26,7 @@ const (
 // cache follows a watch of pods as kube-apiserver does, but never asks for progress.
 type cache struct {
 	watch clientv3.WatchChan
-	// revision is the revision that the cache has reached, and version that of pod.
+	// revision is the revision that the cache has reached. version is the version of the key pod.
 	revision, version int64
 	notifications     int
 }
@@ -50,7 +50,7 @@ func (c *cache) await(t *testing.T, revision int64) {
 	}
 }
 
-// TestProgress reads at each member and watches at each, while two raft groups are written.
+// TestProgress reads and watches at each member, while clients write to two raft groups.
 func TestProgress(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
@@ -98,7 +98,8 @@ func TestProgress(t *testing.T) {
 	}
 }
 
-// awaitPeers waits until a member is connected to all others. Two followers may serve before that.
+// awaitPeers waits until a member is connected to n peers. Two followers can serve before they are connected to
+// each other.
 func awaitPeers(ctx context.Context, t *testing.T, m *server.Server, n int) {
 	t.Helper()
 	active := regexp.MustCompile(`(?m)^etcd_network_active_peers\{.*\} 1$`)

@@ -23,7 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// eachRelease runs a test for every released program, beside the one under test.
+// eachRelease runs a test once for each released program. today is the path of the program under test.
 func eachRelease(t *testing.T, test func(t *testing.T, old release, today string)) {
 	t.Helper()
 	if testing.Short() {
@@ -88,14 +88,14 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 // release is a released program, with the features that it cannot list itself.
 type release struct {
 	path string
-	// operatorPages are those of the port for operators.
+	// operatorPages are the paths that the operators' port serves.
 	operatorPages []string
-	// methods are those of gRPC, by their services.
+	// methods maps gRPC services to their methods, separated by spaces.
 	methods []map[string]string
 }
 
-// args returns the arguments for a member that serves everything, and the URLs of its pages for metrics
-// and for operators, "" if it has none.
+// args returns the flags that enable all of a member's pages, and the base URLs for metrics and for operators.
+// operators is empty if the release has no such port.
 func (r release) args(t *testing.T) (args []string, metrics, operators string) {
 	t.Helper()
 	urls, err := server.FreeURLs(2)
@@ -107,7 +107,7 @@ func (r release) args(t *testing.T) (args []string, metrics, operators string) {
 	return append(args, "--console", "--listen-operators-urls="+urls[1]), urls[0], urls[1]
 }
 
-// pages are those of the ports for clients and for metrics. All releases have the same.
+// pages are the paths that all releases serve on the client and metrics ports.
 var pages = []string{
 	"/health", "/livez?verbose", "/readyz?verbose", "/healthz?verbose", "/livez/serializable_read",
 	"/readyz/data_corruption", "/readyz/serializable_read", "/readyz/linearizable_read", "/readyz/non_learner",
@@ -118,7 +118,7 @@ var pages = []string{
 	"/debug/pprof/trace?seconds=1",
 }
 
-// firstMethods are those that 58fbc72 has.
+// firstMethods are the gRPC methods of 58fbc72.
 var firstMethods = map[string]string{
 	"etcdserverpb.KV":          "Range Put DeleteRange Txn Compact",
 	"etcdserverpb.Watch":       "Watch",
@@ -134,7 +134,7 @@ var firstMethods = map[string]string{
 	"pebbledash.migration.Migration": "Begin Mirror Finish Abort Status",
 }
 
-// laterMethods are those that c6eac26 has besides.
+// laterMethods are the gRPC methods that c6eac26 added.
 var laterMethods = map[string]string{
 	"etcdserverpb.KV": "RangeStream", "grpc.health.v1.Health": "List", "pebbledash.history.v1.History": "Versions",
 }
@@ -153,7 +153,7 @@ var releases = map[string]release{
 	},
 }
 
-// newDefaults are of flags that only change how much memory is used.
+// newDefaults are the defaults that differ from those of the releases. They affect only memory use.
 var newDefaults = map[string]string{"memtable-mib": "8"}
 
 // TestCommands compares all commands and their flags.
@@ -197,7 +197,7 @@ func get(t *testing.T, url string) (status int, kind, body string) {
 	return resp.StatusCode, resp.Header.Get("Content-Type"), string(content)
 }
 
-// checks are the lines of a verbose page of health.
+// checks matches the passed checks on a verbose health page.
 var checks = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
 
 // TestPages compares the responses of the pages on each port.
@@ -233,7 +233,7 @@ func (unreadable) Marshal(any) ([]byte, error) { return []byte{0xff}, nil }
 func (unreadable) Unmarshal([]byte, any) error { return nil }
 func (unreadable) Name() string                { return "proto" }
 
-// TestMethods calls every method of gRPC.
+// TestMethods checks that every gRPC method of a release is still implemented.
 func TestMethods(t *testing.T) { eachRelease(t, testMethods) }
 
 func testMethods(t *testing.T, old release, today string) {
@@ -246,7 +246,7 @@ func testMethods(t *testing.T, old release, today string) {
 		call := func(method string) codes.Code {
 			stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method)
 			require.NoError(t, err)
-			_, _ = stream.SendMsg(t), stream.CloseSend() // RecvMsg tells why they fail.
+			_, _ = stream.SendMsg(t), stream.CloseSend() // RecvMsg returns their errors.
 			return status.Code(stream.RecvMsg(t))
 		}
 		for _, methods := range old.methods {
@@ -267,12 +267,12 @@ func settings(t *testing.T, url string) map[string]string {
 	require.Equal(t, http.StatusOK, status)
 	found := map[string]string{}
 	for _, m := range regexp.MustCompile(`(?m)^([a-z0-9-]+)[:= ]+(.*)$`).FindAllStringSubmatch(body, -1) {
-		found[m[1]] = strings.Trim(m[2], "[]") // as lists are shown, and may be
+		found[m[1]] = strings.Trim(m[2], "[]") // a list is shown in brackets
 	}
 	return found
 }
 
-// TestSettings gives both versions every flag of the released one as a variable, and as a key of a
+// TestSettings passes every flag of a release to both programs, once in environment variables and once in a
 // configuration file, and compares the resulting settings.
 func TestSettings(t *testing.T) { eachRelease(t, testSettings) }
 
@@ -280,7 +280,7 @@ func testSettings(t *testing.T, old release, today string) {
 	t.Helper()
 	urls, err := server.FreeURLs(3)
 	require.NoError(t, err)
-	// start runs a member on the same data and addresses each time, and returns its flags.
+	// start runs a member, always on the same addresses, and returns its settings.
 	start := func(binary string, env []string, args ...string) map[string]string {
 		s := server.Run(t, server.Config{
 			Binary: binary, ClientURL: urls[0], PeerURL: urls[1], DataDir: filepath.Join(t.TempDir(), "data"),
@@ -311,7 +311,7 @@ func testSettings(t *testing.T, old release, today string) {
 		fmt.Fprintf(&file, "%s: %q\n", name, value)
 	}
 	require.Greater(t, changed, 15)
-	fmt.Fprintf(&file, "data-dir: %q\n", filepath.Join(t.TempDir(), "data")) // flags do not count beside a file
+	fmt.Fprintf(&file, "data-dir: %q\n", filepath.Join(t.TempDir(), "data")) // with a file, flags are ignored
 	path := filepath.Join(t.TempDir(), "configuration.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(file.String()), 0o600))
 

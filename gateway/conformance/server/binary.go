@@ -48,11 +48,9 @@ func (b *Binary) Close() error {
 	return os.RemoveAll(b.built)
 }
 
-// Resolve finds the program that the environment asks for. With
-// PEBBLEDASH_CONFORMANCE_TARGET=etcd that is the real etcd that the project is
-// compared with, built and kept by benchmarks/peers/build.sh. Otherwise it is
-// PEBBLEDASH_BINARY; or bin/pebbledash of this module, as it is, if it exists;
-// or cmd/pebbledash, built now. The caller must Close it.
+// Resolve finds the program that the environment selects. With PEBBLEDASH_CONFORMANCE_TARGET=etcd it is the etcd
+// that benchmarks/peers/build.sh builds and caches. Otherwise it is the first of: PEBBLEDASH_BINARY, an existing
+// bin/pebbledash of this module, and a fresh build of cmd/pebbledash. The caller must close the Binary.
 func Resolve(ctx context.Context) (*Binary, error) {
 	switch target := Target(os.Getenv(TargetVariable)); target {
 	case Etcd:
@@ -62,7 +60,7 @@ func Resolve(ctx context.Context) (*Binary, error) {
 		return nil, fmt.Errorf("server: %s is %q, not %q or %q", TargetVariable, target, Pebbledash, Etcd)
 	}
 	if path := os.Getenv(BinaryVariable); path != "" {
-		// A relative path would mean another file in each package's tests.
+		// Each package's tests run in another directory, so a relative path would be ambiguous.
 		if !filepath.IsAbs(path) {
 			return nil, fmt.Errorf("server: %s=%s is not an absolute path", BinaryVariable, path)
 		}
@@ -79,8 +77,7 @@ func Resolve(ctx context.Context) (*Binary, error) {
 	return build(ctx, root)
 }
 
-// ResolvePeer finds a program of etcd's that benchmarks/peers/build.sh can
-// build: etcd, etcdctl or etcdutl.
+// ResolvePeer returns a program that benchmarks/peers/build.sh builds, such as etcd, etcdctl or etcdutl.
 func ResolvePeer(ctx context.Context, name string) (*Binary, error) {
 	root, err := moduleRoot()
 	if err != nil {

@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// FreeURLs returns n different http URLs on the loopback interface, on which
-// nobody listens now, and which no other process is given (pkg/ports).
+// FreeURLs returns n different http URLs with free loopback ports. pkg/ports reserves them for this process.
 func FreeURLs(n int) ([]string, error) {
 	urls, err := ports.Free(n)
 	for i := range urls {
@@ -21,8 +20,7 @@ func FreeURLs(n int) ([]string, error) {
 	return urls, err
 }
 
-// InitialCluster writes the members m1, m2, ... of a cluster as
-// --initial-cluster takes them.
+// InitialCluster returns the value of --initial-cluster for members m1, m2, ... with the given peer URLs.
 func InitialCluster(peerURLs []string) string {
 	members := make([]string, len(peerURLs))
 	for i, u := range peerURLs {
@@ -31,13 +29,12 @@ func InitialCluster(peerURLs []string) string {
 	return strings.Join(members, ",")
 }
 
-// MemberName is the name of member i of a cluster, which count from 0: m1, m2,
-// and so on.
+// MemberName returns the name of the member with index i: m1 for 0, m2 for 1, and so on.
 func MemberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
-// StartCluster starts a new cluster of n members, m1 to mn, and returns when all serve clients. Each has a
-// data directory and a log of its name in cfg.DataDir. If cfg.LogPath is set, the log is that path with
-// the name appended. If one member fails to start, all are stopped.
+// StartCluster starts a new cluster of n members, m1 to mn, and returns when all serve clients. Each member's data
+// directory and log are in cfg.DataDir, and are named after the member. If cfg.LogPath is set, the log is that
+// path with the name appended. If one member fails to start, all are killed.
 func StartCluster(ctx context.Context, cfg Config, n int) ([]*Server, error) {
 	urls, err := FreeURLs(2 * n)
 	if err != nil {

@@ -13,15 +13,14 @@ const readyLine = "ready to serve client requests"
 type logFile struct {
 	file  *os.File
 	ready chan struct{} // closed when readyLine has been seen
-	line  func([]byte)  // is told every line; may be nil
+	line  func([]byte)  // called with every line; may be nil
 
-	// The rest is used by Write alone.
+	// Only Write uses the fields below.
 	seen bool
-	rest []byte // of a line whose end has not come
+	rest []byte // the incomplete last line
 }
 
-// openLog appends to the file, so that it holds the whole story of a member
-// that is restarted.
+// openLog opens the file for appending, so that a restarted member's earlier output is kept.
 func openLog(path string, line func([]byte)) (*logFile, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -13,8 +13,7 @@ type process struct {
 	cmd *exec.Cmd
 	log *logFile
 
-	// exited is closed when the process is gone, its output is in the log and
-	// state is set.
+	// exited is closed once the process has exited, its output is in the log, and state is set.
 	exited chan struct{}
 	state  *os.ProcessState
 }
@@ -38,7 +37,7 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 	return p, nil
 }
 
-// run starts the process, reports that on started, and waits for its end.
+// run starts the process, sends the result on started, and waits for the process to exit.
 func (p *process) run(started chan<- error) {
 	runtime.LockOSThread() // See dieWithParent.
 	defer runtime.UnlockOSThread()
@@ -47,14 +46,14 @@ func (p *process) run(started chan<- error) {
 		return
 	}
 	started <- nil
-	// The state has the same information.
+	// ProcessState has the same information as the error.
 	_ = p.cmd.Wait()
 	p.state = p.cmd.ProcessState
 	_ = p.log.Close()
 	close(p.exited)
 }
 
-// signal sends sig. It is no error if the process is gone already.
+// signal sends sig. It returns nil if the process has already exited.
 func (p *process) signal(sig os.Signal) error {
 	err := p.cmd.Process.Signal(sig)
 	if errors.Is(err, os.ErrProcessDone) || errors.Is(err, syscall.ESRCH) {
@@ -63,7 +62,7 @@ func (p *process) signal(sig os.Signal) error {
 	return err
 }
 
-// kill ends the process and waits until it is gone.
+// kill sends SIGKILL and waits until the process has exited.
 func (p *process) kill() error {
 	if err := p.signal(syscall.SIGKILL); err != nil {
 		return err

@@ -2,8 +2,8 @@ package server
 
 import "syscall"
 
-// dieWithParent has the kernel kill the process when the *thread* that started
-// it ends. NB: run keeps that thread for as long as the process lives.
+// dieWithParent makes the kernel kill the process when the *thread* that started it exits. NB: the caller must
+// stay locked to that thread while the process runs.
 func dieWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

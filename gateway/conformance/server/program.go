@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// RunProgram starts another program than a member, with its output appended to a file, and kills it when
-// the test ends. The returned channel is closed when it has ended.
+// RunProgram starts a program that is not a member, appends its output to logPath, and kills it when the test
+// ends. The returned channel is closed when the program has exited.
 func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	tb.Helper()
 	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -20,7 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// See dieWithParent. A thread that stayed locked would end, and with it other children that it has started.
+		// See dieWithParent. Unlock the thread afterwards: otherwise it would exit with this goroutine, and the
+		// kernel would kill the other children that it has started.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -17,32 +17,30 @@ import (
 const (
 	// startTimeout bounds the time a member may take to be ready.
 	startTimeout = time.Minute
-	// stopTimeout bounds the time a member may take to end after SIGTERM.
+	// stopTimeout bounds the time a member may take to exit after SIGTERM.
 	stopTimeout = 30 * time.Second
 )
 
-// Config says how to run a member. Only Binary and DataDir are needed.
+// Config describes how to run a member. Only Binary and DataDir are required.
 type Config struct {
 	// Binary is the path of the program.
 	Binary string
 	// DataDir becomes --data-dir. It is created if it is missing, and is
 	// neither emptied nor removed.
 	DataDir string
-	// LogPath is the file that takes the program's output, appended. It is
-	// DataDir with ".log" behind it if empty.
+	// LogPath is the file to which the program's output is appended. The default is DataDir + ".log".
 	LogPath string
 	// Name is the member's name, "default" if empty.
 	Name string
-	// ClientURL and PeerURL are listened on and advertised. If one is empty it
-	// is a free loopback port, in plain text.
+	// ClientURL and PeerURL are the URLs that the member listens on and advertises. Each defaults to a free
+	// loopback port without TLS.
 	ClientURL, PeerURL string
-	// InitialCluster is --initial-cluster; a cluster of this member alone if
-	// empty.
+	// InitialCluster becomes --initial-cluster. The default is a cluster of this member alone.
 	InitialCluster string
-	// Args are more flags, such as --watch-progress-notify-interval=100ms.
+	// Args are additional flags, such as --watch-progress-notify-interval=100ms.
 	Args []string
-	// Env is added to this program's environment, from which etcd's own
-	// variables (ETCD_...) are taken out.
+	// Env has additional environment variables. The member also inherits this program's variables, except those
+	// that begin with ETCD_.
 	Env []string
 	// Line, if not nil, is called with each line that the process writes. It may block the process.
 	Line func(line []byte)
@@ -99,8 +97,7 @@ func (c *Config) environ() []string {
 	return append(env, c.Env...)
 }
 
-// Server is a member and its process. The process may end and be started
-// again; the data directory and the ports stay the same.
+// Server is a member and its process. The data directory and the ports stay the same across restarts.
 type Server struct {
 	cfg Config
 	clk clock.Clock
@@ -111,8 +108,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member without starting it; Restart starts it. Until then Kill is the only method about
-// the process that may be called.
+// New returns a member without starting it. Until Restart or Begin is called there is no process, and of the
+// methods that use the process only Kill may be called.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
@@ -120,9 +117,8 @@ func New(cfg Config) (*Server, error) {
 	return &Server{cfg: cfg, clk: clock.Real{}}, nil
 }
 
-// Start starts a member and returns when it serves clients. If it ends before,
-// or is not ready within a minute or before ctx ends, the error quotes the end
-// of its log.
+// Start starts a member and returns when it serves clients. It fails if the process exits, ctx is done, or a
+// minute passes first. The error then quotes the end of the log.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	s, err := New(cfg)
 	if err != nil {
@@ -134,8 +130,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Restart starts the process again after Kill, Stop or an end of its own, and
-// returns when it serves clients.
+// Restart starts the process, which must not be running, and returns when it serves clients.
 func (s *Server) Restart(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -159,7 +154,8 @@ func (s *Server) Restart(ctx context.Context) error {
 		s.cfg.Binary, err, logTail(s.cfg.LogPath))
 }
 
-// Begin starts the process like Restart, and does not wait: a member may need others to serve.
+// Begin starts the process like Restart, but does not wait. Use it if the member cannot serve until others have
+// started.
 func (s *Server) Begin() error {
 	if _, err := s.launch(); err != nil {
 		return fmt.Errorf("server: start %s: %w", s.cfg.Binary, err)
@@ -167,7 +163,7 @@ func (s *Server) Begin() error {
 	return nil
 }
 
-// Serving is closed once the process that runs now serves clients.
+// Serving returns a channel that is closed once the current process serves clients.
 func (s *Server) Serving() <-chan struct{} { return s.current().log.ready }
 
 func (s *Server) launch() (*process, error) {
@@ -212,7 +208,7 @@ func (s *Server) LogPath() string { return s.cfg.LogPath }
 // LogTail returns the end of the log.
 func (s *Server) LogTail() string { return logTail(s.cfg.LogPath) }
 
-// Pid is the id of the process, which may be gone.
+// Pid returns the ID of the latest process, which may have exited.
 func (s *Server) Pid() int { return s.current().cmd.Process.Pid }
 
 // StartDuration is how long the latest start took, from the fork until the
@@ -223,15 +219,14 @@ func (s *Server) StartDuration() time.Duration {
 	return s.startup
 }
 
-// Exited is closed when the process that runs now is gone. After a Restart
-// there is a new channel.
+// Exited returns a channel that is closed when the current process has exited. Each restart has a new channel.
 func (s *Server) Exited() <-chan struct{} { return s.current().exited }
 
-// Signal sends the process a signal, such as SIGSTOP, and does not wait. It is
-// no error if the process is gone.
+// Signal sends the process a signal, such as SIGSTOP, and does not wait. It returns nil if the process has already
+// exited.
 func (s *Server) Signal(sig os.Signal) error { return s.current().signal(sig) }
 
-// Kill ends the process, if there is one, with SIGKILL and waits until it is gone.
+// Kill sends SIGKILL to the process, if there is one, and waits until it has exited.
 func (s *Server) Kill() error {
 	if p := s.current(); p != nil {
 		return p.kill()
@@ -239,9 +234,8 @@ func (s *Server) Kill() error {
 	return nil
 }
 
-// Stop asks the process to end with SIGTERM, waits until it has, and returns
-// how it ended. etcd ends by that same signal; see the state's Sys. If it takes
-// more than half a minute it is killed and Stop returns an error.
+// Stop sends SIGTERM, waits until the process has exited, and returns its state. For etcd, the state reports the
+// signal and no exit code. After stopTimeout, Stop kills the process and returns an error.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
 	if err := p.signal(syscall.SIGTERM); err != nil {

@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// fakeMember is a program that behaves as play says.
+// fakeMember imitates a member. play selects its behaviour.
 func fakeMember(play string) int {
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, syscall.SIGTERM)

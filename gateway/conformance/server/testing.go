@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// ID matches an id of a member, a cluster or a lease, as etcdctl prints it. Some begin with zeros, which
-// it leaves out.
+// ID matches the ID of a member, a cluster or a lease in etcdctl's output, which omits leading zeros.
 var ID = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
 
 // RunTests is the body of a TestMain. It resolves the program under test into *target, runs the tests,
@@ -30,9 +29,8 @@ func RunTests(m *testing.M, target **Binary) int {
 	return code
 }
 
-// Run starts a member for a test, on a fresh data directory unless cfg names
-// one, and kills it when the test ends. If the test has failed by then, the end
-// of the member's log is shown; `go test -artifacts` keeps the whole.
+// Run starts a member for a test, on a fresh data directory unless cfg names one, and kills it when the test ends.
+// A failed test shows the end of the member's log; `go test -artifacts` keeps the whole log.
 func Run(tb testing.TB, cfg Config) *Server {
 	tb.Helper()
 	place(tb, &cfg)
@@ -67,7 +65,7 @@ func place(tb testing.TB, cfg *Config) {
 	if cfg.LogPath != "" {
 		return
 	}
-	f, err := os.CreateTemp(tb.ArtifactDir(), "server-*.log") // A test may run several.
+	f, err := os.CreateTemp(tb.ArtifactDir(), "server-*.log") // A test may run several members.
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -83,8 +81,8 @@ func attend(tb testing.TB, s *Server) {
 	tb.Cleanup(func() { End(tb, s) })
 }
 
-// End kills a member at the end of a test, and shows the end of its log if the test has failed. A member
-// that was never started is nil.
+// End kills a member at the end of a test, and shows the end of its log if the test has failed. It does nothing if
+// s is nil.
 func End(tb testing.TB, s *Server) {
 	tb.Helper()
 	if s == nil {
@@ -98,7 +96,7 @@ func End(tb testing.TB, s *Server) {
 	}
 }
 
-// EachRelease runs a test with each version that was released, built out of git: released, and released-2.
+// EachRelease runs a test with each released version, built from git: "released" and "released-2".
 func EachRelease(t *testing.T, test func(t *testing.T, name string, old *Binary)) {
 	t.Helper()
 	for _, name := range []string{"released", "released-2"} {

@@ -167,7 +167,7 @@ func value(n int) string {
 // families are prefixes of all groups.
 var families = []string{"/registry/pods/default/", "/registry/events/default/", "/registry/leases/kube-node-lease/", "/registry/configmaps/"}
 
-// write puts keys of all groups, some with leases that come and go, until ctx is done.
+// write puts keys in all groups until ctx is done. It attaches some to leases, and revokes some leases.
 func write(ctx context.Context, c *clientv3.Client) error {
 	for i := 0; ctx.Err() == nil; i++ {
 		lease, err := c.Grant(context.WithoutCancel(ctx), 600)
@@ -192,7 +192,7 @@ func write(ctx context.Context, c *clientv3.Client) error {
 	return nil
 }
 
-// answers returns a member's keys at each revision, and the history up to the last.
+// answers returns a member's keys at about 20 revisions in [from, to], followed by the events in (from, to].
 func answers(t *testing.T, url string, from, to int64) (out []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -270,7 +270,7 @@ func TestBackupBesideWrites(t *testing.T) {
 	run(t, binary, "backup", "verify", "--repository="+repository)
 }
 
-// enough is so many MiB that LSM compactions rewrite tables.
+// enough is an amount of data, in MiB, that makes LSM compactions rewrite tables.
 const enough = 48
 
 // fillLarge writes mib MiB of incompressible values.
@@ -334,10 +334,10 @@ func TestBackupIsIncremental(t *testing.T) {
 	stop(t, restored)
 }
 
-// valve is a proxy that stops after a given number of bytes from the server.
+// valve is a proxy that stops forwarding after a given number of bytes from the server.
 type valve struct {
 	net.Listener
-	// shut is closed when it has stopped.
+	// shut is closed when forwarding has stopped.
 	shut chan struct{}
 }
 
@@ -363,7 +363,7 @@ func newValve(t *testing.T, to string, most int64) *valve {
 		}()
 		_, _ = io.CopyN(in, out, most)
 		close(v.shut)
-		// Held until the server or the test ends; what it sends from here on is not read.
+		// Keep the connections open until the test ends, without reading from the server.
 		<-t.Context().Done()
 		_ = in.Close()
 		_ = out.Close()

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestFinishWhileLeasesEnd ends a lease of the source at each step of finish. That is no write, but a client's
-// deletion of a leased key is. The test revokes the leases, as a leader does when they expire.
+// TestFinishWhileLeasesEnd revokes a lease of the source at each step of finish, as a leader does when a lease
+// expires. finish must not count this as a write, but must count a client's deletion of a leased key.
 func TestFinishWhileLeasesEnd(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testLeasesEnd)
@@ -34,7 +34,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	_, done := mirror.start()
 	waitForText(t, mirror.output, "in step")
 
-	// finish calls each function before the first call of its method at the destination.
+	// finish runs "migrate finish". It calls before[method] just before the destination first receives that
+	// method.
 	finish := func(before map[string]func() error) (string, error) {
 		var mu sync.Mutex
 		out, err := newMigration(t, b, from, relay(t, to, func(method string, _ int) bool {
@@ -56,7 +57,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, "still written to")
 
-	// The other mirror copies a write between the last check and the end.
+	// The running mirror copies a write after the last check of finish, and before the migration ends.
 	dst := client(t, to, "")
 	out, err = finish(map[string]func() error{"Finish": func() error {
 		put, err := source.Put(t.Context(), "copied", "1")
@@ -92,8 +93,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.NoError(t, <-done, "a change after the end is no failure of the mirror")
 }
 
-// TestFinishNeedsRoom migrates into quotas that are too small. The command says so while the clients still use
-// the source, finish refuses, and the migration continues after a restart with enough room.
+// TestFinishNeedsRoom migrates into quotas that are too small. The mirror warns while clients still use the
+// source, finish fails, and the migration continues after a restart with larger quotas.
 func TestFinishNeedsRoom(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
-// mirrorOnce brings the destination in step, and kills the command.
+// mirrorOnce runs the mirror until the destination has caught up, and then kills it.
 func mirrorOnce(t *testing.T, b binaries, from, to string) {
 	t.Helper()
 	m := newMigration(t, b, from, to)
@@ -46,8 +46,8 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
-// TestMigrationGapSurvivesLateBatch lets a batch of a killed command take the revision of a gap's
-// deletions. It also verifies a backup from the middle of the gap.
+// TestMigrationGapSurvivesLateBatch delivers a late batch of a killed mirror, which uses the revision that was
+// planned for a gap's deletions. It also verifies a backup taken in the middle of the gap.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

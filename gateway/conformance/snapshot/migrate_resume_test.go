@@ -54,8 +54,9 @@ func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to strin
 	}
 }
 
-// TestMigrationResumesAfterCompactions kills the command twice within its first copy, and once in step. Each
-// time the source changes keys that were copied, and compacts these changes away. Nothing is copied twice.
+// TestMigrationResumesAfterCompactions kills the mirror twice during its first copy, and once after it has caught
+// up. Each time the source changes keys that were copied, and compacts these changes away. Nothing is copied
+// twice.
 func TestMigrationResumesAfterCompactions(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testResumes)
@@ -75,7 +76,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 		for _, name := range []string{"changed", "back", "back later", "deleted last"} {
 			do(t, source, clientv3.OpPut(key(round, name), "1"))
 		}
-		for i := range 12 { // more deletions than one revision of a gap takes
+		for i := range 12 { // more deletions than fit into one revision of a gap
 			var puts []clientv3.Op
 			for j := range 100 {
 				puts = append(puts, clientv3.OpPut(key(round, fmt.Sprint("many/", i, "/", j)), "1"))
@@ -134,8 +135,8 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)
 }
 
-// TestSecondMigrationWaitsForTheCopy holds the first copy while the source moves on. A second command with the
-// same work directory waits, and neither is in step at the revision of the snapshot.
+// TestSecondMigrationWaitsForTheCopy blocks the first copy while the source takes a write. A second mirror with
+// the same work directory waits, and neither mirror reports "in step" at the snapshot's revision.
 func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

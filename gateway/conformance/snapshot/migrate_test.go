@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// migration runs the tool.
+// migration runs "pebbledash migrate".
 type migration struct {
 	t      *testing.T
 	binary string
@@ -64,7 +64,7 @@ func (m *migration) start() (kill func(), done <-chan error) {
 	}, ended
 }
 
-// try runs a subcommand, or with none the mirror itself.
+// try runs "pebbledash migrate" with args to completion, and returns its output.
 func (m *migration) try(args ...string) (string, error) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
@@ -92,7 +92,7 @@ func startNew(t *testing.T, binary string, ps []place) []*server.Server {
 	return members
 }
 
-// reached returns once a cluster has shown a revision.
+// reached waits until a cluster has reached a revision.
 func reached(t *testing.T, c *clientv3.Client, revision int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -110,7 +110,7 @@ func reached(t *testing.T, c *clientv3.Client, revision int64) {
 	}
 }
 
-// writers change the source, each at random, until they are stopped.
+// writers make random changes to the source until they are stopped.
 type writers struct {
 	t    *testing.T
 	c    *clientv3.Client
@@ -121,7 +121,7 @@ type writers struct {
 func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 	t.Helper()
 	w := &writers{t: t, c: c}
-	w.all.Go(func() { // One does not pause.
+	w.all.Go(func() { // This writer never waits for a lease.
 		for n := 0; !w.stop.Load(); n++ {
 			if _, err := c.Put(t.Context(), "steady", fmt.Sprint(n)); err != nil {
 				t.Errorf("writing to the source: %v", err)
@@ -149,7 +149,7 @@ func (w *writers) write(rng *rand.Rand) {
 		case k < 28:
 			_, err = w.c.Delete(ctx, key())
 		case k < 32:
-			// Each key once: etcd takes no other transaction.
+			// etcd refuses a transaction that writes a key twice.
 			f := families[rng.IntN(len(families))]
 			_, err = w.c.Txn(ctx).Then(
 				clientv3.OpPut("txn/a", "1"), clientv3.OpPut(f+"b", "2"), clientv3.OpDelete("plain/c"), clientv3.OpPut("txn/d", "3"),
@@ -189,9 +189,9 @@ func (w *writers) runOut(key string) error {
 	if err != nil {
 		return err
 	}
-	events := w.c.Watch(ctx, key) // from now on: later revisions may be compacted at any time
+	events := w.c.Watch(ctx, key) // watch from the current revision: older ones may be compacted at any time
 	if _, err := w.c.Put(ctx, key, "1", clientv3.WithLease(l.ID)); errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return nil // On a busy machine it runs out before the put.
+		return nil // On a busy machine the lease may expire before the put.
 	} else if err != nil {
 		return err
 	}
@@ -249,7 +249,7 @@ func TestMigration(t *testing.T) {
 	m := newMigration(t, b, from[0].client, to[0].client, to[1].client, to[2].client)
 	kill, _ := m.start()
 	reached(t, clients[1], 3)
-	kill() // perhaps within the snapshot
+	kill() // possibly while it replays the snapshot
 	kill, _ = m.start()
 	reached(t, clients[1], revisionOf(t, old))
 
@@ -266,7 +266,7 @@ func TestMigration(t *testing.T) {
 	compact(t, old, 100)
 	reached(t, clients[1], revisionOf(t, old)+300)
 	kill()
-	// As if it had been killed between replaying the snapshot and removing it.
+	// Pretend that the mirror was killed after replaying the snapshot and before removing it.
 	now, err := old.Get(t.Context(), "\x00")
 	require.NoError(t, err)
 	left := fmt.Sprintf("pebbledash-migrate-%x.db", now.Header.ClusterId)
@@ -387,7 +387,7 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	out, err := m.try(append([]string{"finish"}, m.flags...)...)
 	require.NoError(t, err, out)
 	require.Contains(t, out, "both clusters are at revision 2, ")
-	// Nobody renews it any more.
+	// The lease is not renewed at the destination, so it expires there.
 	for r := range dst.Watch(ctx, "held", clientv3.WithRev(3)) {
 		require.NoError(t, r.Err())
 		require.Equal(t, clientv3.EventTypeDelete, r.Events[0].Type)

@@ -17,7 +17,8 @@ import (
 
 // restoreCommands are command lines, without the flags that name the member.
 type restoreCommands struct {
-	// The later backup has one write more. The later snapshot has one lease more, at the same revision.
+	// laterBackup has one more write than backup. laterSnapshot has one more lease than snapshot, at the same
+	// revision.
 	backup, laterBackup, snapshot, laterSnapshot []string
 }
 
@@ -45,7 +46,7 @@ func bumped(command []string, by int) []string {
 	return slices.Concat(command, []string{"--mark-compacted", fmt.Sprint("--bump-revision=", by)})
 }
 
-// byRelease makes c6eac26 run a command.
+// byRelease returns command with its program replaced by that of c6eac26.
 func byRelease(t *testing.T, command []string) []string {
 	t.Helper()
 	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
@@ -53,7 +54,8 @@ func byRelease(t *testing.T, command []string) []string {
 	return append([]string{old.Path}, command[1:]...)
 }
 
-// restoreEach makes each member's directory, as startAll names it, with its command. nil leaves it empty.
+// restoreEach runs commands[i] to restore the data directory of member i, and returns the directories' common
+// prefix, for startAll. A nil command leaves the member without data.
 func restoreEach(t *testing.T, ps []place, commands ...[]string) (dir string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "m")
@@ -93,7 +95,7 @@ func requireRefusal(t *testing.T, s *server.Server) {
 	require.NotContains(t, log, readyText, "the member serves")
 }
 
-// TestDifferentRestoresMakeNoCluster starts pairs of members whose first states differ.
+// TestDifferentRestoresMakeNoCluster starts pairs of members whose initial states differ.
 func TestDifferentRestoresMakeNoCluster(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -116,8 +118,9 @@ func TestDifferentRestoresMakeNoCluster(t *testing.T) {
 	}
 }
 
-// TestEqualRestoresMakeACluster restores two members from one backup, by different versions, and the third from
-// another. The two serve, and take in a new member. That refuses the third too, until it is restored as they were.
+// TestEqualRestoresMakeACluster restores two members from one backup, with different versions of the program, and
+// a third from another backup. The first two serve, and accept a new member. All of them refuse the third until it
+// is restored from the right backup.
 func TestEqualRestoresMakeACluster(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -141,12 +144,12 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// An older version runs on today's restore, and sends no origin.
+	// The released version runs on data that the current version has restored, and sends no origin.
 	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
-// TestCorruptCheckSeesDifferentRestores upgrades a cluster that c6eac26 has made of different backups. Its
+// TestCorruptCheckSeesDifferentRestores upgrades a cluster that c6eac26 has formed from different backups. Its
 // members are compacted at different revisions.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
@@ -161,7 +164,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			t.Parallel()
 			ps := places(t, 3)
 			dir := restoreEach(t, ps, commands...)
-			// The odd member comes last, so that it does not lead.
+			// Start the differing member last, so that it does not lead.
 			startInOrder := func(binary string, args ...string) []*server.Server {
 				members := []*server.Server{begin(t, binary, dir, ps, 0, args...), begin(t, binary, dir, ps, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)

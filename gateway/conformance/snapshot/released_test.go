@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// released returns the version that was released first, built out of git.
+// released returns the path of the first released version, built from git.
 func released(t *testing.T) string {
 	t.Helper()
 	b, err := server.ResolvePeer(t.Context(), "pebbledash-released")
@@ -23,8 +23,8 @@ func released(t *testing.T) string {
 	return b.Path
 }
 
-// TestReleasedData opens a data directory, a backup repository and a snapshot of each released version;
-// and lets that version restore a backup and a snapshot of this one.
+// TestReleasedData opens a data directory, a backup repository and a snapshot of each released version. Each
+// released version must also restore a backup and a snapshot of the current version.
 func TestReleasedData(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fourteen members")
@@ -40,13 +40,13 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	t.Helper()
 	folder, one := t.TempDir(), places(t, 1)
 	dir := func(name string) string { return filepath.Join(folder, name) }
-	// save takes a snapshot and a backup of the member that runs.
+	// save takes a snapshot and a backup of the running member.
 	save := func(binary, name string) {
 		run(t, b.etcdctl, "--endpoints="+one[0].client, "--user=root:"+password, "snapshot", "save", dir(name+".db"))
 		backup(t, binary, one[0].client, dir("repository"), "--user=root:"+password)
 	}
 	var want seen
-	// shows starts a member, and requires the same data as the first had.
+	// shows starts a member, and requires that it has the original data.
 	shows := func(binary, data string, then func()) {
 		t.Helper()
 		s := start(t, binary, dir(data), one, 0)
@@ -75,8 +75,8 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	}
 }
 
-// TestReleasedDataAfterKill opens the data directory that a member of each released version has left when it was
-// killed, twice: this version is killed, too.
+// TestReleasedDataAfterKill kills a member of each released version and restarts it. It then does the same twice,
+// with the current version on the same data.
 func TestReleasedDataAfterKill(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the released versions where they are not cached")
@@ -139,7 +139,7 @@ func everyKind(t *testing.T, c *clientv3.Client) {
 	require.NoError(t, err)
 }
 
-// lead gives a member the lead.
+// lead makes member i the leader.
 func lead(t *testing.T, ps []place, i int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -159,8 +159,8 @@ func lead(t *testing.T, ps []place, i int) {
 	}, patience, 50*time.Millisecond)
 }
 
-// TestRollingUpgrade replaces each released version by this one member by member, and one of
-// them back in between, while a client writes. Old and new lead.
+// TestRollingUpgrade upgrades a cluster from each released version, member by member, while a client writes. One
+// member is downgraded and upgraded again. Both versions take turns as leader.
 func TestRollingUpgrade(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fourteen members")
@@ -229,7 +229,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 	var hashes []uint32
 	for _, p := range ps {
 		of := client(t, p.client, "")
-		_, err := of.Get(t.Context(), "x") // so that it has everything
+		_, err := of.Get(t.Context(), "x") // a linearizable read makes the member catch up
 		require.NoError(t, err)
 		r, err := of.HashKV(t.Context(), p.client, last.Header.Revision)
 		require.NoError(t, err)
@@ -257,7 +257,7 @@ func TestReleasedCommands(t *testing.T) {
 			repository := filepath.Join(t.TempDir(), "repository")
 			made := backup(t, c.command, from[0].client, repository, "--user=root:"+password)
 			require.Equal(t, look(t, from[0].client).Revision, made.Revision)
-			// A command that reads a backup must know the member's format, as with a data directory.
+			// Verify with the current version, which can read the backups of both.
 			run(t, today, "backup", "verify", "--repository="+repository)
 
 			m := newMigration(t, binaries{pebbledash: c.command}, from[0].client, to[0].client)

@@ -61,7 +61,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// place is where a member runs.
+// place has the URLs of a member.
 type place struct{ client, peer string }
 
 func places(t *testing.T, n int) []place {
@@ -83,7 +83,7 @@ func initialCluster(ps []place) string {
 	return strings.Join(parts, ",")
 }
 
-// start starts a member of a restored, or of a new, cluster.
+// start starts member i of a new or restored cluster.
 func start(t *testing.T, binary, dir string, ps []place, i int) *server.Server {
 	t.Helper()
 	s, err := launch(t.Context(), binary, dir, ps, i)
@@ -98,7 +98,7 @@ func launch(ctx context.Context, binary, dir string, ps []place, i int, args ...
 	})
 }
 
-// startAll starts all members of a cluster, whose directories have their numbers behind dir.
+// startAll starts all members of a cluster. The data directory of member i is dir with i appended.
 func startAll(t *testing.T, binary, dir string, ps []place, args ...string) []*server.Server {
 	t.Helper()
 	members, errs := make([]*server.Server, len(ps)), make([]error, len(ps))
@@ -135,8 +135,7 @@ func client(t *testing.T, url, user string) *clientv3.Client {
 	return c
 }
 
-// fillKeys makes a history: keys of all groups, deleted, made again and compacted, and
-// leases.
+// fillKeys writes a history with keys in all groups, deletions, recreated keys, leases and a compaction.
 func fillKeys(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	ctx := t.Context()
@@ -169,7 +168,7 @@ func fillKeys(t *testing.T, c *clientv3.Client) {
 	put("after the compaction", "1")
 }
 
-// raise raises an alarm, which forbids writes that grow the store.
+// raise activates the NOSPACE alarm, which forbids writes that grow the store.
 func raise(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	_, err := pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(t.Context(), &pb.AlarmRequest{
@@ -202,7 +201,7 @@ func addUsers(t *testing.T, c *clientv3.Client) {
 type seen struct {
 	Hash     uint32
 	Revision int64
-	// AtRevision are all keys at each revision from the compacted one on.
+	// AtRevision has all keys at each revision, starting with the compacted revision.
 	AtRevision []string
 	History    []string
 	Leases     []string
@@ -272,11 +271,11 @@ func look(t *testing.T, url string) seen {
 		s.Alarms = append(s.Alarms, fmt.Sprintf("%s of %x", a.Alarm, a.MemberID))
 	}
 
-	// The reader may read, and nothing else.
+	// The user "reader" may only read.
 	reader := client(t, url, "reader")
 	_, err = reader.Get(ctx, "/registry/pods/", clientv3.WithPrefix())
 	require.NoError(t, err)
-	_, err = reader.Delete(ctx, "/registry/pods/x") // puts are forbidden to everybody
+	_, err = reader.Delete(ctx, "/registry/pods/x") // not a put: the NOSPACE alarm may refuse it first
 	require.ErrorContains(t, err, "permission denied")
 	_, err = clientv3.New(clientv3.Config{
 		Endpoints: []string{url}, Logger: zap.NewNop(), DialTimeout: patience, Username: "root", Password: "wrong",
@@ -294,7 +293,8 @@ func same(t *testing.T, want, got seen, where string) {
 	require.Equal(t, want, got, where)
 }
 
-// TestRoundTrip goes from etcd to Pebbledash, of one member and of three, and back.
+// TestRoundTrip restores etcd's snapshot into Pebbledash, and Pebbledash's snapshot into etcd and into three
+// members.
 func TestRoundTrip(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts six members")
@@ -329,7 +329,7 @@ func TestRoundTrip(t *testing.T) {
 	same(t, want, look(t, one[0].client), "restored from etcd's snapshot")
 	back := save(one[0].client, "of-pebbledash.db")
 	stop(t, ours)
-	// It is not made of the log, and not of the snapshot again.
+	// The restored state must survive a restart.
 	ours = start(t, b.pebbledash, dir("pebbledash"), one, 0)
 	same(t, want, look(t, one[0].client), "after a restart")
 	stop(t, ours)
@@ -381,7 +381,7 @@ func TestLastMember(t *testing.T) {
 		require.NoError(t, err)
 		last = r.Header.Revision
 	}
-	// The one that will be left has shown the last write.
+	// Make sure that the surviving member has applied the last write.
 	_, err := client(t, three[2].client, "").Get(t.Context(), "plain3")
 	require.NoError(t, err)
 	for _, m := range members[:2] {

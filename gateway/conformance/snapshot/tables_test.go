@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// compactedBytes returns how much compactions of a member's tree have written.
+// compactedBytes returns the number of bytes that a member's LSM compactions have written.
 func compactedBytes(t *testing.T, url string) float64 {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url+"/metrics", http.NoBody)
@@ -39,8 +39,8 @@ func compactedBytes(t *testing.T, url string) float64 {
 	return n
 }
 
-// count returns the number of a database's files that match pattern and satisfy is. is must close the
-// file.
+// count returns the number of files in dir that match pattern and for which the function is returns true. The
+// function must close the file.
 func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objstorage.Readable) bool) (n int) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -75,7 +75,7 @@ func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool 
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})
 	require.NoError(t, err)
-	kind := make([]byte, block.TrailerLen) // is behind the last block, and before the index
+	kind := make([]byte, block.TrailerLen) // the trailer of the last block, just before the index
 	_, err = f.ReadAt(kind, int64(r.IndexHandle().Offset)-block.TrailerLen)
 	require.NoError(t, err)
 	require.NoError(t, r.Close())
@@ -90,7 +90,7 @@ func TestReleasedReadsTables(t *testing.T) {
 	}
 	today, old := ours(t), released(t)
 	ps, folder := places(t, 2), filepath.Join(t.TempDir(), "m")
-	// On a busy machine, too, the leader is to stay.
+	// A long election timeout keeps the leader stable on a busy machine.
 	args := []string{"--memtable-mib=4", "--heartbeat-interval=500", "--election-timeout=5000"}
 	members := startAll(t, old, folder, ps, args...)
 	t.Cleanup(func() {
@@ -129,13 +129,13 @@ func TestReleasedReadsTables(t *testing.T) {
 	require.NotZero(t, count(t, state, "*.blob", arePackedValues))
 	run(t, old, "verify", folder+"1")
 	then(old)
-	c = client(t, ps[1].client, "") // does not wait before it connects
+	c = client(t, ps[1].client, "") // a new client has no reconnect backoff
 	is, err := c.Get(t.Context(), "\x00", clientv3.WithFromKey())
 	require.NoError(t, err)
 	require.Equal(t, want.Kvs, is.Kvs)
 	var hashes []uint32
 	for _, p := range ps {
-		_, err := client(t, p.client, "").Get(t.Context(), "x") // so that it has everything
+		_, err := client(t, p.client, "").Get(t.Context(), "x") // a linearizable read makes the member catch up
 		require.NoError(t, err)
 		r, err := c.HashKV(t.Context(), p.client, want.Header.Revision)
 		require.NoError(t, err)
