@@ -43,7 +43,7 @@ func (l *memoryLog) Find(key string, from, to time.Time) (found []*auditlog.Requ
 	return found, nil
 }
 
-// post sends a body to a webhook with a verified certificate of the name, or with none.
+// post sends body to a webhook, with a verified certificate for name, or without a certificate if name is empty.
 func (l *memoryLog) post(name, body string) *httptest.ResponseRecorder {
 	r, w := httptest.NewRequest(http.MethodPost, Path, strings.NewReader(body)), httptest.NewRecorder()
 	if name != "" {
@@ -180,7 +180,7 @@ func TestAuthors(t *testing.T) {
 	}
 }
 
-// TestGapInHistory lacks the version in which a delete request marked the pod.
+// TestGapInHistory uses a history that lacks the version in which a delete request marked the pod.
 func TestGapInHistory(t *testing.T) {
 	marked := pod(`"deletionTimestamp":"2026-01-01T12:00:00Z","deletionGracePeriodSeconds":30,"resourceVersion":"20"`)
 	var log memoryLog

@@ -7,7 +7,7 @@
 // # Invariants
 //
 //  1. Only a verified client certificate with an allowed common name may send events.
-//  2. Of the bodies in an event only an object's name, UID and resource version are kept. Nothing of
+//  2. From the bodies in an event, only an object's name, UID and resource version are kept. No part of
 //     them is logged or sent back.
 //  3. A request is an author unless something shows that it did not make the change. So two
 //     requests that fit equally are both shown.

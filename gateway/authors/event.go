@@ -24,7 +24,7 @@ const (
 	maxKeyBytes = 2048
 	// maxManagerBytes is kube-apiserver's limit for a field manager.
 	maxManagerBytes = 128
-	// maxItems bounds the objects of a deletecollection that get a request of their own.
+	// maxItems is the largest number of objects in a deletecollection that are recorded individually.
 	maxItems = 1000
 )
 
@@ -61,14 +61,15 @@ type response struct {
 	} `json:"metadata"`
 }
 
-// revision returns 0 if the response has none. A status has one only from Kubernetes 1.38 on.
+// revision returns the response's resource version, or 0 if it has none. A Status response has a resource version
+// only in Kubernetes 1.38 and later.
 func (r response) revision() int64 {
 	revision, _ := strconv.ParseInt(r.Metadata.ResourceVersion, 10, 64)
 	return revision
 }
 
-// decodeBody returns the zero T for a body that is missing or has another shape. Users write the
-// bodies, so the case of field names counts, as it does for kube-apiserver.
+// decodeBody returns the zero T if the body is missing or does not match T. Users control the bodies, so field
+// names are case-sensitive, as in kube-apiserver.
 func decodeBody[T any](body []byte) T {
 	var decoded, zero T
 	if len(body) == 0 || utiljson.Unmarshal(body, &decoded) != nil {
@@ -146,7 +147,7 @@ func (e *event) verb() auditlog.Verb {
 	return ""
 }
 
-// isBinding reports whether the request binds a pod by the resource bindings.
+// isBinding reports whether the request binds a pod through the bindings resource.
 func (e *event) isBinding() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "bindings"
 }
@@ -155,7 +156,8 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers also reports true for a response that has only the namespace's metadata.
+// mayHaveNamespaceFinalizers reports whether the response is a namespace with finalizers in its spec, or a
+// namespace whose spec is not in the response.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`
@@ -185,11 +187,12 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores the query of a delete request with a body, which the event may lack.
+	// kube-apiserver ignores the query of a delete request that has a body. Only an event that records bodies
+	// shows that there was none.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
-// folder returns the beginning of the keys of the request's collection.
+// folder returns the key prefix of the request's collection.
 func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 	ref := e.ObjectRef
 	if e.isBinding() {
@@ -200,7 +203,8 @@ func (e *event) folder(prefix route.Prefix, urlPath string) (string, bool) {
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	// For a cluster-scoped object the event has the namespace in the request's body, which kube-apiserver ignores.
+	// Check the namespace against the URL. For a cluster-scoped object, the event may have a namespace from the
+	// request body, which kube-apiserver ignores.
 	urlPath, _ = url.PathUnescape(urlPath) // kube-apiserver refuses a malformed path.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"
@@ -223,7 +227,7 @@ func (e *event) caller() *auditlog.Request {
 	for _, group := range user.Groups[:min(len(user.Groups), maxGroups)] {
 		r.Groups = append(r.Groups, clip(group, maxTextBytes))
 	}
-	// The other addresses are from headers, which any client can set.
+	// Use only the last address. The others come from headers, which any client can set.
 	if n := len(e.SourceIPs); n > 0 {
 		r.Address = clip(e.SourceIPs[n-1], maxTextBytes)
 	}
@@ -263,5 +267,5 @@ func managerOfAgent(agent string) string {
 	return cmp.Or(clip(name, maxManagerBytes), "unknown")
 }
 
-// clip cuts text to at most n bytes, between characters.
+// clip truncates text to at most n bytes, at a character boundary.
 func clip(text string, n int) string { return strings.ToValidUTF8(text[:min(len(text), n)], "") }

@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// timeStep is how long after its noted time a revision may have been made.
+	// timeStep is the resolution of revision times: a revision may be this much later than its recorded time.
 	timeStep = time.Second
 	// maxSkew is how far the clocks of kube-apiserver and the members may be apart.
 	maxSkew = time.Second
 )
 
-// Source has the requests that the webhook has received. *auditlog.Log implements it.
+// Source holds the requests that the webhook has received. *auditlog.Log implements it.
 type Source interface {
 	Find(key string, from, to time.Time) ([]*auditlog.Request, error)
 }
@@ -32,8 +32,8 @@ type Source interface {
 // Finder finds the authors of changes.
 type Finder struct{ Source Source }
 
-// Authors implements historyclient.AuthorsFunc. It returns none if it cannot read all requests that
-// may fit, because a part of them could name the wrong user.
+// Authors implements historyclient.AuthorsFunc. It returns no authors if it cannot read all candidate requests,
+// because a partial set could name the wrong user.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -44,7 +44,7 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// A busy collection does not hide an exact request for the object.
+	// Check this error later: failing to read the collection's requests must not hide a certain match.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -67,15 +67,15 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	return byUser(fitting)
 }
 
-// verdict is the answer to whether a request has made a change.
+// verdict is the degree of certainty that a request made a change.
 type verdict int
 
 const (
 	no verdict = iota
-	// maybe means that the object, the verb, the field manager and the time fit.
+	// maybe means that the object, the verb, the field manager and the time match.
 	maybe
-	// named means that the response names the version or the object. The request may still have
-	// changed nothing, and only found the change of another.
+	// named means that the response names the version or the object. The request may still have changed nothing,
+	// and merely returned a version that another request wrote.
 	named
 	// certain means that the response shows that the request made the change.
 	certain
@@ -86,9 +86,9 @@ type change struct {
 	*historypb.Version
 	// before and after are nil if they are absent, unknown or encrypted.
 	before, after *unstructured.Unstructured
-	// managers have made the change. It is empty if they are unknown.
+	// managers are the field managers that made the change, if they are known.
 	managers []objects.Manager
-	// isMarked means that a delete request has made the change, and the object still exists.
+	// isMarked is set if a delete request marked the object for deletion without removing it.
 	isMarked bool
 }
 
@@ -140,7 +140,7 @@ func (c *change) match(r *auditlog.Request) verdict {
 	return no
 }
 
-// selects reports whether the UID and the label selector of a request allow the object.
+// selects reports whether the object matches the request's UID and label selector.
 func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
 	if r.UID != "" && r.UID != string(obj.GetUID()) {
 		return false
@@ -178,16 +178,16 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || !c.allowsManager(r) || r.Revision == 0 && !c.allowsSubresource(r):
 		return no
 	case !c.showsTraceOf(r):
-		// The response to a patch without effect names the version that it found.
+		// A patch that changes nothing also returns the current version, so the revision is no proof.
 		return min(c.byRevision(r), maybe)
 	}
 	return c.byRevision(r)
 }
 
-// showsTraceOf reports whether the object shows that the request's tool has made the change, and not
-// before the second in which the request began.
+// showsTraceOf reports whether the managed fields show that the request's field manager made the change, no
+// earlier than the second in which the request began.
 func (c *change) showsTraceOf(r *auditlog.Request) bool {
-	if r.Subresource == "scale" { // It records no time, and no manager for zero replicas.
+	if r.Subresource == "scale" { // Scaling records no time, and no manager for zero replicas.
 		return c.before != nil && c.after != nil && c.allowsSubresource(r)
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.after.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
@@ -222,7 +222,7 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchMark(r *auditlog.Request) verdict {
 	switch {
 	case c.after == nil || c.before == nil && c.after.GetDeletionTimestamp() != nil:
-		return min(c.byRevision(r), maybe) // It is unknown whether the change is a mark.
+		return min(c.byRevision(r), maybe) // The change may or may not have marked the object for deletion.
 	case !c.isMarked:
 		// An eviction first adds a condition to the pod.
 		if r.Subresource == "eviction" && c.before != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.before, c.after)) {
@@ -241,7 +241,8 @@ func (c *change) matchMark(r *auditlog.Request) verdict {
 	return c.byRevision(r)
 }
 
-// isListedBy reports whether the response to a deletecollection has the object, which was not being deleted yet.
+// isListedBy reports whether the response to a deletecollection lists the object, and the object was not already
+// being deleted.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	return r.Revision == 0 && r.UID != "" && c.before != nil && !c.wasMarked()
 }
@@ -250,14 +251,15 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.before != nil && (len(c.before.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.before))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// An update between the mark and the removal of a pod also succeeds if it loses the race.
+		// Without finalizers this is no proof: an update that races with the removal of a pod can succeed without
+		// causing it.
 		if hadFinalizers {
 			return certain
 		}
 		return maybe
 	case auditlog.Remove:
-		// Without its body a dry run looks like a deletion. Without the UID the request may be for
-		// another object of the same name.
+		// Without the bodies, a dry run looks like a deletion. Without the previous version's UID, the request may
+		// be for another object of the same name.
 		if r.HadBodies && c.before != nil || r.Revision == c.Revision {
 			return certain
 		}

@@ -22,12 +22,12 @@ const Path = "/audit"
 const (
 	// maxEventBytes bounds one event with its bodies. A batch is read event by event.
 	maxEventBytes = 8 << 20
-	// maxBatches bounds the batches that are read at once. Another one waits for at most maxWait.
+	// maxBatches bounds the batches that are read concurrently. A further batch waits for at most maxWait.
 	maxBatches = 4
 	maxWait    = 2 * time.Second
 	// readTimeout is kube-apiserver's timeout for a batch.
 	readTimeout = 30 * time.Second
-	// maxAhead is how far in the future an event may end.
+	// maxAhead is how far in the future an event's timestamp may be.
 	maxAhead = time.Minute
 )
 
@@ -38,7 +38,7 @@ var (
 	errFuture        = errors.New("an event is from the future; synchronise the clocks of kube-apiserver and this member")
 )
 
-// Sink takes the requests that the webhook receives. *auditlog.Log implements it.
+// Sink stores the requests that the webhook receives. *auditlog.Log implements it.
 type Sink interface {
 	Add(*auditlog.Request)
 	Drop(n int, reason error)
@@ -112,7 +112,7 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	case <-timer.C():
 		return http.StatusTooManyRequests, errBusy
 	}
-	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout)) // Only tests' writers lack deadlines.
+	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout)) // Fails only for the writers of tests.
 	err = readEvents(r.Body, func(e *event) {
 		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxAhead)) {
 			h.cfg.Sink.Drop(1, errFuture)

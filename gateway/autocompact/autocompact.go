@@ -19,7 +19,7 @@ const (
 	revisionInterval = 5 * time.Minute
 )
 
-// Config sets the history to keep: either a Period or a number of Revisions. The other is zero.
+// Config configures Run. Exactly one of Period and Revisions must be set; it determines how much is retained.
 type Config struct {
 	Period    time.Duration
 	Revisions int64
@@ -36,7 +36,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Run compacts until ctx ends.
+// Run compacts periodically until ctx is done.
 func Run(ctx context.Context, cfg Config) {
 	r := newRunner(cfg)
 	ticker := cfg.Clock.NewTicker(r.tick)
@@ -96,7 +96,7 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// A tick may come a little early after one that came late.
+	// Allow half a tick of slack, because a late tick shortens the next interval.
 	if now.Sub(r.last) < r.every-r.tick/2 || target <= r.done || target <= 1 {
 		return
 	}

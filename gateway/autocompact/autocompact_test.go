@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// rig is a runner over a store in which each minute makes ten revisions.
+// rig is a runner for a store that gains ten revisions per minute.
 type rig struct {
 	*runner
 	clk       *clock.Manual
@@ -42,7 +42,7 @@ func newRig(period time.Duration, revisions int64) *rig {
 
 func (r *rig) revision() int64 { return 1 + 10*int64(r.clk.Since(r.start)/time.Minute) }
 
-// pass lets time go by, tick after tick, and returns what was compacted meanwhile.
+// pass advances the clock tick by tick, and returns the revisions that were compacted meanwhile.
 func (r *rig) pass(t *testing.T, d time.Duration) []int64 {
 	t.Helper()
 	r.compacted = nil
@@ -61,7 +61,7 @@ func TestPeriodic(t *testing.T) {
 	require.Empty(t, r.pass(t, time.Minute), "the first revision is none to compact at")
 	require.Equal(t, []int64{11, 111, 211}, r.pass(t, 30*time.Minute))
 
-	// Of a long period, every hour.
+	// With a long period, the store is compacted every hour.
 	r = newRig(24*time.Hour, 0)
 	require.Empty(t, r.pass(t, 24*time.Hour))
 	require.Equal(t, []int64{61, 661}, r.pass(t, 2*time.Hour))
@@ -73,7 +73,7 @@ func TestRevisions(t *testing.T) {
 	require.Equal(t, []int64{51, 101}, r.pass(t, 10*time.Minute))
 }
 
-// TestOnlyTheLeaderCompacts: and who becomes one knows the revisions of before.
+// Only the leader compacts. A new leader uses the revisions that it sampled as a follower.
 func TestOnlyTheLeaderCompacts(t *testing.T) {
 	r := newRig(10*time.Minute, 0)
 	r.leads = false

@@ -8,18 +8,18 @@ import (
 const (
 	// daily is the age at which a backup is late if backups have no regular interval.
 	daily = 25 * time.Hour
-	// followPause is how long "backup follow" may fetch nothing.
+	// followPause is how long "backup follow" may go without fetching before it counts as late.
 	followPause = 5 * time.Minute
 )
 
 // backups fills in the last backup, and returns a finding if the next one is late.
 //
-// Members forget their backups when they restart. So a backup counts as late only if every member has
-// reported, and has run all the time in which there was none.
+// Members forget their backups when they restart. So a backup counts as late only if every member has reported,
+// and has been running for the whole period without a backup.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	var known time.Time // since when no backup can be missing from times
+	var known time.Time // times is complete from this time on
 	for _, m := range c.Members {
 		if m.Report == nil {
 			known = now

@@ -76,7 +76,7 @@ func newCluster() *cluster {
 	return c
 }
 
-// pass lets time pass, with samples as Run takes them, though fewer.
+// pass advances the clocks, and samples the metrics like Run, but less often.
 func (c *cluster) pass(d time.Duration) {
 	for _, f := range c {
 		for range 4 {
@@ -86,7 +86,7 @@ func (c *cluster) pass(d time.Duration) {
 	}
 }
 
-// findings returns what the first member finds.
+// findings returns the cluster's findings as the first member reports them.
 func (c *cluster) findings(t *testing.T) string {
 	t.Helper()
 	c.pass(freshFor)
@@ -164,7 +164,7 @@ func TestFindings(t *testing.T) {
 	}
 }
 
-// Each rule holds above its limit, and a counter's ends with its window.
+// Each rule fires above its limit. A rule on a counter stops firing after its window.
 func TestRules(t *testing.T) {
 	documented, err := os.ReadFile("../../manifests/monitoring/rules.yaml")
 	require.NoError(t, err)
@@ -212,7 +212,7 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
-// A disk that hangs blocks one report, and no caller.
+// A hung disk blocks one report's goroutine, but no caller.
 func TestHangingDisk(t *testing.T) {
 	f, release := newCluster()[0], make(chan struct{})
 	ctx, cancel := context.WithCancel(t.Context())

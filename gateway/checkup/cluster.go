@@ -20,9 +20,9 @@ const (
 	freshFor = time.Second
 	// askTimeout is how long another member may take to report.
 	askTimeout = readTimeout + 2*time.Second
-	// maxOffset is by how much clocks may differ, as in etcd.
+	// maxOffset is the largest tolerated clock difference, as in etcd.
 	maxOffset = time.Second
-	// maxBehind is by how many revisions a member may lag.
+	// maxBehind is the largest tolerated lag of a member, in revisions.
 	maxBehind = 1000
 	// fullPercent is how much of the quota may be used without a finding.
 	fullPercent = 80
@@ -30,10 +30,10 @@ const (
 
 // Cluster is the condition of all members. It must not be changed.
 type Cluster struct {
-	// Findings are the urgent ones first. Members that have the same finding share one.
+	// Findings is sorted by urgency. A finding that several members share appears once.
 	Findings []Finding
 	Members  []Member
-	// LastBackup is when a member has last served a backup or a snapshot, zero if none remembers one.
+	// LastBackup is when a member last served a backup or a snapshot. It is zero if no member has a record of one.
 	LastBackup time.Time
 	// Followed is set while a backup follows the cluster's changes.
 	Followed bool
@@ -43,17 +43,18 @@ type Cluster struct {
 type Member struct {
 	ID   uint64
 	Name string
-	// Report is nil if there is none, and Absence then says why in a few words.
+	// Report is nil if the member sent none. Absence then gives a brief reason.
 	Report  *Report
 	Absence string
-	// Offset is by how much the member's clock is at least ahead of this one's, or behind if it is negative.
+	// Offset is a lower bound on how far the member's clock is ahead of the local clock. It is negative if the
+	// clock is behind.
 	Offset time.Duration
-	// Behind is by how many revisions the member lags at least.
+	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64
 	Findings []Finding
 }
 
-// Level returns the worst level of the member's findings on a topic; on any if that is empty.
+// Level returns the worst level among the member's findings on a topic, or on all topics if topic is empty.
 func (m *Member) Level(topic string) Level {
 	level := Good
 	for _, f := range m.Findings {
@@ -69,7 +70,7 @@ func (m *Monitor) Cluster(ctx context.Context) *Cluster {
 	m.collecting.Lock()
 	defer m.collecting.Unlock()
 	if m.cluster == nil || m.cfg.Clock.Since(m.collected) >= freshFor {
-		// Other callers share the result, so this one must not cut it short.
+		// Other callers share the result, so this caller's cancellation must not interrupt the collection.
 		m.cluster = m.collect(context.WithoutCancel(ctx))
 		m.collected = m.cfg.Clock.Now()
 	}
@@ -94,7 +95,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// This member has had as long as the others to reach their revisions.
+	// Read the local revision last, so that this member has had as much time to catch up as the others.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -131,10 +132,10 @@ func (m *Monitor) ask(ctx context.Context, other *Member) {
 		other.absent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
 			"Upgrade it. Until then, use its own /readyz and metrics.")
 	case err != nil || json.Unmarshal(reply, &r) != nil:
-		// judge says so.
+		// judge reports the missing answer.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// The report was made between the two moments.
+		// The report was made at some time between asked and answered.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }

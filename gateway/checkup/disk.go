@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	// diskInterval is how often Run looks at the free space.
+	// diskInterval is how often Run checks the free space.
 	diskInterval = time.Second
 	// repeatInterval is how often the log repeats a warning while nothing gets worse.
 	repeatInterval = time.Hour
 )
 
-// diskLevel judges the free space. 15% is the threshold of the alerts. The bounds keep the warning
-// early on a small volume, and away from a large shared one that still has room for several stores.
+// diskLevel rates the free space. 15% is the threshold of the alerts. The lower bounds give an early warning on a
+// small volume. The upper bounds avoid a warning on a large volume that still has plenty of room.
 func diskLevel(left, total uint64) Level {
 	switch {
 	case total == 0:
@@ -49,7 +49,7 @@ func diskFindings(left, total uint64) []Finding {
 // diskLog warns in the log when the free space gets low, each time it halves, and once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// level, left and at are those of the last warning. level is Good if none is in force.
+	// level, left and at describe the last warning. level is Good if no warning is active.
 	level Level
 	left  uint64
 	at    time.Time
@@ -58,7 +58,7 @@ type diskLog struct {
 func (d *diskLog) note(ctx context.Context, now time.Time, left, total uint64) {
 	level := diskLevel(left, total)
 	if level == Good {
-		// Free space that wavers around the threshold does not end the warning.
+		// Require a margin of 10%, so that the warning does not flap around the threshold.
 		if d.level != Good && total > 0 && diskLevel(left-left/10, total) == Good {
 			d.logger.InfoContext(ctx, "the disk has enough free space again", "free_bytes", left, "total_bytes", total)
 			d.level = Good

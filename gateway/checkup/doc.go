@@ -1,17 +1,15 @@
-// Package checkup finds what is wrong with a cluster, and says what to do about it. The console's
-// overview shows the result.
+// Package checkup detects problems in a cluster and suggests remedies. The console's overview shows the result.
 //
-// Each member has a [Monitor]. It makes a [Report] of its own member from the checks of /livez and
-// /readyz, from the file system, and from the metrics that the alerts in manifests/monitoring use.
-// [Monitor.Cluster] collects the reports of all members, and adds what only a comparison shows: absent
-// members, clocks that differ, members that lag, and late backups. [Monitor.Run] also logs when the disk
-// fills.
+// Each member has a [Monitor]. It builds a [Report] on its member from the checks of /livez and /readyz, from the
+// file system, and from the metrics that the alerts in manifests/monitoring use. [Monitor.Cluster] collects the
+// reports of all members, and adds the findings that need a comparison: absent members, clock skew, lagging
+// members, and late backups. [Monitor.Run] also logs a warning when the disk is filling up.
 //
 // # Invariants
 //
 //  1. A member that sends no report is a finding. An empty list of findings covers every member.
 //  2. Findings contain no keys and no values: every user may see them.
-//  3. However many callers there are, a member asks the others at most once in freshFor.
+//  3. However many callers there are, a member asks the others at most once per freshFor.
 //
 // A Monitor may be used concurrently. Call Run once.
 package checkup

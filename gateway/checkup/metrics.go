@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Metrics that are read besides those of the rules.
+// Metrics that are read in addition to those in rules.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -22,18 +22,19 @@ const (
 	// short and long are the windows of the alerts.
 	short = 5 * time.Minute
 	long  = 15 * time.Minute
-	// slowSync and slowWait are the bounds for 99% of the syncs, and of the waits for a seat, in seconds.
+	// slowSync and slowWait are thresholds, in seconds, for the 99th percentile of log syncs and of admission
+	// waits.
 	slowSync = 0.512
 	slowWait = 1.0
-	// fewOutliers are not enough for a finding, however idle the member is.
+	// fewOutliers is the number of slow observations that are ignored, even if they exceed 1% on an idle member.
 	fewOutliers = 2
-	// A certificate is a warning from expiresSoon before its end on, and urgent from expiresNow on.
+	// A certificate causes a warning if it expires within expiresSoon, and an urgent finding within expiresNow.
 	expiresSoon = 28 * 24 * time.Hour
 	expiresNow  = 48 * time.Hour
 )
 
-// rule is a finding that holds if a series of a counter has grown by more than limit in a window. Without a
-// window, the metric is a gauge.
+// A rule reports its Finding if any series of a counter has grown by more than limit within window. If window is
+// 0, the metric is a gauge, whose value is compared with limit.
 type rule struct {
 	metric string
 	window time.Duration
@@ -84,16 +85,16 @@ var rules = []rule{
 
 const whoseRequests = "/debug/flowcontrol/ on --listen-metrics-urls shows whose they are. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
 
-// sample has the metrics of one moment.
+// sample holds the values of the metrics at one time.
 type sample struct {
 	at time.Time
 	// series has the values of the rules' metrics, by metric and labels.
 	series map[string]map[string]float64
 	// syncs and waits are histograms: the counts of observations up to each bound.
 	syncs, waits map[float64]float64
-	// expires has the ends of the certificates, by side.
+	// expires holds the expiry times of the certificates, by side.
 	expires map[string]time.Time
-	// backups counts the complete backups and snapshots, and fetches the calls for changes to back up.
+	// backups counts completed backups and snapshots. fetches counts the calls of Backup.Changes.
 	backups, fetches float64
 }
 
@@ -160,9 +161,9 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the least bound of a histogram that all but 1% of the observations since before meet, or
-// all but ignored if these are more. It returns the last finite bound if none does, and 0 if there were no
-// observations.
+// p99 returns the upper bound of the bucket that holds the 99th percentile of the observations made since before.
+// It disregards at least ignored outliers. It returns the last finite bound if the percentile is beyond it, and 0
+// if there were no observations.
 func p99(now, before map[float64]float64, ignored float64) (bound float64) {
 	total := now[math.Inf(1)] - before[math.Inf(1)]
 	if total == 0 {
@@ -177,7 +178,7 @@ func p99(now, before map[float64]float64, ignored float64) (bound float64) {
 	return bound
 }
 
-// judge adds what the metrics say to a report. ago returns the sample from a time before now.
+// judge adds the findings from the metrics to a report. ago(d) returns the sample taken d earlier.
 func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
 	r.Sync = time.Duration(p99(s.syncs, ago(short).syncs, 0) * float64(time.Second))
 	if p99(s.syncs, ago(short).syncs, fewOutliers) > slowSync {

@@ -16,13 +16,14 @@ import (
 )
 
 const (
-	// sampleInterval is how often the metrics are remembered.
+	// sampleInterval is how often the metrics are sampled.
 	sampleInterval = time.Minute
 	// readTimeout is how long the linearizable read of a report may take.
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches in five minutes tell "backup follow" from a single backup, which fetches changes too.
+	// minFetches is the number of fetches in five minutes that distinguishes "backup follow" from a single backup,
+	// which also fetches changes.
 	minFetches = 5
 )
 
@@ -58,15 +59,15 @@ type Config struct {
 type Monitor struct {
 	cfg     Config
 	started time.Time
-	// reporting has a token while a report is made.
+	// reporting is a semaphore that is held while a report is built.
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
-	// samples cover the last 15 minutes, oldest first. The first of all is empty, as counters begin at 0.
+	// samples covers the last 15 minutes, oldest first. The initial sample is empty, because counters start at 0.
 	samples []*sample
 	// latest is the newest sample, which need not be among samples.
 	latest *sample
-	// backups and followed are those of a Report.
+	// backups and followed are copied to Report.Backups and Report.Followed.
 	backups  []time.Time
 	followed time.Time
 
@@ -81,7 +82,7 @@ func New(cfg Config) *Monitor {
 	return &Monitor{cfg: cfg, started: now, reporting: make(chan struct{}, 1), samples: []*sample{{at: now}}, latest: &sample{}}
 }
 
-// Run remembers the metrics and watches the free space until ctx ends.
+// Run samples the metrics and checks the free space until ctx is done.
 func (m *Monitor) Run(ctx context.Context) {
 	ticker := m.cfg.Clock.NewTicker(diskInterval)
 	defer ticker.Stop()
@@ -103,11 +104,11 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// measure samples the metrics, and adds what they say to a report.
+// measure samples the metrics, and adds the resulting findings to r.
 func (m *Monitor) measure(r *Report) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	families, _ := m.cfg.Gatherer.Gather() // It returns all that it could gather.
+	families, _ := m.cfg.Gatherer.Gather() // Use the partial result if there is an error.
 	s := newSample(m.cfg.Clock.Now(), families)
 	// ago returns the newest sample that is at least d old, or else the oldest.
 	ago := func(d time.Duration) *sample {
@@ -141,8 +142,8 @@ func (m *Monitor) Encoded(ctx context.Context) []byte {
 	return text
 }
 
-// report returns nil if ctx ends first. A call to a disk that hangs cannot be interrupted, so it blocks
-// one goroutine, and later reports wait behind it.
+// report builds this member's report. It returns nil if ctx is done first. I/O on a hung disk cannot be
+// interrupted, so at most one goroutine blocks in it, and later reports wait for that goroutine.
 func (m *Monitor) report(ctx context.Context) *Report {
 	select {
 	case m.reporting <- struct{}{}:
@@ -172,7 +173,7 @@ func (m *Monitor) examine(ctx context.Context) *Report {
 	return r
 }
 
-// check adds what /livez and /readyz would report.
+// check adds a finding for each failing check of /livez and /readyz.
 func (m *Monitor) check(ctx context.Context, r *Report) {
 	const connections = "Check that more than half of the members run and reach each other."
 	source := m.cfg.Source
@@ -186,7 +187,7 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 	if status.IsLearner {
 		add(Warn, "The member is a learner: it does not vote, and serves no kube-apiserver.", "Run etcdctl member promote once it has caught up.")
 	}
-	// Without a leader every group fails its check, and one finding says it all.
+	// Without a leader every group fails its check, so report a single finding.
 	isLed := status.Leader != 0
 	if !isLed {
 		add(Bad, "No leader is known, so nothing can be written.", connections)
@@ -195,7 +196,7 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 		switch err := c.Run(ctx); {
 		case err == nil:
 		case c.Name == "disk":
-			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // Else diskFindings has the likely cause.
+			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // Otherwise diskFindings has reported the likely cause.
 				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
 			}
 		case status.Leader != 0:

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Level says how urgent a finding is.
+// Level is the urgency of a finding.
 type Level string
 
 // Levels. Good is the absence of findings.
@@ -24,7 +24,7 @@ const (
 	TopicClock       = "clock"
 )
 
-// Finding is one thing that is wrong.
+// A Finding describes one problem.
 type Finding struct {
 	Level Level `json:"level"`
 	// Topic may be empty.
@@ -32,11 +32,11 @@ type Finding struct {
 	// Members are the names of the members that have this finding; none if it concerns the cluster.
 	Members []string `json:"members,omitempty"`
 	What    string   `json:"what"`
-	// Advice says what follows from it, and what to do.
+	// Advice describes the consequences and the remedy.
 	Advice string `json:"advice"`
 }
 
-// Report is a member's condition. Its JSON is part of the protocol between members: only add to it.
+// Report is a member's condition. Its JSON is part of the protocol between members, so fields may only be added.
 type Report struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
@@ -48,16 +48,16 @@ type Report struct {
 	DiskTotal uint64 `json:"diskTotal"`
 	// Sync is an upper bound for 99% of the recent syncs of the log, 0 if there were none.
 	Sync time.Duration `json:"sync"`
-	// Expires is when the member's first certificate expires, zero if it has none.
+	// Expires is the earliest expiry of the member's certificates, or zero if it has none.
 	Expires time.Time `json:"expires,omitzero"`
 	// Backups are the times of the latest backups and snapshots that the member has served, oldest first.
 	Backups []time.Time `json:"backups,omitempty"`
-	// Followed is when "backup follow" has last fetched changes from the member, zero if it has not.
+	// Followed is when "backup follow" last fetched changes from the member, or zero if it never has.
 	Followed time.Time `json:"followed,omitzero"`
 	Findings []Finding `json:"findings,omitempty"`
 }
 
-// Span writes a duration for people, rounded down.
+// Span formats a duration in words, rounded down.
 func Span(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {

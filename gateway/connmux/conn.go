@@ -13,10 +13,10 @@ import (
 
 // conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	net.Conn // It is raw, or the TLS connection over raw.
+	net.Conn // Either raw itself, or the TLS connection over raw.
 	raw      net.Conn
 	guest    *entrance.Guest
-	// tls and tlsOptional are the listener's.
+	// tls and tlsOptional are copied from the listener.
 	tls         *tls.Config
 	tlsOptional bool
 	// peeked has bytes that were read ahead. Read returns them first.
@@ -59,7 +59,7 @@ func (c *conn) Read(b []byte) (int, error) {
 // handshake.
 func (c *conn) SetDeadline(t time.Time) error {
 	if c.passedToHTTP {
-		return nil // The deadlines are the HTTP server's now.
+		return nil // The HTTP server now controls the deadlines.
 	}
 	if t.IsZero() {
 		c.guest.Settle()
@@ -77,8 +77,8 @@ func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	return sc.SyscallConn()
 }
 
-// NetConn returns the underlying connection, like that of tls.Conn. gateway/transport asks its socket how
-// many bytes have reached the client.
+// NetConn returns the underlying connection, like tls.Conn.NetConn. gateway/transport queries the socket for the
+// number of bytes that have reached the client.
 func (c *conn) NetConn() net.Conn { return c.raw }
 
 // CloseWrite closes the sending side.

@@ -5,9 +5,10 @@
 // credentials are the [Mux]. It does the TLS handshake, reads the first bytes, and passes a connection
 // that is not HTTP/2 to the HTTP server. So gRPC keeps its own transport, over TLS too.
 //
-// A client that offers both HTTP/2 and HTTP/1.1 may be curl, a gRPC client on net/http, or a proxy
-// that sends both kinds of requests. It gets HTTP/2, and gateway/transport serves its pages too.
-// grpc-go cannot do that. With it, net/http gets such a connection and passes the calls on, as in etcd.
+// A client that offers both HTTP/2 and HTTP/1.1 may be curl, a gRPC client on net/http, or a proxy that sends both
+// kinds of requests. It gets HTTP/2, and gateway/transport serves both its gRPC calls and its HTTP requests.
+// grpc-go cannot serve HTTP requests, so with grpc-go such a connection goes to net/http, which forwards the gRPC
+// calls, as in etcd.
 //
 // # Invariants
 //

@@ -10,12 +10,12 @@ func (m *Mux) Listener(l net.Listener) net.Listener {
 	return &listener{Listener: l, mux: m, tls: m.tls}
 }
 
-// EitherListener is Listener for a port on which some clients speak TLS, with config, and others do not.
+// EitherListener is like Listener, for a port that accepts both TLS and plain text. TLS connections use config.
 func (m *Mux) EitherListener(l net.Listener, config *tls.Config) net.Listener {
 	return &listener{Listener: l, mux: m, tls: ServerTLS(config), tlsOptional: true}
 }
 
-// HTTPListener returns the listener for the HTTP server, whose ConnState must be the Mux's.
+// HTTPListener returns the listener for the HTTP server. That server's ConnState hook must be Mux.ConnState.
 func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
 
 type listener struct {

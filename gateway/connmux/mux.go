@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// http2Preface is the first bytes of an HTTP/2 client.
+// http2Preface is the byte sequence that every HTTP/2 client sends first.
 const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 // tlsHandshake is the first byte of a TLS client's first record.
@@ -55,7 +55,8 @@ type Mux struct {
 	failed throttle.Throttle
 
 	onlyGRPC bool
-	// mixed maps a tls.Conn that net/http serves because of onlyGRPC to its conn.
+	// mixed holds the HTTP/2 connections that net/http serves because onlyGRPC is set. It maps each *tls.Conn to
+	// its *conn.
 	mixed sync.Map
 
 	// entrance bounds the connections. A connection is pending until gRPC has set it up or the HTTP
@@ -83,7 +84,7 @@ func New(cfg Config) *Mux {
 	return m
 }
 
-// Close closes the pending connections and the listener of HTTP. It must be called only once.
+// Close closes the pending connections and the HTTP listener. It must be called only once.
 func (m *Mux) Close() {
 	close(m.stopping)
 	m.entrance.Close()
@@ -143,7 +144,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP gives c to the HTTP server, wrapped in as. It returns the error that ends gRPC's handshake.
+// passToHTTP hands c to the HTTP server; the argument as is the wrapper of c that the server receives. It returns
+// the error that ends gRPC's handshake.
 func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
 	c.passedToHTTP = true
 	c.guest.Settle()
@@ -156,7 +158,8 @@ func (m *Mux) passToHTTP(c *conn, as net.Conn) error {
 	}
 }
 
-// ConnState must be the HTTP server's hook of that name. It releases closed connections of mixed.
+// ConnState must be installed as the HTTP server's ConnState hook. It releases the connections in m.mixed when
+// they close.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return
@@ -169,7 +172,7 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 // handshakeFailed logs the cause of a failed TLS handshake, because the client learns little about it.
 func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
-		return // The client has left, as port probes do.
+		return // The client has disconnected, as port probes do.
 	}
 	if skipped, ok := m.failed.Allow(m.clock.Now()); ok {
 		m.log.Warn("a client's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),

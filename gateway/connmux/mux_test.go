@@ -32,7 +32,7 @@ func serve(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// TestSniff has clients that send one byte at a time.
+// The protocol is detected even if the client sends one byte at a time.
 func TestSniff(t *testing.T) {
 	addr := serve(t)
 	speak := func(text string) *bufio.Reader {

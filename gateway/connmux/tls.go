@@ -8,8 +8,9 @@ import (
 // connKey is the key of the conn in the context of a TLS handshake.
 type connKey struct{}
 
-// ServerTLS returns base with the negotiation of HTTP/2 and HTTP/1.1 (ALPN). A TLS listener that is passed
-// to Mux.Listener needs it; a Mux applies it to its own configurations. Without a Mux it prefers HTTP/1.1.
+// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 (ALPN). A TLS listener that is passed to
+// Mux.Listener must use it; a Mux applies it to its own configurations. On a connection that no Mux handles, it
+// prefers HTTP/1.1.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()

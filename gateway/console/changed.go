@@ -28,8 +28,8 @@ const (
 	// maxPairs and maxPairBytes bound the versions in memory.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
-	// maxChangesRead and maxVersionsRead bound what a page reads. Changes are read from the newest backwards,
-	// in steps that start at firstRevisions and double.
+	// maxChangesRead and maxVersionsRead bound the reads of one page. Changes are read newest first, in steps that
+	// start at firstRevisions revisions and double.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
 	firstRevisions  = 64
@@ -42,10 +42,10 @@ type changesPage struct {
 	Of, From, To string
 	Status       bool
 	Changes      []told // the newest first
-	// Left counts the changes that are left out because they affect only a status.
+	// Left is the number of status-only changes that are omitted.
 	Left int64
-	// Older is the revision at which the next page ends, 0 if there is none. Partly is set if changes may be
-	// missing.
+	// Older is the newest revision of the next page, or 0 if there is no next page. Partly is set if changes may
+	// be missing.
 	Older     int64
 	Partly    bool
 	Head      *historypb.Head
@@ -56,7 +56,7 @@ type changesPage struct {
 // maxNamed is how many objects a command on the page may name.
 const maxNamed = 5
 
-// arguments returns how "pebbledash history" names the scope of a page, or nil if it cannot.
+// arguments returns the arguments of "pebbledash history" that select the page's scope, or nil if there are none.
 func (p *changesPage) arguments() (args []string) {
 	switch s := p.scope; {
 	case p.Of == "":
@@ -113,7 +113,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// older takes time for each key, and recent for each change in the range. A narrow scope has few keys.
+	// The cost of c.older grows with the number of keys, and that of c.recent with the number of changes. A narrow
+	// scope has few keys, so it uses c.older.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -142,7 +143,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if args == nil {
 		return nil
 	}
-	// The commands name revisions, which mean the same later and to other people.
+	// Use revisions rather than times, so that the commands mean the same whenever and wherever they are run.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
 	p.Command = command("changes", slices.Concat(args, bounds)...)
 	p.BringBack = command("apply", append(args, at(p.Head.From))...)
@@ -227,7 +228,7 @@ func (c *console) before(one *pair) error {
 		one.before = versionOf(kv)
 	}
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // A compaction has just freed it.
+		return nil // The predecessor has just been compacted.
 	}
 	return err
 }

@@ -59,23 +59,24 @@ type Config struct {
 	Name string
 	// API is the operators' API. It receives the credentials of the page's request.
 	API http.Handler
-	// Caller authenticates a request, as operators.Server's does.
+	// Caller authenticates a request; see operators.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
 	Prefix route.Prefix
 	// QuotaBytes bounds the size of all versions of keys, if it is positive.
 	QuotaBytes int64
 	Gatherer   prometheus.Gatherer
-	// History reads old versions of keys, as gateway.Server's does.
+	// History reads old versions of keys; see gateway.Server.History.
 	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
-	// Find searches, as gateway.Server's does, and Resources resolves a name, as search.Searcher's does.
+	// Find searches for objects; see gateway.Server.Find. Resources resolves a resource name; see
+	// search.Searcher.Resources.
 	Find      func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
 	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
-	// Shares returns the largest namespaces and the busiest field managers, as operators.Server's does.
+	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
-	// Checkup returns the condition of all members, as checkup.Monitor's Cluster does.
+	// Checkup returns the condition of all members; see checkup.Monitor.Cluster.
 	Checkup func(context.Context) *checkup.Cluster
 	Logger  *slog.Logger
 	Clock   clock.Clock
@@ -152,7 +153,7 @@ func Routes() (all []string) {
 type console struct {
 	Config
 	pages map[string]*template.Template
-	// counting has a token while the stored resources are being listed.
+	// counting is a semaphore that is held while the stored resources are listed.
 	counting chan struct{}
 }
 
@@ -198,8 +199,8 @@ func (c *console) guard(next http.Handler) http.Handler {
 	})
 }
 
-// isForeign reports whether a request comes from a page of another site. Old browsers send only an Origin,
-// and not always; without one, they hide the response from that page.
+// isForeign reports whether a request comes from a page of another site. Old browsers send no Sec-Fetch-Site, and
+// may omit Origin; in that case they hide the response from the requesting page.
 func isForeign(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
@@ -276,13 +277,13 @@ func failureOf(err error) failure {
 	return f
 }
 
-// problem is a mistake in a form. Its page shows it below the form, so that the user can correct it.
+// problem is an error in a form's input. The page shows it below the form, so that the user can correct it.
 type problem struct {
 	Problem string
 	code    int
 }
 
-// take keeps an error that the user can correct, and returns any other.
+// take records an error that the user can correct, and returns nil. It returns any other error unchanged.
 func (p *problem) take(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code
@@ -293,7 +294,7 @@ func (p *problem) take(err error) error {
 
 func (p *problem) status() int { return cmp.Or(p.code, http.StatusOK) }
 
-// age writes how long ago a time in milliseconds since 1970 was, as kubectl does.
+// age formats the time since ms, in Unix milliseconds, in the style of kubectl.
 func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }
@@ -330,6 +331,6 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 		}
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.WriteHeader(code)
-		_, _ = w.Write(out.Bytes()) // The client may have gone.
+		_, _ = w.Write(out.Bytes()) // The client may have disconnected.
 	})
 }

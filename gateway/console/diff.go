@@ -16,8 +16,8 @@ import (
 const (
 	// diffContext is the number of lines shown around a difference.
 	diffContext = 3
-	// maxDiffLines bounds the lines that are compared after the common beginning and end are removed, because
-	// the time grows faster than their number. Beyond it, all of them are shown as different.
+	// maxDiffLines bounds the lines that are compared after the common prefix and suffix are removed, because the
+	// comparison takes superlinear time. Above the limit, all of these lines are shown as changed.
 	maxDiffLines = 2000
 )
 
@@ -52,7 +52,7 @@ type diffPage struct {
 	BringBack       string
 }
 
-// Earlier returns the revision before that of Before.
+// Earlier returns the revision just before p.Before.
 func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
 
 // diff shows how a key differs between two moments.
@@ -125,7 +125,7 @@ func split(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 }
 
-// contentOf returns a version as an object or as text. A deletion is neither.
+// contentOf returns a version as an object or as text. For a deletion it returns neither.
 func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructured.Unstructured, text string, isSecret bool) {
 	if v == nil || v.Deleted {
 		return nil, "", false
@@ -215,7 +215,7 @@ func (p *diffPage) differ(a, b []string, i, j int) {
 	}
 }
 
-// indented splits a line into its indentation and the rest, so that the rest wraps below itself.
+// indented splits a line into its indentation and its text, so that wrapped text keeps the indentation.
 func indented(line string) [2]string {
 	text := strings.TrimLeft(line, " ")
 	return [2]string{line[:len(line)-len(text)], text}

@@ -7,7 +7,7 @@
 //
 //  1. A caller has the permissions of its user in the store, as with the operators' API. Every read of
 //     keys checks them (read.go).
-//  2. If the store has no users and requires no certificates, only this machine is answered, and only
+//  2. If the store has no users and requires no certificates, only local requests are served, and only
 //     under an IP address or localhost. Any other host name may be DNS rebinding.
 //  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
 //  4. Values of Secrets are hidden until the user asks for them.
@@ -15,6 +15,6 @@
 //
 // # Large stores
 //
-// A page bounds what it reads by a number of keys or by time, and says so when it stops early. Only the
-// count of the stored resources has no such bound, and no page waits for it.
+// A page limits its reads by key count or by time, and shows a note if it stops early. Only the count of the
+// stored resources is unlimited; it runs in the background.
 package console

@@ -16,7 +16,7 @@ type findPage struct {
 	// Text is the part of the query that has no field of its own in the form.
 	Text  string
 	Found *searchpb.FindResponse
-	// Next leads to the next page, if there is one.
+	// Next is the URL of the next page, if there is one.
 	Next    string
 	Command string
 }

@@ -20,12 +20,12 @@ const (
 	maxVersionBytes = 16 << 20
 )
 
-// told is a version, as a page shows it.
+// told describes a version for display on a page.
 type told struct {
 	Revision, Millis     int64
 	Key, What, By, Notes string
 	Agent, AuditID       string
-	// IsStatus is set if at most the status has changed.
+	// IsStatus is set if nothing but the status has changed.
 	IsStatus bool
 	// Short is the key without kube-apiserver's prefix.
 	Short string
@@ -72,10 +72,10 @@ func shorten(value []byte) string {
 type versionsPage struct {
 	Key      string
 	Folder   string
-	Versions []told // the newest first
+	Versions []told // the newest revision of the next page
 	Older    int64  // the revision to which the next page goes
 	Head     *historypb.Head
-	Now      bool // the newest version is among them
+	Now      bool // Versions includes the current version
 	Command  string
 }
 
@@ -95,7 +95,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 		func(v *historypb.Version) error {
 			last = append(last, v)
 			bytes += len(v.Value)
-			// One extra version is kept, to describe the change of the oldest shown.
+			// Keep one extra version, to compute the change of the oldest version shown.
 			for len(last) > maxVersions+1 || bytes > maxVersionBytes && len(last) > 2 {
 				bytes -= len(last[0].Value)
 				last, isCut = slices.Delete(last, 0, 1), true
@@ -173,7 +173,7 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command for one key, or nothing if the command would not read it as a key.
+// commandFor returns a command for one key, or "" if the command would not parse its argument as that key.
 func commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""

@@ -24,8 +24,8 @@ const pageLength = 200
 type entry struct {
 	Name, Key string
 	IsFolder  bool
-	// Count is the number of keys in a folder, 0 if they were not counted. If IsPartly is set, there are
-	// more than Count and Bytes say.
+	// Count is the number of keys in a folder, or 0 if they were not counted. If IsPartly is set, Count and Bytes
+	// are lower bounds.
 	Count, Bytes int64
 	IsPartly     bool
 	// Created and Changed are in milliseconds since 1970, or 0 if they are not known.
@@ -112,10 +112,10 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	return "Keys", p, nil
 }
 
-// describe fills in what the version of a key says about it.
+// describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	plain, _ := objects.Plain(value) // Without it, the revision gives the age.
+	plain, _ := objects.Plain(value) // On an error, date derives the age from the revision.
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}
@@ -143,14 +143,15 @@ func behind(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// at is the least possible key of the next entry, or nil after the last. end is as in a Range.
+	// at is the smallest key that the next entry can have, or nil after the last entry. end is the range end, as
+	// in a Range request.
 	at, end []byte
 	all     []entry
 	// more is the last name on the page if more entries follow.
 	more string
 }
 
-// add adds the entry of the next key, and reports whether it has fitted.
+// add adds the entry for the next key. It returns false if the page is full.
 func (l *lister) add(key []byte) bool {
 	if len(l.all) == pageLength {
 		l.more, l.at = l.all[pageLength-1].Name, nil
@@ -178,7 +179,7 @@ const (
 	fewKeys   = 250
 )
 
-// listNow lists the current keys. It reads no value in a folder.
+// listNow lists the current keys. It does not read the values of keys inside folders.
 func (c *console) listNow(ctx context.Context, l *lister) error {
 	began := c.Clock.Now()
 	var kv mvccpb.KeyValue

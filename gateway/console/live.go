@@ -18,8 +18,8 @@ import (
 const (
 	// maxChanges bounds the changes in one response. The script asks again for the rest.
 	maxChanges = 200
-	// fewChanges is how many changes the page starts with, if the last maxRecent revisions have that many.
-	// They are read from the newest backwards, in steps that start at recent and double.
+	// The page initially shows fewChanges changes, if the last maxRecent revisions have that many. They are read
+	// newest first, in steps that start at recent revisions and double.
 	fewChanges = 50
 	recent     = 100
 	maxRecent  = 1500
@@ -37,7 +37,7 @@ type livePage struct {
 	Denied bool
 }
 
-// live shows the last changes, the newest first. The script of the page adds those that follow.
+// live shows the latest changes, newest first. The page's script adds later changes.
 func (c *console) live(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &livePage{Of: cmp.Or(strings.TrimSpace(q.Get("of")), q.Get("prefix")), Scope: scope{Prefix: q.Get("prefix")}, All: q.Get("all") == "yes"}
@@ -79,7 +79,8 @@ type changes struct {
 
 var errEnough = errors.New("there are more")
 
-// changes returns the changes in a scope from a revision on, or the latest ones if that is 0.
+// changes returns the changes in a scope, starting at the revision in the parameter "from". If that is 0, it
+// returns the latest changes.
 func (c *console) changes(r *http.Request) (any, error) {
 	q := r.URL.Query()
 	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)

@@ -18,13 +18,14 @@ type finding struct {
 	Advice string `json:"advice"`
 }
 
-// part is a part of an advice. The page does not break a line inside a flag.
+// part is a fragment of a finding's advice. Flags are separate parts, so that the page does not break a line
+// inside them.
 type part struct {
 	Text   string
 	IsFlag bool
 }
 
-// flagPattern matches a flag of a command. console.js has it too.
+// flagPattern matches a command-line flag. console.js has the same pattern.
 var flagPattern = regexp.MustCompile(`--[a-z-]+`)
 
 // Parts splits the advice at its flags.
@@ -37,7 +38,7 @@ func (f finding) Parts() (all []part) {
 	return append(all, part{Text: f.Advice[at:]})
 }
 
-// findings returns what is wrong, the most urgent first, or that nothing is.
+// findings returns the cluster's findings, most urgent first, or a single "good" finding if there are none.
 func findings(c *checkup.Cluster) (all []finding) {
 	for _, f := range c.Findings {
 		if len(f.Members) > 0 {
@@ -51,7 +52,7 @@ func findings(c *checkup.Cluster) (all []finding) {
 	return all
 }
 
-// cell is a text that the overview's script keeps current. Level is its class.
+// cell is a table cell that the overview's script updates. Level is its CSS class.
 type cell struct {
 	Text  string        `json:"text"`
 	Level checkup.Level `json:"level"`

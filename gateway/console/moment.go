@@ -67,7 +67,7 @@ type then struct {
 	At string
 	// Revision is the newest revision at that moment. Millis is its time, if the user gave a time.
 	Revision, Millis int64
-	// Lacks is set if the history begins after the moment. Since says when.
+	// Lacks is set if the history begins after the moment. Since holds its beginning.
 	Lacks bool
 	Since *historypb.Head
 	// Action and Fields make the link back to the present.

@@ -26,12 +26,12 @@ type objectPage struct {
 	Lease                     string
 	Bytes                     int64
 	Kind, Text, ManagedFields string
-	// Note says why a value cannot be read, or only in part.
+	// Note explains why the value is unreadable or only partly readable.
 	Note string
 	// Covered is set if the page hides secrets.
 	Covered, IsSecret bool
 	Cut               bool
-	// Millis is the time of the last write and Born that of the creation, if they are known. BringBack is the
+	// Millis is the time of the last write, and Born the time of creation; each is 0 if unknown. BringBack is the
 	// command that restores this version.
 	Millis, Born int64
 	BringBack    string

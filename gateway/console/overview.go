@@ -23,7 +23,7 @@ func (c *console) data(fill func(*console, *http.Request) (any, error)) http.Han
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(data) // The client may have gone.
+		_ = json.NewEncoder(w).Encode(data) // The client may have disconnected.
 	})
 }
 
@@ -65,7 +65,7 @@ func (a *answer) Write(b []byte) (int, error) {
 // Flush implements http.Flusher, which k8s.io/apiserver requires.
 func (*answer) Flush() {}
 
-// CloseNotify implements http.CloseNotifier, for the same reason.
+// CloseNotify implements http.CloseNotifier, which k8s.io/apiserver requires.
 func (*answer) CloseNotify() <-chan bool { return nil }
 
 type overview struct {
@@ -80,7 +80,7 @@ type overview struct {
 // Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// placedCell is a cell with its path in the state.
+// placedCell is a cell with its path in the JSON of state, by which the script updates it.
 type placedCell struct {
 	cell
 	Path string

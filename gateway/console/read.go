@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Pages find keys only through this file, Config.History and Config.Find. All check what they read.
+// Pages read keys only through this file, Config.History and Config.Find. All three check the caller's
+// permissions.
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {
@@ -21,7 +22,7 @@ func checkRange(ctx context.Context, key, end []byte) error {
 	return nil
 }
 
-// get returns a key as this member has it, or nil.
+// get reads a key from this member's local state. It returns nil if the key does not exist.
 func (c *console) get(ctx context.Context, key []byte) (*mvccpb.KeyValue, error) {
 	if err := checkRange(ctx, key, nil); err != nil {
 		return nil, err
@@ -33,7 +34,7 @@ func (c *console) get(ctx context.Context, key []byte) (*mvccpb.KeyValue, error)
 	return res.KVs[0], nil
 }
 
-// scan calls fn for the keys of a range, as this member has them.
+// scan calls fn for each key of a range in this member's local state.
 func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor) error) error {
 	if err := checkRange(ctx, key, end); err != nil {
 		return err

@@ -18,7 +18,8 @@ import (
 
 // scope selects the keys whose changes History and Live show.
 type scope struct {
-	// Prefix begins all keys of the scope. Namespace and Name narrow it to objects, unless they are empty.
+	// Prefix is the common prefix of the scope's keys. Namespace and Name, if set, narrow the scope to matching
+	// objects.
 	Prefix, Namespace, Name string
 }
 
@@ -30,7 +31,8 @@ func (s scope) keys() (key, end []byte) {
 	return []byte(s.Prefix), endOf(s.Prefix)
 }
 
-// has reports whether a key of the scope's range is in the scope. A namespace contains itself.
+// has reports whether a key from the scope's range is in the scope. A namespace's scope includes the Namespace
+// object.
 func (s scope) has(prefix route.Prefix, key []byte) bool {
 	at := search.PlaceOf(prefix, key)
 	if s.Name != "" && string(at.Name) != s.Name {
@@ -49,7 +51,7 @@ func (c *console) request(s scope) *member.VersionsRequest {
 	return r
 }
 
-// existed reports whether a scope has had a key since a moment, as far as the history goes.
+// existed reports whether the history has any key in the scope since a moment.
 func (c *console) existed(r *http.Request, s scope, since member.Moment) (bool, error) {
 	ask := c.request(s)
 	ask.From, ask.Few = since, true
@@ -75,7 +77,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// The first guess is a namespace, or a key as History lists it, such as services/specs/shop/web.
+	// First try a namespace, or a key in the form that the History page shows, such as services/specs/shop/web.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.PlaceOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -96,7 +98,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	if status.Code(err) != codes.NotFound {
 		return scope{}, err
 	}
-	// Keys of other clients than kube-apiserver need not begin with a slash.
+	// Clients other than kube-apiserver may use keys that do not begin with a slash.
 	if ok, _ := c.existed(r, scope{Prefix: of}, member.Moment{}); ok {
 		return scope{Prefix: of}, nil
 	}
@@ -109,7 +111,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	return scope{}, status.Errorf(codes.NotFound, "no such namespace, and no such resource: %q", of)
 }
 
-// resourcePath returns where the one resource is that a name stands for.
+// resourcePath returns the storage path of the resource with the given name. It fails if the name is ambiguous.
 func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	paths, err := c.Resources(r.Context(), name, callerOf(r).Visible)
 	if len(paths) > 1 {
@@ -127,7 +129,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	return "", err
 }
 
-// scopeIn returns the scope of what follows the name of a resource.
+// scopeIn returns a scope within the resource at path. rest is "", "name", "namespace/" or "namespace/name".
 func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 	s := scope{Prefix: c.root() + path + "/", Name: rest}
 	namespace, name, ok := strings.Cut(rest, "/")
@@ -138,7 +140,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// A user who may read only this resource cannot be told.
+	// Ignore errors: a user who may read only this resource cannot check whether the namespace exists.
 	if ok, err := c.existed(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -41,7 +41,7 @@ type storePage struct {
 	HasPlots bool
 	Rows     []filler
 	Total    v1alpha1.StoredResourceStatus
-	// Namespaces and Managers are the largest and the busiest of all rows together.
+	// Namespaces and Managers are the largest namespaces and the busiest field managers across all rows.
 	Namespaces, Managers []v1alpha1.Share
 }
 
@@ -69,7 +69,7 @@ func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	return count(c.number(&s))
 }
 
-// columns returns the sortable columns, and the one named by, or else the first.
+// columns returns the sortable columns and the column to sort by, which is the first if by names none.
 func columns(by string) (all []column, sorted *column) {
 	type status = v1alpha1.StoredResourceStatus
 	all = []column{

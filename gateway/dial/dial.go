@@ -55,7 +55,8 @@ func First(ctx context.Context, cfg Config, open func(ctx context.Context, conn 
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
-		// Another endpoint would refuse a bad password too.
+		// Try the next endpoint only if this one is unreachable. Other errors, such as a bad password, would
+		// recur.
 		if c := status.Code(err); c != codes.Unavailable && c != codes.DeadlineExceeded || ctx.Err() != nil {
 			return nil, err
 		}

@@ -1,4 +1,3 @@
-// Package electionpb is the Go code of etcd's Election service (v3electionpb.Election). etcd has it
-// in its server module. gateway/protogen makes all other files from election.proto, together with
-// lockpb.
+// Package electionpb is the Go code of etcd's Election service (v3electionpb.Election), which etcd keeps in its
+// server module. gateway/protogen generates all other files from election.proto.
 package electionpb

@@ -20,7 +20,7 @@ import (
 type Member interface {
 	// Alive fails only if a restart may help.
 	Alive() error
-	// Read fails if the read of a client that connects now would fail.
+	// Read fails if a read by a newly connected client would fail.
 	Read(ctx context.Context, serializable bool) error
 	// Alarms returns etcd's names of the raised alarms.
 	Alarms() []string
@@ -78,7 +78,7 @@ func (c *Checker) Install(mux *pages.Mux, extra ...Check) {
 // InstallHealthz adds /healthz, Kubernetes' older name for /livez.
 func (c *Checker) InstallHealthz(mux *pages.Mux) { c.install(mux, "healthz", c.alive()) }
 
-// alive is the liveness check. It has the name of etcd's.
+// alive returns the liveness check. It has the same name as etcd's check.
 func (c *Checker) alive() Check {
 	return Check{"serializable_read", func(context.Context) error { return c.member.Alive() }}
 }

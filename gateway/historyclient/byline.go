@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have made the version after. before is the previous version
-// of the key. If that is unknown, before is nil or has another key.
+// AuthorsFunc returns the users who may have written the version after. before is the previous version of the key.
+// If the previous version is unknown, before is nil or belongs to another key.
 type AuthorsFunc func(before, after *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.
@@ -64,7 +64,7 @@ func describe(a *historypb.Author) string {
 	if a.Impersonator != "" {
 		text = a.Impersonator + " as " + text
 	}
-	// These groups follow from the user's name.
+	// Omit the groups that the user's name implies.
 	groups := slices.DeleteFunc(slices.Clone(a.Groups), func(g string) bool {
 		return g == "system:authenticated" || g == "system:nodes" && strings.HasPrefix(a.User, "system:node:") ||
 			strings.HasPrefix(g, "system:serviceaccounts") && strings.HasPrefix(a.User, "system:serviceaccount:")

@@ -48,7 +48,7 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	return &historypb.Moment{At: &historypb.Moment_Time{Time: at.UnixMilli()}}, nil
 }
 
-// MomentOf is ParseMoment for callers inside a member. It returns the zero Moment for "".
+// MomentOf is like ParseMoment, but returns a member.Moment. It returns the zero Moment for "".
 func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 	m, err := ParseMoment(text, now)
 	if err != nil || m == nil {
@@ -89,7 +89,7 @@ func ago(text string, now time.Time) (time.Time, bool) {
 // zone matches a time zone after a time of day.
 var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 
-// clockTime reads a time, in the zone of now if it has none.
+// clockTime parses a date or a time of day. Without a zone in the text, it uses the zone of now.
 func clockTime(text string, now time.Time) (time.Time, bool) {
 	if m := zone.FindStringSubmatchIndex(text); m != nil {
 		offset, err := time.Parse("-0700", strings.Replace(text[m[4]:], ":", "", 1))
@@ -105,7 +105,7 @@ func clockTime(text string, now time.Time) (time.Time, bool) {
 			return at, true
 		}
 	}
-	// This is the format of the date command. The names of other zones are ambiguous.
+	// Accept the output of date(1), but only in UTC or the local zone: other zone names are ambiguous.
 	if at, err := time.ParseInLocation(time.UnixDate, text, now.Location()); err == nil {
 		return at, at.Location() == now.Location() || at.Location() == time.UTC
 	}

@@ -47,12 +47,12 @@ type Past struct {
 	Plain func(key, value []byte) string
 	// Authors finds the authors of a change at a member. If it is nil, the versions carry them.
 	Authors AuthorsFunc
-	// Object is the last version passed to Tell, and Before the one before it. Each is nil if it is absent
-	// or unreadable.
+	// Object is the last version passed to Tell, and Before its predecessor. Each is nil if it is absent or
+	// unreadable.
 	Object, Before *unstructured.Unstructured
 
 	key string
-	// last is the version that Tell saw last, and known reports whether it could be read.
+	// last is the last version passed to Tell. known is set if it could be decoded.
 	last  *historypb.Version
 	known bool
 }
@@ -108,7 +108,7 @@ func (p *Past) Tell(v *historypb.Version) *Record {
 	return r
 }
 
-// OnlyStatus reports whether a version changed at most the status.
+// OnlyStatus reports whether a version changed nothing but the status.
 func (r *Record) OnlyStatus() bool {
 	return r.What == Unchanged || r.What == Changed && r.Note == "" && objects.OnlyStatus(r.Changes)
 }

@@ -1,5 +1,5 @@
-// Package historypb is the service of histories, pebbledash.history.v1.History, which is
-// Pebbledash's own. All but this file is made by gateway/protogen from history.proto.
+// Package historypb is the Go code of Pebbledash's History service, pebbledash.history.v1.History.
+// gateway/protogen generates all other files from history.proto.
 package historypb
 
 //go:generate go run -C ../protogen .

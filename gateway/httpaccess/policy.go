@@ -16,7 +16,7 @@ const wildcard = "*"
 
 // Config configures a Policy.
 type Config struct {
-	// Origins and Hosts are the allowed ones. An empty list, or "*", allows all.
+	// Origins and Hosts list the allowed origins and hosts. An empty list, or "*", allows all.
 	Origins, Hosts []string
 
 	Logger *slog.Logger
@@ -26,8 +26,8 @@ type Config struct {
 // A Policy allows requests by their origin and host.
 type Policy struct {
 	origins, hosts []string
-	// protection refuses changes that a page of another origin requests; it is nil if all origins are
-	// allowed. CORS is not enough: a browser sends a form without a preflight, and only hides the response.
+	// protection refuses state-changing requests from pages of other origins; it is nil if all origins are
+	// allowed. CORS is not enough: a browser submits a form without a preflight, and only hides the response.
 	protection *http.CrossOriginProtection
 
 	log                          *slog.Logger
@@ -71,8 +71,8 @@ func allowed(list []string, one string) bool {
 // AllowsOrigin reports whether web pages of an origin may send requests.
 func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, withoutPort(origin)) }
 
-// CheckOrigin sets the CORS headers, and reports whether the request is to be served. If not, it has
-// refused the request or answered a preflight.
+// CheckOrigin sets the CORS headers, and reports whether the request should be served. If it returns false, it has
+// already refused the request or answered a preflight.
 func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if p.AllowsOrigin(wildcard) {

@@ -29,7 +29,7 @@ const (
 // only 4/3.
 const jsonGrowth = 2
 
-// errTooLargeJSON ends the reading of a message that the server would refuse.
+// errTooLargeJSON aborts the reading of a message that is too large for the server.
 var errTooLargeJSON = bodyError(status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message())
 
 type bodyError string
@@ -58,12 +58,12 @@ type Handler struct {
 	err     error
 }
 
-// New returns a Handler. Its WebSockets end with lifetime.
+// New returns a Handler. Its WebSockets are closed when lifetime is done.
 func New(lifetime context.Context, cfg Config) *Handler {
 	return &Handler{cfg: cfg, lifetime: lifetime}
 }
 
-// ResolveAlias moves a request for the API's older path to Path.
+// ResolveAlias rewrites a request for /v3beta/ to use Path.
 func ResolveAlias(r *http.Request) {
 	if rest, ok := strings.CutPrefix(r.URL.Path, alias); ok {
 		r.URL.Path = Path + rest

@@ -24,7 +24,7 @@ const (
 	webSocketProtocol = "Sec-WebSocket-Protocol"
 	webSocketBearer   = "Bearer"
 	webSocketBuffer   = 1 << 10
-	// webSocketGrace is how long a client may take for the last message.
+	// webSocketGrace is how long a client has to receive the last message when the server stops.
 	webSocketGrace = time.Second
 )
 
@@ -119,7 +119,7 @@ type webSocketWriter struct {
 func (w *webSocketWriter) Header() http.Header { return w.header }
 func (w *webSocketWriter) WriteHeader(int)     {}
 
-// Flush implements http.Flusher: lines are sent as they end.
+// Flush implements http.Flusher. It does nothing, because Write sends each line once it is complete.
 func (w *webSocketWriter) Flush() {}
 
 func (w *webSocketWriter) Write(b []byte) (int, error) {

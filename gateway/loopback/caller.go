@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// callerKey is the metadata that names the caller for whom a trusted call acts.
+	// callerKey is the metadata key that identifies the original caller of a trusted call.
 	callerKey = "pebbledash-caller"
 	// forwardedFor is the metadata to which grpc-gateway appends the address of its client.
 	forwardedFor = "x-forwarded-for"
@@ -23,8 +23,8 @@ var forwarded = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// ActFor returns a context for calls on the trusted connection. They have the token, certificate and
-// address of the caller of ctx, until release is called.
+// ActFor returns a context for calls on the trusted connection. Until release is called, those calls carry the
+// token, certificate and address of the caller in ctx.
 func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwarded {
@@ -40,8 +40,8 @@ func (l *Loopback) ActFor(ctx context.Context) (outgoing context.Context, releas
 	return metadata.NewOutgoingContext(ctx, md), release
 }
 
-// RestorePeer gives an incoming call over a Loopback the peer of its original caller. An untrusted call
-// gets only the address, by which admission tells clients apart. Other calls are left as they are.
+// RestorePeer replaces the peer of an incoming loopback call with that of its original caller. An untrusted call
+// gets only the address, which admission uses to distinguish clients. Other calls are unchanged.
 func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.Context {
 	ids, addresses := header[callerKey], header[forwardedFor]
 	if len(ids) == 0 && len(addresses) == 0 {
@@ -55,7 +55,7 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// The client has written all addresses but the last.
+		// Trust only the last address: the client controls the others.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// bufferBytes is how much a connection holds in one direction.
+	// bufferBytes is the size of a connection's buffer in each direction.
 	bufferBytes = 64 << 10
 	// idleTimeout is how long an unused connection stays open.
 	idleTimeout = 5 * time.Minute
 )
 
-// ErrClosed is returned for a connection after Shutdown.
+// ErrClosed is returned by Trusted and Untrusted after Shutdown.
 var ErrClosed = errors.New("gateway: the server has stopped")
 
 // A Loopback has two connections from a server to itself, a trusted and an untrusted one.
@@ -36,7 +36,7 @@ type Loopback struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// conns has the connections that were made, by whether they are trusted.
+	// conns holds the open connections. The key is true for the trusted connection.
 	conns  map[bool]*grpc.ClientConn
 	closed bool
 }
@@ -77,7 +77,7 @@ func (l *Loopback) dial(trusted bool) (*grpc.ClientConn, error) {
 	return cc, nil
 }
 
-// Shutdown makes Trusted and Untrusted fail. Calls on existing connections go on.
+// Shutdown makes Trusted and Untrusted fail. Calls on existing connections continue.
 func (l *Loopback) Shutdown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

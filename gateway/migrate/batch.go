@@ -20,7 +20,7 @@ const (
 	changeBytes = 64
 	// maxUnanswered limits the batches in flight.
 	maxUnanswered = 2
-	// lostTTL is the TTL for a lease that an old version of a key names and that no longer exists
+	// lostTTL is the TTL, in seconds, of a lease that an old version of a key refers to but that no longer exists
 	// at the source.
 	lostTTL = 3600
 )
@@ -36,7 +36,7 @@ type batch struct {
 	// acknowledged.
 	after, answered int64
 	unanswered      int
-	// subs is the next sub-revision of revision after.
+	// subs is the next free sub-revision of the last revision added.
 	subs int64
 	// gapEnd is the end of the gap that is being filled, if any.
 	gapEnd int64
@@ -139,14 +139,16 @@ func (b *batch) grant(id, ttl int64) {
 	b.next.Grants = append(b.next.Grants, &migrationpb.Lease{Id: id, Ttl: ttl})
 }
 
-// revoke ends a lease that no longer exists at the source. A key that names it may still arrive.
+// revoke queues the revocation of a lease that no longer exists at the source. A key with that lease may still
+// arrive later.
 func (b *batch) revoke(id int64) {
 	delete(b.known, id)
 	delete(b.ttls, id)
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch if its leases fill a message: only its first message can carry them.
+// flushLeases sends the batch once its leases fill a message, because only the first message of a batch can carry
+// leases.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -164,7 +166,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// Versions are missing in a gap, and only compacted history may lack any.
+	// A gap lacks some versions, which is valid only for compacted revisions. So compact the filled part of the
+	// gap.
 	if upTo := min(b.after, b.gapEnd); upTo > b.m.told {
 		b.next.CompactRevision, b.m.told = upTo, upTo
 	}
@@ -195,7 +198,8 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one answer. If a Send has failed, it reads on until the stream returns the cause.
+// receive reads one response. If failed is the error of a Send, it keeps reading until the stream returns the
+// cause.
 func (b *batch) receive(failed error) error {
 	for {
 		r, err := b.stream.Recv()

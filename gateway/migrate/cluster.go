@@ -85,7 +85,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 		_ = conn.Close()
 		conn, err = grpc.NewClient(u.Host, append(options, grpc.WithPerRPCCredentials(token(got.Token)))...)
 	} else if code := status.Code(err); code == codes.FailedPrecondition {
-		err = nil // authentication is not on yet
+		err = nil // authentication is not enabled yet
 	}
 	if err != nil {
 		_ = conn.Close()
@@ -94,7 +94,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	return newCluster(conn), nil
 }
 
-// maxTimeouts is how often a call may time out before the attempt fails.
+// maxTimeouts is how many times a call may time out before the attempt fails.
 const maxTimeouts = 6
 
 // repeatTimeouts repeats a call that has timed out at a busy member. A failed attempt loses its spool, which
@@ -146,7 +146,7 @@ func (c *cluster) leases(ctx context.Context) (map[int64]bool, error) {
 	return ids, err
 }
 
-// timeToLive describes a lease. The result is nil if the lease has ended.
+// timeToLive describes a lease. It returns nil if the lease has expired or was revoked.
 func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
 	if status.Code(err) == codes.NotFound || err == nil && r.TTL < 0 {

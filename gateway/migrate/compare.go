@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// errCompactedMeanwhile means that the two hashes are of different histories.
+// errCompactedMeanwhile means that the two hashes cover different revisions and cannot be compared.
 const errCompactedMeanwhile = passingError("the source was compacted during the comparison")
 
-// compareKeys compares the hashes of all versions up to a revision. Both clusters read all their
-// data for it, concurrently. The hashes match only if both are compacted at the same revision.
+// compareKeys compares the hashes of all versions up to a revision. Both clusters hash all their data,
+// concurrently. The hashes match only if both are compacted at the same revision.
 func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
 	if err := m.followOthers(ctx); err != nil {
 		return 0, 0, err
@@ -65,16 +65,15 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	return r, err
 }
 
-// compareLeases checks that the destination has every lease of the source, and returns their
-// number. The destination may have more: leases that have just ended at the source and will end at
-// the destination too.
+// compareLeases checks that the destination has every lease of the source, and returns their number. The
+// destination may have extra leases that have just expired at the source and will expire there too.
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	ids, err := m.src.leases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// The destination is asked first, because a lease ends there later.
+		// Ask the destination first, because a lease is removed there only after it is removed at the source.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

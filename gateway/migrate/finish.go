@@ -53,7 +53,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done Finished, err err
 		return err
 	})
 	if errors.Is(err, ErrFinished) && done.asked {
-		done.Lost, err = askLost(ctx, cfg, done.Revision) // only the answer was lost
+		done.Lost, err = askLost(ctx, cfg, done.Revision) // Finish succeeded, but its response was lost
 	}
 	return done, err
 }
@@ -68,8 +68,8 @@ func askLost(ctx context.Context, cfg Config, revision int64) (int64, error) {
 	return m.lost(ctx, revision), nil
 }
 
-// lost counts the revisions that clients have written to the source after the final revision. If
-// they cannot be examined, all count. If the source is unreachable, none do.
+// lost counts the revisions that clients have written to the source after the final revision. If the revisions
+// cannot be examined, it counts all of them. If the source is unreachable, it returns 0.
 func (m *mirror) lost(ctx context.Context, revision int64) int64 {
 	w, err := m.writesAfter(ctx, revision)
 	if err != nil {
@@ -133,8 +133,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, allLeases bool) er
 	return m.batch.drain(ctx)
 }
 
-// end ends the migration at the destination's revision, which it returns. A concurrent migration
-// may still advance it, so the source is examined after each new revision.
+// end finishes the migration at the destination's revision, and returns that revision. A concurrent migration may
+// still advance the destination, so end checks the source again before each try.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
 	for revision := m.batch.answered; ; {
 		if err := guard.check(ctx, m); err != nil {
@@ -186,7 +186,7 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if len(have.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
-	// The name is fixed, so that the next run removes the file of a killed one.
+	// Use a fixed name, so that the next run removes a file that a killed run left behind.
 	path := m.snapshotPath() + ".users"
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
 	if err := m.fetch(ctx, path); err != nil {

@@ -16,18 +16,19 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is how many deletions a gap puts into one revision before it uses the next.
+	// minDeletions is the minimum number of deletions per revision when a gap is filled.
 	minDeletions = 1000
 )
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot has every put of the gap that still matters, but not the deletions. So the gap deletes the
-// destination's keys that the snapshot lacks, in its first revisions, after their own changes. The destination is then
-// compacted where the source is, which drops these deletions, and both have the same history.
+// A newer snapshot has every put of the gap that still matters, but not the deletions. So the keys that the
+// destination has but the snapshot lacks are deleted in the gap's first revisions, after the changes of those
+// revisions. The destination is then compacted at the source's compacted revision. That drops the added deletions,
+// and leaves both clusters with the same history.
 //
-// A late batch or a second migration may take those revisions first, and the destination then skips
-// the deletions. So its keys are listed once more just before the gap ends.
+// A late batch or a second migration may write those revisions first, and the destination then skips the
+// deletions. So the destination's keys are listed again just before the gap ends.
 //
 // Invariant: all deletions are added before any revision after end. A migration that stops earlier
 // still has a gap, and finds the remaining keys again.
@@ -38,7 +39,7 @@ type gap struct {
 	// keys are still to be deleted, perRevision at a time.
 	keys        []string
 	perRevision int
-	// next is the revision of the next deletions, end the source's compacted revision.
+	// next is the revision of the next deletions, and end is the source's compacted revision.
 	next, end int64
 }
 
@@ -91,11 +92,12 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.keys)
-	// A compaction keeps the deletions of its own revision, so that one is avoided.
+	// Avoid revision g.end if possible, because a compaction keeps the deletions at the compacted revision.
 	g.perRevision = max(minDeletions, int(int64(len(g.keys))/max(g.end-g.next, 1))+1)
 }
 
-// advance must be called before the changes of a revision are added.
+// advance adds the deletions that are due before a revision. It must be called before that revision's changes are
+// added.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.kept != nil && revision >= last && g.batch.after < last {
 		if err := g.planAgain(ctx, last); err != nil {

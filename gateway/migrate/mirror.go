@@ -62,8 +62,8 @@ type Progress struct {
 	Revision, Source int64
 	// Bytes is the downloaded part of the snapshot, and Of its total size.
 	Bytes, Of int64
-	// Lag is the time from seeing a change at the source until the destination acknowledged it, for
-	// the latest batch.
+	// Lag is the time from receiving a change from the source until the destination acknowledged it, for the
+	// latest batch.
 	Lag time.Duration
 	// NoRoom explains why the destination would soon refuse writes. Finish fails unless it is
 	// empty.
@@ -151,7 +151,7 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 		err = do(ctx, m)
 	}
 	if status.Code(err) == codes.FailedPrecondition {
-		// The destination refuses the changes that follow the end of the migration.
+		// The destination refuses changes once the migration is finished. Check whether that is the cause.
 		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 		if failed != nil {
 			return fmt.Errorf("destination: %w", failed)
@@ -161,17 +161,16 @@ func attempt(ctx context.Context, cfg Config, n int, do func(context.Context, *m
 	return err
 }
 
-// prepare brings the destination to the source's current revision. It locks the work directory
-// meanwhile, so that a second command neither writes to the same snapshot nor fetches a needless
-// one.
+// prepare brings the destination to the source's current revision. It holds a lock on the work directory, so that
+// a second command neither writes to the same snapshot file nor fetches a snapshot needlessly.
 func (m *mirror) prepare(ctx context.Context) error {
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = dir.Close() }()
-	// Some network file systems cannot lock a directory. There the snapshot's hash reveals a
-	// collision.
+	// Ignore other errors: some network file systems cannot lock a directory. A collision then shows as a wrong
+	// snapshot hash.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return passingError("another migration in the work directory is still copying")
 	}
@@ -304,7 +303,7 @@ func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 	return fmt.Errorf("%w, at revision %d: there is nothing to mirror any more", ErrFinished, st.FinishedRevision)
 }
 
-// tellCompacted passes the source's compaction on, once the batch has reached its revision.
+// tellCompacted adds the source's compaction to the batch, once the batch has reached the compacted revision.
 func (m *mirror) tellCompacted() {
 	if m.compacted > m.told && m.compacted <= m.batch.after {
 		m.batch.next.CompactRevision, m.told = m.compacted, m.compacted
@@ -378,8 +377,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: etcd may send progress before the last events (etcd issue 15220), so ignore it. Its
-		// revisions have no gaps.
+		// NB: etcd may send a progress notification before the last events (etcd issue 15220). Ignore etcd's
+		// notifications; they are not needed, because its revisions have no gaps.
 		if at := r.Header.GetRevision(); m.src.ours && len(r.Events) == 0 && at > max(m.batch.after, m.batch.answered) {
 			if err := m.batch.jump(ctx, at); err != nil {
 				return err

@@ -9,9 +9,8 @@ import (
 // memberTimeout limits a request to one member of the destination.
 const memberTimeout = 5 * time.Second
 
-// noRoom returns why a member of the destination would soon refuse writes, or "" if all have room.
-// Each member has a quota of its own, and the alarm of one stops them all. A member that does not
-// answer is skipped.
+// noRoom returns why a member of the destination would soon refuse writes, or "" if all have room. Each member has
+// its own quota, and an alarm on one member stops writes on all. Unreachable members are skipped.
 func noRoom(ctx context.Context, to Endpoint) string {
 	for _, url := range to.URLs {
 		one := to

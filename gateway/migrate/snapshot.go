@@ -35,7 +35,7 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("source: %w", err)
 	}
-	// The disk may not have room for two.
+	// Remove the old snapshot first, because the disk may not have room for two.
 	if err := removeSnapshot(m.snapshotPath()); err != nil {
 		return nil, err
 	}
@@ -45,8 +45,8 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns
-// nil if there is no intact snapshot that reaches beyond revision at and into the source's history.
+// keptSnapshot opens the snapshot of an earlier attempt, and watches the changes after it. It returns nil unless
+// the snapshot is intact, is newer than revision at, and ends at a revision that the source has not compacted.
 func (m *mirror) keptSnapshot(ctx context.Context, at int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {

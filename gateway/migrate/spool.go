@@ -20,7 +20,7 @@ import (
 // WatchResponse.
 type spool struct {
 	file *os.File
-	// news signals that there is something to read. It has a buffer of one.
+	// news signals that there is something to read. Its capacity is 1.
 	news chan struct{}
 
 	// mu guards the fields below, and the file.

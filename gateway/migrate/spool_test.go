@@ -9,8 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestFragments: what a response has is not mirrored before its last fragment is there, for
-// one revision may lie in two.
+// The spool holds back a response until its last fragment has arrived, because a revision may span two fragments.
 func TestFragments(t *testing.T) {
 	s, err := newSpool(t.TempDir())
 	require.NoError(t, err)

@@ -36,7 +36,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	switch {
 	case since.count > 0:
 		return fmt.Errorf("%w (%d writes after revision %d, the last to %q)", ErrStillWritten, since.count, g.head, since.key)
-	case errors.Is(err, errLeftBehind): // No further attempt could examine them.
+	case errors.Is(err, errLeftBehind): // A retry could not examine the compacted changes either.
 		return fmt.Errorf("%w (it has changed after revision %d, and has compacted the changes)", ErrStillWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
@@ -49,13 +49,13 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 type writes struct {
 	// head is the last revision that was examined.
 	head int64
-	// count is the number of revisions other than lease expiries. key is a key that the last of
-	// them changed.
+	// count is the number of revisions that are not lease expiries. key is a key that the last such revision
+	// changed.
 	count int64
 	key   []byte
 }
 
-// writesAfter examines the source's changes from after a revision until now.
+// writesAfter examines the source's changes after a revision, up to the current one.
 func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error) {
 	head, err := m.src.head(ctx)
 	found := writes{head: head.GetRevision()}

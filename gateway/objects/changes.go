@@ -15,7 +15,7 @@ import (
 
 // Change is a field that differs between two versions of an object.
 type Change struct {
-	// Path is as in spec.template.spec.containers[web].image.
+	// Path is the field's path, such as spec.template.spec.containers[web].image.
 	Path string `json:"path"`
 	// Before and After are the field's values, or nil if it is absent.
 	Before any `json:"before,omitempty"`
@@ -65,7 +65,7 @@ func (c *comparison) maps(path string, before, after map[string]any) {
 		case below == annotationsPath:
 			b, _ := before[name].(map[string]any)
 			a, _ := after[name].(map[string]any)
-			c.maps(below, b, a) // one by one, also if there were none
+			c.maps(below, b, a) // compare each annotation, even if one version has none
 		default:
 			c.values(below, before[name], after[name])
 		}

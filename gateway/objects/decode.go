@@ -37,7 +37,7 @@ var (
 
 // EncryptedError means that kube-apiserver has encrypted a value.
 type EncryptedError struct {
-	// By is the provider, its version and the key's name, as aescbc:v1:key1.
+	// By is the provider, its version and the key's name, such as aescbc:v1:key1.
 	By string
 }
 
@@ -80,8 +80,8 @@ func providerOf(rest []byte) string {
 	return string(bytes.Join(fields[:3], []byte(":")))
 }
 
-// unframe returns what kube-apiserver has compressed (KEP-6264), or value if that is not
-// compressed:
+// unframe decompresses a value that kube-apiserver has compressed (KEP-6264). It returns other values unchanged.
+// The formats are:
 //
 //	0x00 "k8s"  0x00  checksum                   the object
 //	0x00 "k8s"  0x01  checksum  length (LEB128)  the object as a raw DEFLATE stream

@@ -34,8 +34,8 @@ func CustomOf(definition *unstructured.Unstructured, name string) (c Custom, ok 
 	return c, ok && c.Plural != "" && c.Group != ""
 }
 
-// renewDefinition converts a CustomResourceDefinition to v1. kube-apiserver stores definitions as v1beta1,
-// which it no longer serves. That version has the fields that all versions share only once.
+// renewDefinition converts a CustomResourceDefinition to v1. kube-apiserver stores definitions as v1beta1, which
+// it no longer serves. v1beta1 stores shared fields once, whereas v1 repeats them in each version.
 func renewDefinition(obj *unstructured.Unstructured) {
 	spec, ok := obj.Object["spec"].(map[string]any)
 	if !ok || obj.GetAPIVersion() != "apiextensions.k8s.io/v1beta1" {

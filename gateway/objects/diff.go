@@ -20,7 +20,7 @@ func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string
 	return difflib.GetUnifiedDiffString(difflib.UnifiedDiff{A: a, B: b, FromFile: nameBefore, ToFile: nameAfter, Context: 3})
 }
 
-// Lines returns the lines that Diff compares. They have the data of Secrets only on request.
+// Lines returns the lines that Diff compares. It hides the data of Secrets unless reveal is set.
 func Lines(before, after *unstructured.Unstructured, reveal bool) (a, b []string, err error) {
 	before, after = forDiff(before), forDiff(after)
 	if !reveal {

@@ -18,8 +18,8 @@ const (
 	timestampSeconds = 1
 )
 
-// LastManager returns the field manager with the newest time in an object, or "". It decodes as little as
-// possible, because it is called for every object in the store.
+// LastManager returns the field manager that wrote an object last, or "". It decodes as little as possible,
+// because it is called for every object in the store.
 func LastManager(value []byte) string {
 	value, err := unframe(value)
 	if err != nil {
@@ -94,7 +94,7 @@ func find(message []byte, field protowire.Number) (rest, content []byte) {
 	return nil, nil
 }
 
-// number returns a field that is a varint, 0 if there is none.
+// number returns the value of a varint field, or 0 if the field is absent.
 func number(message []byte, field protowire.Number) int64 {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// managed returns an object as JSON that has been written by managers, each at a second of the
-// same minute.
+// managed returns an object, as JSON, with the given field managers. Each has the form name@second.
 func managed(kind string, managers ...string) string {
 	var entries []string
 	for _, m := range managers {

@@ -19,11 +19,11 @@ import (
 type Loss struct {
 	// Reason names the part, as in "this program does not know field 45 of spec".
 	Reason string
-	// content tells losses with the same reason apart.
+	// content distinguishes losses that have the same reason.
 	content string
 }
 
-// metaClusterName is the field of ObjectMeta that Kubernetes wrote, always empty, until 1.24.
+// metaClusterName is the number of ObjectMeta's clusterName field. Kubernetes wrote it, always empty, until 1.24.
 const metaClusterName = 15
 
 // Losses returns the parts of a value that would be lost if the result of Decode were written back,
@@ -50,7 +50,7 @@ type losses []Loss
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
-		return // The type has an encoding of its own, as times and quantities do.
+		return // The type has a custom encoding, like Time and Quantity.
 	}
 	for len(message) > 0 {
 		number, _, n := protowire.ConsumeField(message)

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// storedWith returns an object that has one text, in the field that the numbers lead to.
+// storedWith returns a stored object whose only content is text, in the nested field with the given field numbers.
 func storedWith(tb testing.TB, apiVersion, kind, text string, numbers ...protowire.Number) []byte {
 	tb.Helper()
 	envelope := runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: apiVersion, Kind: kind}, Raw: []byte(text)}
@@ -56,7 +56,7 @@ func TestLosses(t *testing.T) {
 	require.NotEqual(t, objects.Losses(newer), objects.Losses(storedWith(t, "v1", "Pod", "Default", 2, 99)))
 }
 
-// TestNoLosses fills every field of every kind: Losses must know all that the decoder knows.
+// TestNoLosses fills every field of every kind, and checks that Losses knows all fields that the decoder knows.
 func TestNoLosses(t *testing.T) {
 	checked := 0
 	for kind, typ := range scheme.Scheme.AllKnownTypes() {
@@ -76,7 +76,7 @@ func TestNoLosses(t *testing.T) {
 	require.Greater(t, checked, 100)
 }
 
-// TestNullIsAValue has a custom resource with Helm's way to remove a chart's default.
+// A null in a custom resource is kept, because Helm uses it to remove a chart's default.
 func TestNullIsAValue(t *testing.T) {
 	obj := objects.Manifest(parse(t, `{"apiVersion":"example.com/v1","kind":"Release","metadata":{"name":"r"},"spec":{"limits":null}}`))
 	require.Equal(t, map[string]any{"limits": nil}, obj.Object["spec"])

@@ -15,7 +15,7 @@ import (
 // Manager is a field manager: the tool that has changed an object.
 type Manager struct {
 	Name string `json:"name"`
-	// Operation is Apply or Update. Subresource is empty, or such as status.
+	// Operation is Apply or Update. Subresource is a name such as "status", or empty.
 	Operation   string `json:"operation"`
 	Subresource string `json:"subresource,omitempty"`
 }
@@ -33,17 +33,18 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 }
 
 const (
-	// placeholderManager gets the existing fields at an object's first apply. It writes nothing.
+	// placeholderManager becomes the owner of the existing fields when an object is first applied. It never
+	// writes.
 	placeholderManager = "before-first-apply"
-	// longestCreate bounds the time from a creator's entry to the object's creation. Older entries
-	// came with the manifest.
+	// longestCreate is the maximum time between the creator's managed fields entry and the object's creation.
+	// Older entries were copied from the manifest.
 	longestCreate = time.Minute
 	// maxSearchedItems bounds the lists that changedIn searches, because its time is quadratic.
 	maxSearchedItems = 1000
 )
 
-// Managers returns the field managers that made the version after, or nothing if the managed fields
-// do not show them. before is the previous version, or nil if after is the first.
+// Managers returns the field managers that wrote the version after, or nil if the managed fields do not identify
+// them. before is the previous version, or nil if after is the first.
 func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 	var old []metav1.ManagedFieldsEntry
 	since := after.GetCreationTimestamp().Add(-longestCreate)
@@ -77,7 +78,8 @@ func Managers(before, after *unstructured.Unstructured) (all []Manager) {
 	if len(all) > 0 || before == nil {
 		return all
 	}
-	// A second write within a second leaves the time as it was. But a write takes over the fields that it changes.
+	// Times have a resolution of one second, so a quick second write leaves them unchanged. Fall back on
+	// ownership: a write takes over the fields that it changes.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, before, after) })
 	if len(all) > 1 {
 		return nil
@@ -101,7 +103,8 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn reports whether a leaf of the set differs. Others may own the fields of an owned map, so a map does not count.
+// changedIn reports whether any leaf in the owned set differs. Maps are not leaves, because other managers may own
+// their fields.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

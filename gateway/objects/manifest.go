@@ -34,14 +34,14 @@ var (
 		"volume.kubernetes.io/storage-provisioner",
 		"volume.kubernetes.io/selected-node",
 	}
-	// jobLabels refer to the old Job.
+	// jobLabels are the generated labels that refer to the old Job.
 	jobLabels = []string{"controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"}
 	// serverFinalizers are finalizers that controllers add again.
 	serverFinalizers = []string{
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields are further such fields, by kind and API group.
+	// ownFields lists additional server-written fields, by kind and API group.
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
@@ -94,7 +94,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		finalizers = nil
 	}
 	obj.SetFinalizers(finalizers)
-	// The owner of that name, if there is one, has another UID.
+	// Drop the owner references: a recreated owner has another UID.
 	obj.SetOwnerReferences(nil)
 	dropNulls(obj)
 	return obj
@@ -188,7 +188,7 @@ func IsMade(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// IsDone reports whether an object has run to its end, as a Job does. If recreated, it would run again.
+// IsDone reports whether a Pod or Job has run to completion. If it were recreated, it would run again.
 func IsDone(obj *unstructured.Unstructured) bool {
 	switch kindOf(obj) {
 	case "Pod/":
@@ -204,7 +204,7 @@ func IsDone(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// These kinds are in the order of their creation. All others come after those in first.
+// first and last list kinds in the order in which to create them. All other kinds come between the two lists.
 var (
 	first = []string{
 		"Namespace", "CustomResourceDefinition", "PriorityClass", "StorageClass", "RuntimeClass", "IngressClass",

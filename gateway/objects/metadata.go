@@ -31,12 +31,12 @@ func Plain(value []byte) ([]byte, error) {
 type Metadata struct {
 	Kind   string
 	Labels map[string]string
-	// Created is zero if the object does not say.
+	// Created is zero if the object has no creation timestamp.
 	Created time.Time
 }
 
-// MetadataOf reads a result of Plain, and reports whether it is an object. It is much faster than Decode,
-// and does not check the rest of the value.
+// MetadataOf decodes the metadata of a value returned by Plain, and reports whether the value is an object. It is
+// much faster than Decode, and does not check the rest of the value.
 func MetadataOf(plain []byte) (Metadata, bool) {
 	if unknown, ok := bytes.CutPrefix(plain, protobufMagic); ok {
 		return metadataOfProtobuf(unknown)

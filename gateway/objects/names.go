@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// shortNames are those of kubectl.
+// shortNames maps kubectl's short names to resources.
 var shortNames = map[string]string{
 	"cj": "cronjobs", "cm": "configmaps", "crd": "customresourcedefinitions", "crds": "customresourcedefinitions",
 	"csr": "certificatesigningrequests", "deploy": "deployments", "ds": "daemonsets", "ep": "endpoints", "ev": "events",
@@ -23,7 +23,7 @@ var shortNames = map[string]string{
 	"customresourcedefinition": "customresourcedefinitions", "apiservice": "apiservices",
 }
 
-// plurals returns the names of Kubernetes' own resources by their singulars.
+// plurals maps the singular names of Kubernetes' built-in resources to their plurals.
 func plurals() map[string]string {
 	all := map[string]string{}
 	for kind := range scheme.Scheme.AllKnownTypes() {
@@ -88,7 +88,7 @@ var clusterWide = []string{
 	"volumeattributesclasses",
 }
 
-// Scope tells whether the objects of a resource are in namespaces.
+// Scope indicates whether the objects of a resource are namespaced.
 type Scope int
 
 // Scopes.

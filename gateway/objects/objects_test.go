@@ -37,7 +37,7 @@ func stored(tb testing.TB, text string) []byte {
 	return b.Bytes()
 }
 
-// deflated is value as KEP-6264 has it.
+// deflated compresses value in the format of KEP-6264.
 func deflated(tb testing.TB, value []byte, length int) []byte {
 	tb.Helper()
 	b := bytes.NewBuffer(binary.AppendUvarint(nil, uint64(length)))
@@ -147,7 +147,7 @@ func TestChanges(t *testing.T) {
 	require.Equal(t, "[kube-controller-manager(status)]", strings.ReplaceAll(strings.TrimSpace(sprint(objects.Managers(one, two))), "\n", ""))
 	require.Len(t, objects.Managers(nil, one), 2)
 
-	// What Secrets hold is nowhere.
+	// The data of Secrets never appears in the output.
 	secret := func(data string) *unstructured.Unstructured {
 		applied := strconv.Quote(`{"data":{` + data + `}}`)
 		return parse(t, `{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","annotations":{
@@ -165,7 +165,7 @@ func TestChanges(t *testing.T) {
 	objects.Cover(after)
 	require.Equal(t, map[string]any{"a": "*** (6 bytes)", "b": "*** (6 bytes)", "d": "*** (6 bytes)"}, after.Object["data"])
 	require.Equal(t, "text", after.GetAnnotations()["plain"])
-	// "kubectl apply" keeps all of it in an annotation.
+	// "kubectl apply" keeps a copy of the data in an annotation.
 	created, applied := before.DeepCopy(), before.DeepCopy()
 	created.SetAnnotations(nil)
 	applied.SetAnnotations(map[string]string{"kubectl.kubernetes.io/last-applied-configuration": `{"data":{"a":"aGlkZGVu"}}`, "note": "x"})
@@ -189,7 +189,7 @@ func sprint[T interface{ String() string }](all []T) string {
 	return b.String() + "]"
 }
 
-// TestManifest has what is left of objects that a control plane has worked on.
+// Manifest removes the fields that the control plane has set.
 func TestManifest(t *testing.T) {
 	for _, c := range []struct{ name, object, want string }{
 		{"Service", `{"apiVersion":"v1","kind":"Service","metadata":{"name":"s","uid":"1","finalizers":["service.kubernetes.io/load-balancer-cleanup"]},
@@ -301,14 +301,14 @@ spec:
 	}
 }
 
-// TestDiffOfControlCharacters: YAML's parser refuses them, and one object must not end a whole diff.
+// Control characters, which the YAML parser refuses, do not make a diff fail.
 func TestDiffOfControlCharacters(t *testing.T) {
 	diff, err := objects.Diff(nil, parse(t, `{"apiVersion":"v1","kind":"ConfigMap","data":{"a":"\u009b31m"}}`), "a", "b")
 	require.NoError(t, err)
 	require.Contains(t, diff, `a: "\x9B31m"`)
 }
 
-// TestCopiesOfSecrets hides the annotations in which tools keep a whole Secret.
+// Annotations in which tools keep a copy of a Secret are hidden.
 func TestCopiesOfSecrets(t *testing.T) {
 	secret := func(password string) *unstructured.Unstructured {
 		return parse(t, `{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"team":"sales","kapp.k14s.io/original":"`+password+`"}}}`)
@@ -343,7 +343,7 @@ func TestResource(t *testing.T) {
 	}
 }
 
-// TestCustomOf names a custom resource as kubectl's users do.
+// CustomOf accepts every name that kubectl accepts for a custom resource.
 func TestCustomOf(t *testing.T) {
 	definition := &unstructured.Unstructured{Object: map[string]any{"spec": map[string]any{
 		"group": "example.com", "scope": "Cluster",
@@ -363,7 +363,7 @@ func TestCustomOf(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestResources has where Kubernetes' own resources are: rights to read keys depend on it.
+// TestResources checks the storage paths of built-in resources, on which the permission checks depend.
 func TestResources(t *testing.T) {
 	all := objects.Resources()
 	for path, want := range map[string]string{

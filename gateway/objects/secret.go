@@ -22,7 +22,8 @@ func holdsSecret(path string) bool {
 	return top == "data" || top == "stringData" || isAnnotation && holdsCopy(annotation)
 }
 
-// holdsCopy reports whether an annotation has a copy of its object, as those of kubectl, kapp and Rancher do.
+// holdsCopy reports whether an annotation may hold a copy of its object. kubectl, kapp and Rancher write such
+// annotations.
 func holdsCopy(annotation string) bool {
 	return strings.Contains(annotation, "applied") || strings.Contains(annotation, "original")
 }

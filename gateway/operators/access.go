@@ -24,13 +24,13 @@ type caller struct {
 	seesValues bool
 }
 
-// direct recognises users of the store.
+// direct authenticates users of the store who connect without kube-apiserver.
 type direct struct{ *Config }
 
 // proxiedUser is the header in which kube-apiserver names its user.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous keeps callers from going around kube-apiserver's RBAC.
+// errAnonymous keeps anonymous callers from bypassing kube-apiserver's RBAC.
 var errAnonymous = errors.New("with --operators-kubeconfig a direct request needs a client certificate or a user of the store")
 
 // identify returns the caller of a direct request, for the API and the console.
@@ -45,9 +45,9 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 	return who, err
 }
 
-// refuseForeignPages refuses requests from web pages of other sites. A browser opens a WebSocket for
-// any page, and adds its user's credentials. kube-apiserver passes on the Origin of its own clients,
-// and no page can set its header.
+// refuseForeignPages refuses requests from web pages of other sites, because a browser opens a WebSocket for any
+// page and adds its user's credentials. Requests with the proxiedUser header are exempt: kube-apiserver forwards
+// the Origin of its own clients, and a web page cannot set that header.
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
@@ -61,7 +61,8 @@ func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 // AuthenticateRequest implements authenticator.Request.
 func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// This kube-apiserver is not trusted, or not yet. Its users have no rights in the store.
+		// The request came through a kube-apiserver that is not trusted, or not yet. Its users have no rights in
+		// the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -79,8 +80,8 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly lets the store's users read. The authorizer others, which may be nil, decides for all other
-// users.
+// readOnly denies all writes, and allows reads by users of the store. Reads by other users are decided by others,
+// or denied if it is nil.
 func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -96,8 +97,8 @@ func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see a stored resource. A user of the store needs the right to read
-// its keys. For other users kube-apiserver has decided.
+// mayRead reports whether the caller may see a stored resource. A user of the store needs the right to read its
+// keys. kube-apiserver has already authorized all other users.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

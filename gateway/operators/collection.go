@@ -23,13 +23,13 @@ type object interface {
 // maxGone bounds the deleted objects that are remembered for watchers.
 const maxGone = 64
 
-// collection holds the objects of a kind. It reads them on each request, and gives a new resource version to
-// those that have changed since the last.
+// collection holds the objects of one kind. It rereads them on each request, and gives a new resource version to
+// each object that has changed since the previous request.
 type collection struct {
-	// look returns the objects as they are, without resource versions.
+	// look returns the current objects, without resource versions.
 	look func(context.Context) ([]object, error)
 
-	// mu guards the fields below, and is held during a look.
+	// mu guards the fields below, and is held while look runs.
 	mu      sync.Mutex
 	version uint64
 	// oldest is the first version from which all deletions are known.
@@ -38,14 +38,14 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection makes a collection. first must exceed the versions of all earlier collections of the kind,
-// also those of earlier processes. A watch from such a version must start again.
+// newCollection returns a collection whose versions start at first. first must exceed the versions of all earlier
+// collections of the kind, even in earlier processes, so that a watch from such a version has to restart.
 func newCollection(first uint64, look func(context.Context) ([]object, error)) *collection {
 	return &collection{look: look, version: first, oldest: first, objects: map[string]object{}}
 }
 
 func versionOf(o metav1.Object) uint64 {
-	v, _ := strconv.ParseUint(o.GetResourceVersion(), 10, 64) // a private copy
+	v, _ := strconv.ParseUint(o.GetResourceVersion(), 10, 64) // stampLocked has set a valid number
 	return v
 }
 

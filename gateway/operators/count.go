@@ -23,7 +23,7 @@ const (
 	// After a count the counter rests for restFactor times its duration, and for at least minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
-	// maxShares bounds the namespaces, and the field managers, that are shown of a resource.
+	// maxShares is the number of namespaces, and of field managers, that are shown for a resource.
 	maxShares = 10
 	// otherKeys is the name for keys that belong to no resource.
 	otherKeys = "other"
@@ -83,7 +83,7 @@ func (c *counter) look(ctx context.Context) ([]object, error) {
 	return copies(c.last), nil
 }
 
-// copies lets the caller set resource versions.
+// copies returns deep copies, on which the caller may set resource versions.
 func copies(all []object) []object {
 	out := make([]object, 0, len(all))
 	for _, o := range all {
@@ -184,7 +184,7 @@ func (c *counter) groupOf(key []byte) string {
 	return route.CoreName
 }
 
-// share returns the share of a name, nil if it has none.
+// share returns the share for name, creating it if needed. It returns nil if name is empty.
 func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	if name == "" {
 		return nil
@@ -197,7 +197,7 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest returns the shares with the greatest numbers, the greatest first.
+// largest returns the top maxShares shares by number, in descending order.
 func largest(shares map[string]*v1alpha1.Share, number func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// storedVersions is a Source that has these, of which all up to compacted may be freed.
+// storedVersions is a Source with a fixed list of versions and a compacted revision.
 type storedVersions struct {
 	Source
 	all       []mvcc.Version
@@ -35,7 +35,7 @@ func (s *storedVersions) EachVersion(_ context.Context, fn func(*mvcc.Version) e
 	return nil
 }
 
-// TestCount has keys in every state that a compaction at revision 10 leaves.
+// TestCount counts keys in every state that a compaction at revision 10 can leave.
 func TestCount(t *testing.T) {
 	const by = `{"metadata":{"managedFields":[{"manager":"m"}]}}`
 	version := func(key string, rev int64, value string) mvcc.Version {

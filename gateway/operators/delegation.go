@@ -27,14 +27,14 @@ const (
 	deniedFor  = 10 * time.Second
 )
 
-// Requests a second to kube-apiserver. A namespace's history needs one for each of its resources.
+// The rate limit for requests to kube-apiserver. Reading a namespace's history takes one request per resource.
 const (
 	kubeRate  = 200
 	kubeBurst = 400
 )
 
-// delegate returns the gate for users of a kube-apiserver, which it follows until ctx ends. It does
-// not wait for kube-apiserver, which may need this member to start.
+// delegate returns the gate for users of a kube-apiserver, and tracks that server's authentication settings until
+// ctx is done. It does not wait for kube-apiserver, which may itself be waiting for this member.
 func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
@@ -64,7 +64,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API asks a kube-apiserver what its users may see", "server", config.Host)
 	return &gate{
-		// kube-aggregator asks for OpenAPI without groups, and RBAC opens it to system:authenticated.
+		// kube-aggregator requests OpenAPI without groups, and RBAC grants it to system:authenticated, so add that
+		// group.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

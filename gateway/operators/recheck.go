@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// gate authenticates and authorizes requests. k8s.io/apiserver asks it once for each request, and
-// watches ask again while they last.
+// gate authenticates and authorizes requests. k8s.io/apiserver calls it once per request, and a watch calls it
+// again before each batch of events.
 type gate struct {
 	authenticator authenticator.Request
 	authorizer    authorizer.Authorizer
@@ -32,7 +32,7 @@ func keepOriginal(next http.Handler) http.Handler {
 	})
 }
 
-// recheck judges the request of ctx as if it came now, and returns ctx with the user's current rights.
+// recheck authenticates and authorizes the request of ctx again, and returns ctx with the user's current rights.
 // REQUIRES: the request has passed keepOriginal.
 func (g *gate) recheck(ctx context.Context) (context.Context, error) {
 	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalKey{}).(*http.Request).Clone(ctx))

@@ -47,8 +47,9 @@ func (r *rights) resource(path string) schema.GroupResource {
 	return everything
 }
 
-// check returns the caller's filter of keys, which alone decides what is read. It refuses a query
-// for a resource or an object that the caller may not read, so that the answer is no empty list.
+// check returns the caller's key filter, which alone decides which keys are read. If the query names a resource or
+// an object that the caller may not read, check returns an error, so that the caller does not get a misleading
+// empty list.
 func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -74,8 +75,8 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 	return visible, err
 }
 
-// grants returns places that contain an object: the permission for any of them shows it. The widest
-// comes first, because one answer for it serves most objects.
+// grants returns the places that contain an object. Permission to read any of them makes the object visible. The
+// widest comes first, because its cached decision covers most objects.
 func (q *query) grants(at *place) (all []place) {
 	if at == nil {
 		return nil
@@ -96,8 +97,8 @@ func (q *query) grants(at *place) (all []place) {
 	return all
 }
 
-// maxReviews bounds the questions to kube-apiserver for one page. They are asked one after another, while
-// the page holds one of the few turns at the history.
+// maxReviews bounds the access reviews sent to kube-apiserver for one page. They run sequentially, while the page
+// holds one of the few slots for reading the history.
 const maxReviews = 2000
 
 // kubeUser is a user of kube-apiserver during one request.
@@ -107,8 +108,8 @@ type kubeUser struct {
 	known map[place]bool
 }
 
-// mayReadAny reports whether the user may read one of the places. It fails if kube-apiserver does not
-// answer: a list must not silently lack objects.
+// mayReadAny reports whether the user may read any of the places. It fails if kube-apiserver does not answer, so
+// that a list never omits objects silently.
 func (u *kubeUser) mayReadAny(ctx context.Context, places ...place) (bool, error) {
 	for _, at := range places {
 		allowed, ok := u.known[at]
@@ -141,7 +142,7 @@ func (u *kubeUser) attributes(at place) authorizer.AttributesRecord {
 		a.Verb, a.Name = "get", at.name
 	}
 	if at.path == namespacesPath {
-		a.Namespace = at.name // as kube-apiserver has it
+		a.Namespace = at.name // kube-apiserver treats a Namespace as being in itself
 	}
 	return a
 }

@@ -49,7 +49,7 @@ type Config struct {
 	HistoryTurn func(context.Context) (done func(), err error)
 	// Authors finds the authors of a change. It may be nil.
 	Authors historyclient.AuthorsFunc
-	// Search finds current objects; search.Searcher's Find does.
+	// Search finds current objects. search.Searcher.Find implements it.
 	Search gateway.SearchFunc
 	// Caller authenticates a request. gateway.Server implements it.
 	Caller func(*http.Request) (gateway.Caller, error)
@@ -59,7 +59,7 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig names the kube-apiserver whose users may ask through it; empty for none.
+	// Kubeconfig is the kubeconfig file of a kube-apiserver that may proxy requests for its users, or empty.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock
@@ -73,13 +73,13 @@ type Server struct {
 	api         *genericapiserver.GenericAPIServer
 	pages       *http.ServeMux
 	counter     *counter
-	// ctx ends with the server.
+	// ctx is canceled by Stop.
 	ctx  context.Context //nolint:containedctx // The server's life.
 	stop context.CancelFunc
 }
 
 const (
-	// maxRequests bounds the requests that are answered at a time, watches aside.
+	// maxRequests bounds the concurrent requests, not counting watches.
 	maxRequests = 100
 	// requestTimeout is how long the first count of a large store may take.
 	requestTimeout = time.Minute
@@ -88,7 +88,7 @@ const (
 	headerBytes    = 64 << 10
 )
 
-// New makes a server. Stop must follow, also if Serve was never called.
+// New returns a Server. The caller must call Stop, even if it never calls Serve.
 func New(cfg Config) (*Server, error) {
 	s := &Server{direct: direct{&cfg}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
@@ -121,7 +121,7 @@ func (s *Server) build(cfg *Config) error {
 	server.EffectiveVersion = compatibility.DefaultBuildEffectiveVersion()
 	server.ExternalAddress = "localhost:443" // required, but unused
 	server.LoopbackClientConfig = &restclient.Config{}
-	server.EnableProfiling, server.EnableMetrics = false, false // the member has them elsewhere
+	server.EnableProfiling, server.EnableMetrics = false, false // the member serves both elsewhere
 	server.MaxRequestsInFlight, server.RequestTimeout = maxRequests, requestTimeout
 	names := openapi.NewDefinitionNamer(scheme)
 	server.OpenAPIConfig = genericapiserver.DefaultOpenAPIConfig(v1alpha1.GetOpenAPIDefinitions, names)
@@ -176,7 +176,7 @@ func storages(cfg *Config, g *gate, mayRead *rights, count *counter) map[string]
 	return all
 }
 
-// API is the API without a listener.
+// API returns the API's handler, for calls within the process.
 func (s *Server) API() http.Handler { return s.api.Handler }
 
 // Caller authenticates a direct request as the API does.
@@ -189,7 +189,7 @@ func (s *Server) Connections() int { return s.connections.Open() }
 // REQUIRES: Serve has not been called.
 func (s *Server) Handle(path string, pages http.Handler) { s.pages.Handle(path, pages) }
 
-// Serve serves a listener until Stop. It may be called for several listeners, also for those of crypto/tls.
+// Serve serves a listener until Stop is called. It may be called for several listeners, including TLS listeners.
 func (s *Server) Serve(l net.Listener) error {
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("operators: %w", err)
@@ -197,7 +197,7 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Stop ends watches at once, and other requests when they are answered or ctx ends.
+// Stop ends watches immediately, and waits for other requests until they finish or ctx is done.
 func (s *Server) Stop(ctx context.Context) {
 	s.stop()
 	if s.http.Shutdown(ctx) != nil {

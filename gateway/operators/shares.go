@@ -13,8 +13,8 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 	return all
 }
 
-// Shares returns the largest namespaces and the busiest field managers of some stored resources together,
-// as of the last count.
+// Shares returns the largest namespaces and the busiest field managers across the given stored resources, as of
+// the last count.
 // REQUIRES: the caller may see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {
 	return s.counter.sum(resources)

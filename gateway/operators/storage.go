@@ -30,7 +30,7 @@ type kind struct {
 	newObject        func() runtime.Object
 	newList          func() runtime.Object
 	columns          []metav1.TableColumnDefinition
-	// cells are the columns of an object.
+	// cells returns an object's value for each column.
 	cells func(object) []any
 }
 
@@ -196,7 +196,7 @@ func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 	ticker := w.storage.clock.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
-		// The check follows the read, so that no event is newer than the rights that show it.
+		// Check permissions after reading the events, so that no event written after a revocation is sent.
 		checked, err := w.storage.gate.recheck(ctx)
 		if err != nil {
 			return err

@@ -34,8 +34,8 @@ import (
 )
 
 const (
-	// A page has at most pageVersions versions. It ends earlier if it has pageBytes, or after scanBytes were
-	// read for it. The latter includes objects without the selected labels.
+	// A page has at most pageVersions versions. It ends earlier once it holds pageBytes, or once scanBytes have
+	// been read for it, including objects that the label selector rejects.
 	pageVersions = 500
 	pageBytes    = 8 << 20
 	scanBytes    = 64 << 20
@@ -174,12 +174,12 @@ type query struct {
 	after           *bookmark
 }
 
-// bookmark is the start of a list's next page. It comes from the client, so it is not trusted.
+// bookmark marks where the next page of a list starts. It comes from the client, so it is not trusted.
 type bookmark struct {
 	From int64  `json:"from"`
 	To   int64  `json:"to"`
 	Key  []byte `json:"key"`
-	// Revision is the last one of Key that was read.
+	// Revision is the last revision of Key that was read.
 	Revision int64 `json:"revision"`
 }
 
@@ -251,7 +251,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 }
 
 func moment(text string, now time.Time) (m member.Moment, err error) {
-	// Clients' clocks may be ahead.
+	// Accept RFC 3339 times in the future, because a client's clock may be ahead.
 	if m.Time, err = time.Parse(time.RFC3339, text); err == nil {
 		return m, nil
 	}
@@ -347,7 +347,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	return &p.list, nil
 }
 
-// span returns the request for the keys that a query is about.
+// span returns the request for the keys that the query selects.
 func (p *page) span() member.VersionsRequest {
 	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
 	at := place{path: p.path, namespace: p.namespace, name: p.name}
@@ -361,8 +361,8 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query is about a key, and the caller may read it. The page gets no
-// other key, so its continue token names none.
+// visible reports whether the query selects a key and the caller may read it. The page sees no other keys, so its
+// continue token cannot reveal one.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := placeOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
@@ -400,7 +400,8 @@ func (q *query) wants(at *place) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds a version to the page. With before, it only remembers the version for the next difference.
+// add adds a version to the page. If before is set, the version was on an earlier page, and only serves to compute
+// the next difference.
 func (p *page) add(v *member.PastVersion, before bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, labelled, err := p.tell(v, placeOf(p.prefix, v.Key))

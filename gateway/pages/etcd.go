@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// Etcd has the contents of etcd's pages.
+// Etcd supplies the contents of etcd's pages.
 type Etcd struct {
 	// ServerVersion, ClusterVersion and StorageVersion are shown at /version.
 	ServerVersion, ClusterVersion, StorageVersion string

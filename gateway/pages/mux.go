@@ -14,7 +14,7 @@ const (
 	maxHeaderBytes = 64 << 10
 )
 
-// A Mux has the pages of one kind of listener.
+// A Mux routes requests to the pages of one kind of listener.
 type Mux struct {
 	mux   *http.ServeMux
 	paths []string

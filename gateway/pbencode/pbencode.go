@@ -61,12 +61,12 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which append allocates the memory for a value. Unlike make, append
-// does not zero it first.
+// largeValue is the size from which Event lets append allocate the memory for a value. Unlike make, append does
+// not zero the memory first.
 const largeValue = 16 << 10
 
-// Event encodes ev without its PrevKv, without tag and length, and returns a
-// copy of its Kv that shares nothing with ev.
+// Event encodes ev without its PrevKv, and without tag and length. It also returns a copy of ev.Kv that shares no
+// memory with ev.
 func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	size := SizeKV(ev.Kv)
 	room := SizeNum(uint64(ev.Type)) + SizeField(size)
@@ -100,8 +100,8 @@ func AppendKV(b []byte, kv *mvccpb.KeyValue) []byte {
 	return b
 }
 
-// appendKV also returns the encoded key and value. The key may alias an array that append has
-// outgrown.
+// appendKV is like AppendKV, and also returns the key and value as slices of the encoding. The key may alias an
+// array that append has outgrown.
 func appendKV(b []byte, kv *mvccpb.KeyValue) (to, key, value []byte) {
 	b, key = appendBytes(b, KVKey, kv.Key)
 	b = AppendNum(b, KVCreate, uint64(kv.CreateRevision))

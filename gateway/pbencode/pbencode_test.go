@@ -9,8 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestEvent: an event is encoded as protobuf does it, in memory that it does not share, and that is
-// not much longer.
+// Event encodes like proto.Marshal, into a buffer that shares no memory with the event and wastes little capacity.
 func TestEvent(t *testing.T) {
 	for _, size := range []int{0, 1, largeValue - 1, largeValue, 100_000} {
 		for _, lease := range []int64{0, 1, -1} {

@@ -1,8 +1,7 @@
-// Command protogen makes the Go code of the services that etcd has in its server
-// and not in its API module, gateway/lockpb and gateway/electionpb, and of our own,
-// gateway/migrationpb, gateway/backuppb, gateway/historypb and gateway/searchpb. It is a
-// module of its own, whose go.mod says which versions of protoc's plugins are
-// run, so that the product needs none of them:
+// Command protogen generates the Go code of the services that etcd keeps outside its API module (gateway/lockpb
+// and gateway/electionpb) and of Pebbledash's own services (gateway/migrationpb, gateway/backuppb,
+// gateway/historypb and gateway/searchpb). It is a separate module whose go.mod pins the versions of protoc's
+// plugins, so that the product does not depend on them:
 //
 //	cd gateway/protogen && go run .
 //

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/types/pluginpb"
 )
 
-// root is the module whose code is made.
+// root is the directory of the module for which code is generated.
 const root = "../.."
 
 var files = []string{
@@ -57,7 +57,7 @@ func generate(ctx context.Context) error {
 	}
 	request := &pluginpb.CodeGeneratorRequest{FileToGenerate: files}
 	seen := map[string]bool{}
-	// Plugins want each file behind those that it imports.
+	// Plugins require each file to come after the files that it imports.
 	var add func(protoreflect.FileDescriptor, *descriptorpb.FileDescriptorProto)
 	add = func(d protoreflect.FileDescriptor, file *descriptorpb.FileDescriptorProto) {
 		if seen[d.Path()] {
@@ -81,8 +81,8 @@ func generate(ctx context.Context) error {
 	return nil
 }
 
-// linkedIn finds a file in this program. etcd's are registered by their last
-// names, and import each other by whole ones.
+// linkedIn finds a .proto file that is compiled into this program. etcd's files are registered under their base
+// names, but import each other by full path.
 func linkedIn(path string) (protocompile.SearchResult, error) {
 	name := path
 	if strings.HasPrefix(path, "etcd/") {

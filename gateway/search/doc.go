@@ -1,6 +1,6 @@
-// Package search finds current objects by kind, namespace, name, labels and text. It serves the
-// console, the operators' API and "pebbledash find". There is no index: a search reads the keys in
-// order, and a value only if the key does not decide.
+// Package search finds current objects by kind, namespace, name, labels and text. It serves the console, the
+// operators' API and "pebbledash find". There is no index: a search reads the keys in order, and reads a value
+// only if the key alone does not decide the match.
 //
 // # Queries
 //
@@ -13,7 +13,7 @@
 //	deployments/web   short for kind:deployments name:web; also deployments/shop/web
 //	nginx             text in the key or in the value; "a=b" in quotes is text, too
 //
-// Names and texts match whatever the case of their ASCII letters.
+// Names and texts are matched without regard to ASCII case.
 //
 // # Invariants
 //

@@ -18,13 +18,13 @@ import (
 // word is a text to look for, in lower case.
 type word struct {
 	text []byte
-	// escaped is the text as JSON has it, or nil if that is the same.
+	// escaped is text with JSON escapes, or nil if it needs none.
 	escaped []byte
 }
 
-// matcher tests keys and values against a query. It is for one goroutine.
+// matcher tests keys and values against a query. It is not safe for concurrent use.
 type matcher struct {
-	// paths are those of the query's resources, sorted; nil for all.
+	// paths are the storage paths of the query's resources, or nil for all resources.
 	paths     []string
 	namespace string
 	name      []byte
@@ -60,7 +60,7 @@ func newMatcher(q Query, paths []string) (*matcher, error) {
 	return m, nil
 }
 
-// wants reports whether an object is of the query's resources, namespace and name.
+// wants reports whether an object matches the query's resources, namespace and name.
 func (m *matcher) wants(at Place) bool {
 	if m.namespace != "" && string(at.Namespace) != m.namespace {
 		return false
@@ -75,7 +75,7 @@ func (m *matcher) wants(at Place) bool {
 	return bytes.Contains(m.folded, m.name)
 }
 
-// needsValue makes key the current one, and reports whether its value decides if it matches.
+// needsValue makes key the current key, and reports whether its value is needed to decide the match.
 func (m *matcher) needsValue(key []byte) bool {
 	m.folded, m.missing = lower(m.folded, key), m.missing[:0]
 	for _, w := range m.words {
@@ -109,7 +109,7 @@ func (m *matcher) matches(plain []byte) bool {
 	return !isSecret(plain)
 }
 
-// isSecretKey reports whether Secrets are stored at a key, also by a kube-apiserver with another prefix.
+// isSecretKey reports whether key holds a Secret, including Secrets of a kube-apiserver with another prefix.
 func isSecretKey(key []byte, at Place) bool {
 	return string(at.Path) == "secrets" || at.Path == nil && bytes.Contains(key, []byte("/secrets/"))
 }
@@ -132,7 +132,7 @@ func lower(buf, text []byte) []byte {
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// The high bit of a byte is set in the first sum from 'A' on, and in the second after 'Z'.
+		// A byte's high bit is set in the first sum if it is >= 'A', and in the second sum if it is > 'Z'.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}
@@ -144,14 +144,14 @@ func lower(buf, text []byte) []byte {
 	return buf
 }
 
-// explain returns where a value has a word: the field and a part of its text. It returns nothing if the
-// word is only in the encoding.
+// explain returns the field of a value that contains word, with an excerpt. It returns "" if word occurs only in
+// the encoding.
 func explain(plain, word []byte) string {
 	obj, err := objects.Decode(plain)
 	if err != nil {
 		return excerpt(string(plain), word)
 	}
-	// Other fields say more.
+	// Search the metadata last, because a match in another field is more informative.
 	metadata := obj.Object["metadata"]
 	delete(obj.Object, "metadata")
 	found := explainField("", obj.Object, word)

@@ -14,7 +14,7 @@ import (
 
 const (
 	maxQueryBytes = 2048
-	// maxWords bounds the texts of a query. Each is one pass over all values.
+	// maxWords bounds the words of a query. Each word costs one pass over all values.
 	maxWords = 8
 )
 
@@ -137,7 +137,7 @@ func isObject(term string) bool {
 	return ok
 }
 
-// String returns the query as Parse reads it.
+// String formats the query in the syntax of Parse.
 func (q Query) String() string {
 	var terms []string
 	for _, t := range [][2]string{{"kind:", q.Kinds}, {"namespace:", q.Namespace}, {"name:", q.Name}, {"label:", q.Labels}} {

@@ -27,12 +27,12 @@ type Visible = func(key []byte) (bool, error)
 
 // Place is the identity of an object, as parsed from its key.
 type Place struct {
-	// Path is that of the resource below kube-apiserver's --etcd-prefix. It is empty if the key is not that
-	// of an object, and Name is then the key.
+	// Path is the resource's path below kube-apiserver's --etcd-prefix. If the key does not belong to an object,
+	// Path is empty and Name is the whole key.
 	Path, Namespace, Name []byte
 }
 
-// PlaceOf returns parts of key.
+// PlaceOf parses key. The fields of the result alias key.
 func PlaceOf(prefix route.Prefix, key []byte) Place {
 	folder := prefix.ResourcePath(key)
 	if folder == nil {
@@ -62,7 +62,7 @@ func ResourceName(prefix route.Prefix, path string) string {
 
 func (s *Searcher) nameOf(path string) string { return ResourceName(s.prefix, path) }
 
-// folder returns the beginning of the keys below a path; of all objects if that is empty.
+// folder returns the key prefix of the objects below a path, or of all objects if path is empty.
 func (s *Searcher) folder(path string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
 }
@@ -70,9 +70,8 @@ func (s *Searcher) folder(path string) string {
 // endOf returns the first key after those in a folder, which ends with a slash.
 func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
 
-// Resources returns the paths of the resources that kubectl's users may call name. Several API groups
-// may have a resource of that name. The error has the code NotFound if there is none that the caller may
-// know of.
+// Resources returns the paths of the resources that name refers to in kubectl. Several API groups may have a
+// resource of that name. The error has the code NotFound if no such resource is visible to the caller.
 func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
 	if path, ok := ownPath(name); ok {
 		return []string{path}, nil
@@ -85,7 +84,7 @@ func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// resources is Resources for a caller that has a turn.
+// resources implements Resources. The caller must be running within inTurn.
 func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
 	if path, ok := ownPath(name); ok {
 		return []string{path}, nil
@@ -121,7 +120,7 @@ func (s *Searcher) storedAs(ctx context.Context, name string, visible Visible) (
 	return paths, err
 }
 
-// definedAs returns the paths of the custom resources whose definitions allow a name.
+// definedAs returns the paths of the custom resources whose definitions declare name.
 func (s *Searcher) definedAs(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	short, _, _ := strings.Cut(name, ".")
 	needle := lower(nil, []byte(short))
@@ -166,7 +165,7 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 	return status.Errorf(codes.NotFound, "no such namespace, or you may read nothing in it: %q", name)
 }
 
-// scan calls fn for the visible keys of a range, as this member has them.
+// scan calls fn for each visible key of a range in this member's local state.
 func (s *Searcher) scan(ctx context.Context, key, end []byte, visible Visible, fn func(mvcc.Cursor) error) error {
 	_, err := s.source.Scan(ctx, key, end, true, only(ctx, visible, fn))
 	return err

@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// DefaultLimit is the number of objects in a response unless the request says otherwise.
+	// DefaultLimit is the number of objects in a response if the request sets no limit.
 	DefaultLimit = 500
 	// MaxLimit is the most objects that a request may ask for.
 	MaxLimit = 10_000
-	// maxResponseBytes ends the objects of a response earlier. gRPC's clients take 4 MiB.
+	// maxResponseBytes bounds the size of the objects in a response. gRPC clients accept 4 MiB by default.
 	maxResponseBytes = 2 << 20
 	// maxExplainedBytes bounds the values that one search decodes to name the matching field.
 	maxExplainedBytes = 2 << 20
@@ -35,13 +35,13 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches bounds the searches that run at a time, however many processors there are.
 	maxSearches = 4
-	// maxShares is the number of resources, and of namespaces, whose counts a response has.
+	// maxShares is the number of resources, and of namespaces, for which a response reports counts.
 	maxShares = 10
 	// maxTallyBytes bounds the memory for counting the matches of each resource, and of each namespace.
 	maxTallyBytes = 4 << 20
 )
 
-// errTooLong is the cause with which the context of a search ends after maxDuration.
+// errTooLong is the cause with which a search's context is canceled after maxDuration.
 var errTooLong = status.Errorf(codes.DeadlineExceeded, "the search was stopped after %v", maxDuration)
 
 // Source is the part of *member.Member that a search uses.
@@ -54,7 +54,7 @@ type Searcher struct {
 	source Source
 	prefix route.Prefix
 	clock  clock.Clock
-	// running has a token for each search that runs.
+	// running is a semaphore with one token per running search.
 	running chan struct{}
 }
 
@@ -121,7 +121,7 @@ type finder struct {
 	found   *searchpb.FindResponse
 
 	resources, namespaces tally
-	// responseBytes and explainedBytes count towards their bounds.
+	// responseBytes and explainedBytes are limited by maxResponseBytes and maxExplainedBytes.
 	responseBytes, explainedBytes int
 	// at is the place of the current key, and kv its value if that has been read.
 	at Place
@@ -226,7 +226,7 @@ func (f *finder) list(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// A Secret does not get here with missing words.
+	// This never quotes a Secret: a Secret matches only if its key contains all words.
 	if missing := f.matcher.missing; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))

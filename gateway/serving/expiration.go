@@ -51,7 +51,7 @@ func validFrom(pair *dynamiccertificates.DynamicCertKeyPairContent) (last time.T
 	return last
 }
 
-// sayExpired logs once for each certificate in use that it has expired, or is not valid yet.
+// sayExpired logs an error, once per certificate, if a certificate in use has expired or is not valid yet.
 func (t *TLS) sayExpired() {
 	for i := range t.sources {
 		s := &t.sources[i]

@@ -33,7 +33,7 @@ func TestExpiration(t *testing.T) {
 	}
 }
 
-// The log says of each certificate once that it has expired.
+// Each expired certificate is logged once.
 func TestExpired(t *testing.T) {
 	log, now := &lines{}, time.Unix(1_000_000_000, 0)
 	var cfg TLSConfig

@@ -28,7 +28,7 @@ func TestPages(t *testing.T) {
 		return w.Body.String()
 	}
 	page := get("/flagz")
-	// The delimiter is another one each time.
+	// The delimiter varies between requests.
 	require.Regexp(t, `\nname[:= ]+m1\n`, page)
 	require.Regexp(t, `\npassword[:= ]+CLASSIFIED\n`, page)
 	require.NotContains(t, page, "hush")
@@ -36,7 +36,7 @@ func TestPages(t *testing.T) {
 	require.Regexp(t, `Binary version[:= ]+1\.2\.3\n`, page)
 	require.Regexp(t, `Emulation version[:= ]+3\.7`, page)
 	require.Regexp(t, `Paths[:= ]+/readyz /statusz\n`, page)
-	// A version that is none, as without make, is shown as such.
+	// An invalid version, as in a build without make, is shown as 0.0.
 	m = mux{http.NewServeMux()}
 	InstallPages(m, flags, "unknown", "3.7.4")
 	require.Regexp(t, `Binary version[:= ]+0\.0\n`, get("/statusz"))

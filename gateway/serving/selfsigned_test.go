@@ -44,7 +44,7 @@ func TestSelfSigned(t *testing.T) {
 	require.ErrorContains(t, err, "cannot make a certificate")
 }
 
-// Two members that have made their own certificates know nothing of each other.
+// Two members with self-signed certificates can connect without trusting each other's certificate.
 func TestSelfSignedMembers(t *testing.T) {
 	member := func() *TLS {
 		cert, key, _, err := SelfSigned(t.TempDir(), nil, 1, clock.Real{}.Now())

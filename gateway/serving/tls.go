@@ -37,8 +37,7 @@ type TLSConfig struct {
 	// TrustedCAFile holds the CAs that verify the other side. If it is set, clients must present a
 	// certificate. If not, the system's CAs verify servers.
 	TrustedCAFile string
-	// CRLFile lists certificates that were revoked, in PEM or DER. As in etcd only
-	// their serial numbers count.
+	// CRLFile lists revoked certificates, in PEM or DER. As in etcd, only their serial numbers are compared.
 	CRLFile string
 	// AllowedNames lists the common names that the other side may have. AllowedHosts lists hosts,
 	// one of which its certificate must name. At most one of the two is set. If neither is, any
@@ -47,8 +46,7 @@ type TLSConfig struct {
 	AllowedHosts []string
 	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress refuses a client whose certificate names hosts, if it connects from none of
-	// them.
+	// CheckAddress refuses a client whose certificate names hosts but whose address matches none of them.
 	CheckAddress bool
 	// SelfSigned is set if both sides use self-signed certificates, which cannot be verified.
 	SelfSigned bool
@@ -132,8 +130,8 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	return t, t.control()
 }
 
-// checkFiles reports the problems that the loaders would not explain. It leaves unreadable files to
-// them.
+// checkFiles returns an error for problems in a PEM file that the loaders would not explain. It ignores unreadable
+// files, which the loaders report.
 func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
@@ -282,8 +280,8 @@ func (t *TLS) Asking() *tls.Config {
 	return c
 }
 
-// Verify checks a request's certificate as the configuration of Server would have, and adds the
-// verified chains to the request. If there are CAs, a request without TLS fails.
+// Verify checks a request's certificate as a handshake with the configuration from Server would, and adds the
+// verified chains to the request. If CAs are configured, a request without TLS fails.
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {
 		return nil

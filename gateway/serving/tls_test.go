@@ -31,7 +31,7 @@ type folder string
 
 func (f folder) path(name string) string { return filepath.Join(string(f), name) }
 
-// write replaces a file at once, as those who renew certificates do.
+// write replaces a file atomically, like tools that renew certificates.
 func (f folder) write(t *testing.T, name string, content []byte) {
 	t.Helper()
 	require.NoError(t, os.WriteFile(f.path(name+".new"), content, 0o600))
@@ -141,7 +141,7 @@ func (l *lines) count(part string) int {
 	return strings.Count(l.b.String(), part)
 }
 
-// side is a listener that greets, with what it is made of.
+// side is a TLS listener that greets each client, together with its certificates and its log.
 type side struct {
 	*TLS
 	folder folder
@@ -199,7 +199,7 @@ func listen(t *testing.T, config *tls.Config) string {
 	return l.Addr().String()
 }
 
-// greet connects, and returns the certificate that was shown.
+// greet connects, and returns the server's certificate and whether the session was resumed.
 func greet(t *testing.T, addr string, config *tls.Config) (*x509.Certificate, bool, error) {
 	t.Helper()
 	d := tls.Dialer{Config: config}
@@ -219,7 +219,7 @@ func (s *side) greet(t *testing.T, client tls.Certificate) error {
 	t.Helper()
 	_, _, err := greet(t, s.addr, &tls.Config{
 		RootCAs: s.ca.pool(),
-		// Shown also to a server that does not know who has signed it.
+		// Present the certificate even if the server does not list its CA.
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &client, nil },
 	})
 	return err
@@ -227,8 +227,7 @@ func (s *side) greet(t *testing.T, client tls.Certificate) error {
 
 const soon, often = 20 * time.Second, 5 * time.Millisecond
 
-// A certificate and its key, and then the authority, are replaced while connections
-// come and go.
+// New connections use a replaced certificate and key, and then a replaced CA.
 func TestFilesAreFollowed(t *testing.T) {
 	s := newSide(t, nil)
 	s.follow(t)
@@ -278,8 +277,7 @@ func TestDialFollows(t *testing.T) {
 	require.ErrorContains(t, dial(), "not 127.0.0.1")
 }
 
-// The file of a certificate is broken: the old one serves, and that is said once for
-// each way in which it is.
+// If a file is broken, its old content stays in use, and each distinct error is logged once.
 func TestBrokenFiles(t *testing.T) {
 	s := newSide(t, func(f folder, c *TLSConfig) {
 		c.CRLFile = f.path("revoked.crl")
@@ -309,8 +307,7 @@ func TestBrokenFiles(t *testing.T) {
 	require.Positive(t, s.log.count("byte order mark"))
 }
 
-// A session that is resumed would not be asked for a certificate that the newest
-// files allow.
+// Sessions are not resumed, because a resumed session would skip the check against the newest files.
 func TestNoSessionIsResumed(t *testing.T) {
 	s := newSide(t, nil)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
@@ -379,8 +376,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A revocation counts at once, in either format, and is not forgotten when the file
-// is broken.
+// A revocation takes effect immediately, in PEM or DER, and stays in force if the file breaks.
 func TestRevoked(t *testing.T) {
 	s := newSide(t, func(f folder, c *TLSConfig) {
 		c.CRLFile = f.path("revoked.crl")
@@ -448,8 +444,8 @@ func TestFilesThatCannotBeLoaded(t *testing.T) {
 	}
 }
 
-// A member without a certificate serves in plain text, and connects by the system's
-// authorities. One with another certificate for connecting shows that.
+// A member without a certificate serves plain text, and verifies servers with the system's CAs. A member with a
+// separate client certificate presents it when it connects.
 func TestDial(t *testing.T) {
 	none, err := NewTLS(TLSConfig{}, slog.New(slog.DiscardHandler), clock.Real{})
 	require.NoError(t, err)

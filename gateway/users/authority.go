@@ -83,7 +83,7 @@ func (a *Authority) Current() *auth.State {
 	}
 }
 
-// latest is Current with every change that was acknowledged before the call.
+// latest is like Current, but includes every change that was acknowledged before the call.
 func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 	version, rows, err := a.cfg.Store.RecordsNow(ctx, auth.Table)
 	if err != nil {
@@ -105,8 +105,8 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check applies a rule with the users that this member has applied. That is enough for requests that
-// show only this member's data, and for those that etcd does not check again either.
+// Check applies a rule to the users that this member has applied, which may be stale. That is enough for requests
+// that return only this member's data, and for requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -115,14 +115,14 @@ func (a *Authority) Check(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// Write calls write if the rule permits it. write passes checked to the store. If it then returns
+// Write calls write if the rule permits it. write must pass checked to the store. If write returns
 // evaluate.ErrRecordsChanged, Write repeats both steps with the latest users.
 func (a *Authority) Write(ctx context.Context, by Caller, may Rule, write func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, false, may, write)
 }
 
-// Read is Write for a read. read may return evaluate.ErrRecordsChanged only if it has sent nothing to
-// the client.
+// Read is like Write, for a read. read may return evaluate.ErrRecordsChanged only if it has sent nothing to the
+// client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, read func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
@@ -154,7 +154,7 @@ func (a *Authority) run(ctx context.Context, by Caller, final bool, may Rule, do
 	}
 }
 
-// Change changes users or roles for an administrator. change returns the writes, and is called again
+// Change modifies users or roles if the caller is an administrator. change returns the writes, and is called again
 // after a concurrent change.
 func (a *Authority) Change(ctx context.Context, change func(*auth.State) ([]auth.Write, error)) error {
 	for {

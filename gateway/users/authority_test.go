@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fakeStore has one table, and one lease with the key "b". It does not call Invalidate, so its
-// Authority lags until a test does.
+// fakeStore has one table, and one lease with the key "b". It does not call Invalidate, so its Authority is stale
+// until the test calls it.
 type fakeStore struct {
 	version int64
 	rows    map[string][]byte
@@ -75,7 +75,7 @@ func newAuthority(t *testing.T) (*Authority, *fakeStore) {
 
 type change = func(*auth.State) ([]auth.Write, error)
 
-// apply changes the store, and does not tell the Authority.
+// apply changes the store without notifying the Authority.
 func apply(t *testing.T, a *Authority, changes ...change) {
 	t.Helper()
 	for _, change := range changes {
@@ -175,7 +175,7 @@ func TestWriteUsesTheLatestUsers(t *testing.T) {
 	require.ErrorIs(t, put("a"), auth.ErrPermissionDenied)
 }
 
-// The reader of a connection uses TryIdentify, and must not wait for other members.
+// The goroutine that reads a connection uses TryIdentify, and must not wait for other members.
 func TestTryIdentifyNeverWaits(t *testing.T) {
 	a, store := newAuthority(t)
 	enable(t, a)

@@ -18,7 +18,7 @@ import (
 // call identifies no user, because it may be a proxy's.
 const jsonHeader = "grpcgateway-accept"
 
-// errWouldBlock is returned by TryIdentify, and by checks of its callers, instead of blocking.
+// errWouldBlock is returned instead of blocking, by TryIdentify and by checks on a Caller that it returned.
 var errWouldBlock = errors.New("users: the check would block")
 
 // A Caller is the sender of a request.
@@ -53,8 +53,8 @@ func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// TryIdentify is Identify without blocking, and checks of its Caller do not block either. They fail
-// instead, so an error is not final: Identify decides.
+// TryIdentify is like Identify, but fails instead of blocking. So do checks on the Caller that it returns. An
+// error is therefore not final: retry with Identify.
 func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
 	st := a.state.Load()
 	if st == nil {
@@ -65,7 +65,7 @@ func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
 	return by, err
 }
 
-// IdentifyLatest is Identify with every change of users that was acknowledged before the call.
+// IdentifyLatest is like Identify, but sees every change of users that was acknowledged before the call.
 func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	st, err := a.latest(ctx)
 	if err != nil {

@@ -56,9 +56,9 @@ func (c Caller) IsKnown(r *http.Request) bool {
 	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// MaySeeValues reports whether the response to a request may contain values of keys. The caller must
-// be known, or be on this machine. In that case the host must not be a DNS name, which a foreign web
-// page could have pointed here.
+// MaySeeValues reports whether the response to a request may contain values of keys. The caller must be known, or
+// be on this machine. In the latter case the Host header must be an IP address or localhost, because a foreign web
+// page could point any other name at this machine.
 func (c Caller) MaySeeValues(r *http.Request) bool {
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }

@@ -79,9 +79,9 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 	}
 }
 
-// isPassword reports whether a password matches a hash. After a mismatch it waits as long again, and
-// keeps its seat (gateway/admission). So wrong guesses use at most half of the CPU that passwords may
-// have. Cancelling the call does not end the wait, or a guesser could skip it.
+// isPassword reports whether a password matches a hash. After a mismatch it waits for as long as the comparison
+// took, while keeping its admission seat. Wrong guesses therefore use at most half of the CPU that password checks
+// may use. Cancelling the call does not end the wait, or an attacker could skip it.
 func (a *Authority) isPassword(password string, hash []byte) bool {
 	start := a.cfg.Clock.Now()
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {

@@ -120,7 +120,7 @@ func (a *Authority) CheckLease(ctx context.Context, by Caller, id int64) error {
 	return a.CheckRenewal(by, id)
 }
 
-// CheckRenewal is CheckLease with the keys that this member has applied.
+// CheckRenewal is like CheckLease, but uses the keys that this member has applied, which may be stale.
 func (a *Authority) CheckRenewal(by Caller, id int64) error {
 	if err := Known(by); err != nil {
 		return err
@@ -167,8 +167,8 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 	return nil
 }
 
-// CheckStream identifies and checks the caller of a streamed range. A stream cannot start again when
-// users change, so a linearizable one is checked with the latest users.
+// CheckStream identifies and checks the caller of a streamed range. A stream cannot be retried when users change,
+// so a linearizable stream is checked against the latest users.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
@@ -180,8 +180,8 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream must be called before each message of such a stream. CheckStream skips the latest users
-// while this member knows of none, and the read may since have waited for the first ones.
+// RecheckStream must be called before each message of a streamed range. CheckStream does not fetch the latest
+// users if this member has none yet, and the member may have applied the first users while the read waited.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil

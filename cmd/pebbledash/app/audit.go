@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// audit joins kube-apiserver's audit webhook with the history.
+// audit connects kube-apiserver's audit webhook to the history.
 type audit struct {
 	// log and authors are nil without an audit log. webhook then refuses every request.
 	log     *auditlog.Log
@@ -18,7 +18,8 @@ type audit struct {
 	webhook http.Handler
 }
 
-// openAudit opens the audit log if the flags ask for it, and otherwise deletes it. The member also runs if that fails.
+// openAudit opens the audit log if the flags enable it, and otherwise deletes it. A failure is logged and does not
+// stop the member.
 func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	refuse := func(code int, reason string) audit {
 		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}

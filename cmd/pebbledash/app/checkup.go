@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// monitor watches the member's condition until it stops.
+// monitor starts the checkup monitor, which runs until the member stops.
 // REQUIRES: the member is open.
 func (j *joined) monitor(version string) {
 	env := j.env
@@ -26,7 +26,8 @@ func (j *joined) monitor(version string) {
 	j.background.Go(func() { m.Run(j.lifetime) })
 }
 
-// report answers another member, which may ask before there is a monitor.
+// report returns this member's encoded checkup report for another member, or nil if the monitor has not started
+// yet.
 func (j *joined) report(ctx context.Context) []byte {
 	if m := j.checkup.Load(); m != nil {
 		return m.Encoded(ctx)

@@ -6,8 +6,8 @@ import "time"
 // again in less than a millisecond.
 const codeInterval = time.Minute
 
-// forgetUnusedCode drops the program's code from memory at intervals. The start alone touches 30
-// MiB of code that is seldom used again.
+// forgetUnusedCode periodically drops the program's code pages from memory. Startup alone touches 30 MiB of code
+// that is seldom used again.
 func (j *joined) forgetUnusedCode() {
 	p, err := ownProgram()
 	if err != nil {

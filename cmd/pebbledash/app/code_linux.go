@@ -37,8 +37,8 @@ func ownProgram() (p program, err error) {
 	return p, file.Close()
 }
 
-// forget drops code and constants from the process's memory. Pages in use come back from the
-// kernel's cache.
+// forget drops code and constants from the process's memory. Pages that are still needed are faulted in again from
+// the page cache.
 func (p program) forget() error {
 	maps, err := os.Open("/proc/self/smaps")
 	if err != nil {

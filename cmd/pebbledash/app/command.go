@@ -36,11 +36,11 @@ type usageError struct{ error }
 // configError is an error in the configuration that results from flags and variables.
 type configError struct{ error }
 
-// Unwrap is for errors.As.
+// Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to end once ctx is done. Only calls to a stalled disk
-// have no shorter limit of their own. Kubernetes kills after 30 seconds.
+// stopLimit is how long the command may take to exit once ctx is done. It matters only for I/O on a stalled disk,
+// because everything else has a shorter timeout. Kubernetes kills a pod after 30 seconds.
 const stopLimit = 25 * time.Second
 
 // Main runs the command and returns the process's exit code, at the latest stopLimit after
@@ -206,7 +206,7 @@ func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets
 	return sections
 }
 
-// readConfig sets the flags of o, which are in flags, from a configuration file.
+// readConfig applies a configuration file to flags, which holds the flags of o.
 func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings []string, err error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

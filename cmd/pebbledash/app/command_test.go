@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// runMain is Main for arguments that do not get as far as running a server.
+// runMain calls Main with arguments that do not start a server, and returns its output.
 func runMain(t *testing.T, environ []string, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs strings.Builder
@@ -45,7 +45,7 @@ func TestVersion(t *testing.T) {
 	require.Equal(t, stdout, byCommand)
 }
 
-// The version of a program that "go install" or "go build" has built without linker flags.
+// Version falls back on the build information if "go install" or "go build" set no linker flags.
 func TestRecordedVersion(t *testing.T) {
 	const sha = "3d5ef93abcde0123456789abcdef0123456789ab"
 	for _, c := range []struct {
@@ -187,7 +187,7 @@ func TestExitCodes(t *testing.T) {
 	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", exitUsage))
 }
 
-// The command ends after a signal, even if a call hangs.
+// The command exits after a signal, even if a call hangs.
 func TestCommandEnds(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -260,7 +260,7 @@ func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	require.NoError(t, r.discover(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 }
 
-// run gets the flags, and the command returns its error.
+// The command passes the flags to run, and returns run's error.
 func TestCommandRuns(t *testing.T) {
 	var got *options.CompletedConfig
 	failure := errors.New("no luck")

@@ -23,15 +23,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestConfigurations starts a member with what the operators of well-known projects have for
-// their etcd, and shows what it took it for. The commands are:
+// TestConfigurations starts a member with the etcd configurations of well-known projects, and shows how the member
+// interprets them. The commands are:
 //
-//	flags       A flag a line.
-//	variables   A variable of the environment a line; "-- " begins a flag.
+//	flags       One flag per line.
+//	variables   One environment variable per line; "-- " begins a flag.
 //	file        A configuration file in YAML.
 //
-// Each prints the flags that /flagz has with other values than the defaults, and what the log
-// says of the configuration. Addresses and paths stand for free ports and temporary files.
+// Each command prints the flags in /flagz that differ from their defaults, and the configuration warnings in the
+// log. Addresses and paths in the script are placeholders for free ports and temporary files.
 func TestConfigurations(t *testing.T) {
 	certs := &pki{dir: t.TempDir()}
 	certs.issue(t, "server")
@@ -75,7 +75,7 @@ func newStage(t *testing.T, certs string) *stage {
 		"127.0.0.1:2379", "127.0.0.1:2381", "192.0.2.1:2379", "192.0.2.1:2380", "localhost:2379", "localhost:2380",
 	}
 	free := freeAddresses(t, len(script))
-	slices.Sort(free) // for URLs are shown in order
+	slices.Sort(free) // URLs are shown in sorted order
 	for i, address := range script {
 		s.names = append(s.names, free[i], address)
 	}
@@ -90,7 +90,7 @@ func (s *stage) set(script string) string {
 	return strings.NewReplacer(backwards...).Replace(script)
 }
 
-// play starts the member, looks at it, and stops it.
+// play starts the member, reports its flags and warnings, and stops it.
 func (s *stage) play(t *testing.T, args, environ []string) string {
 	t.Helper()
 	var log lockedBuffer
@@ -116,7 +116,7 @@ func (s *stage) play(t *testing.T, args, environ []string) string {
 	cancel()
 	require.NoError(t, <-done)
 
-	defaults := map[string]string{"listen-metrics-urls": "http://" + s.metrics} // the test has added it
+	defaults := map[string]string{"listen-metrics-urls": "http://" + s.metrics} // added by the test
 	for _, fs := range options.New().Flags().FlagSets {
 		fs.VisitAll(func(f *pflag.Flag) {
 			if _, ok := defaults[f.Name]; !ok {

@@ -49,7 +49,7 @@ func (f *clientFlags) add(to *pflag.FlagSet) {
 
 func envName(flag string) string { return strings.ToUpper(strings.ReplaceAll(flag, "-", "_")) }
 
-// fromEnv sets the flags that are not given from etcdctl's variables.
+// fromEnv sets each flag that was not given on the command line from its ETCDCTL_ variable.
 func (f *clientFlags) fromEnv(flags *pflag.FlagSet, environ []string) error {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
 	new(clientFlags).add(own)

@@ -25,7 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
 
-// newFind returns "find".
+// newFind returns the "find" command.
 func newFind(environ []string) *cobra.Command {
 	cmd := newOffline("find [QUERY]...", "Find objects by kind, namespace, name, label or text")
 	cmd.Long = `Lists the current objects that match all parts of a query, as the console's search field does.
@@ -42,7 +42,7 @@ Secrets are never searched. It fails if nothing matches.`
 	f.add(cmd, environ)
 	flags := cmd.Flags()
 	flags.Lookup("namespace").Usage = "Namespace. Empty for all."
-	flags.Lookup("etcd-prefix").Hidden = true // The member knows it.
+	flags.Lookup("etcd-prefix").Hidden = true // The member knows its own prefix.
 	kinds := flags.String("kind", "", "Resources, comma-separated, as in kubectl.")
 	selector := selectorFlag(cmd)
 	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))
@@ -121,7 +121,7 @@ func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*s
 	return found, nil
 }
 
-// foundJSON is an object in the output for programs. Only add to it.
+// foundJSON is one object of the JSON output. Programs parse it, so fields may only be added.
 type foundJSON struct {
 	Key       string    `json:"key,omitempty"`
 	Resource  string    `json:"resource,omitempty"`
@@ -158,7 +158,8 @@ func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
 	return table.flush()
 }
 
-// summarize says what the list lacks. It fails if the list is empty or may be wrong.
+// summarize writes notes about matches that are missing from the list. It returns an error if nothing matched or
+// the search timed out.
 func summarize(notes io.Writer, found *searchpb.FindResponse) error {
 	if found.Unreadable > 0 {
 		fmt.Fprintf(notes, "note: values that are encrypted or damaged could not be searched: %d\n", found.Unreadable)

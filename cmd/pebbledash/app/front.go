@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// newFrontCommands returns stubs for etcd's proxy commands. They point to etcd's own, which work in
-// front of Pebbledash.
+// newFrontCommands returns stubs for etcd's proxy commands. The stubs refer the user to etcd's proxies, which work
+// in front of Pebbledash.
 func newFrontCommands() []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range []struct{ use, instead string }{

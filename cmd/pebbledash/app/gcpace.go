@@ -15,21 +15,21 @@ import (
 // which shrinks the stacks of waiting calls and costs a third of the CPU of a get. A large, stable
 // heap takes twice the memory that it needs.
 const (
-	// The headroom is at least minHeadroom, and at least the live heap divided by minShare. In a
-	// small store it is a large part of the memory.
+	// The headroom is at least minHeadroom, and at least the live heap divided by minShare. minHeadroom is a large
+	// part of the memory that a small store uses.
 	minHeadroom = 24 << 20
 	minShare    = 8
-	// extraHeadroom is the most by which the headroom exceeds the live heap.
+	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
 	extraHeadroom = 128 << 20
-	// leastLive bounds the percentage of growth, because the live heap may grow before the next
-	// sample.
+	// leastLive is the smallest live heap from which the GC percentage is computed. It caps the percentage,
+	// because the live heap may grow before the next sample.
 	leastLive = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the load must be low before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// The headroom grows above busyRate collections or busyMarking marked bytes a second. It may
-	// shrink below calmRate and calmMarking.
+	// The headroom grows when the collector exceeds busyRate collections or busyMarking marked bytes per second.
+	// It may shrink when the collector stays below both calmRate and calmMarking.
 	busyRate, calmRate       = 4.0, 1.0
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
@@ -43,12 +43,12 @@ type pacer struct {
 	collections uint64
 }
 
-// look takes a sample, and returns the percentage by which the live heap may grow.
+// look records a sample and returns the GC percentage, by which the heap may grow before the next collection.
 func (p *pacer) look(elapsed time.Duration, collections, live uint64) int {
 	p.since += elapsed
 	p.collections += collections
 	p.live = live
-	// A single collection may come at any time, so neither one nor none shows the rate.
+	// One collection can fall into any interval by chance, so a count of 0 or 1 does not measure the rate.
 	seconds := max(p.since, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -70,7 +70,7 @@ func (p *pacer) set(headroom uint64) {
 	p.since, p.collections = 0, 0
 }
 
-// paceHeap sets the collector's percentage from time to time, until ctx ends.
+// paceHeap adjusts the GC percentage every paceInterval until ctx is done.
 func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live uint64), set func(percent int)) {
 	ticker := c.NewTicker(paceInterval)
 	defer ticker.Stop()
@@ -89,7 +89,7 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 		collections, live := read()
 		wanted := p.look(now.Sub(at), collections-before, live)
 		at, before = now, collections
-		// Setting it stops the world for a moment.
+		// Setting the percentage briefly stops the world, so changes below 10% are skipped.
 		if wanted*10 < percent*9 || wanted*10 > percent*11 {
 			percent = wanted
 			set(percent)

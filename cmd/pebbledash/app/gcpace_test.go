@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestPacer has a store get busy, grow, and get calm again.
+// TestPacer checks the headroom while a store becomes busy, grows, and becomes idle again.
 func TestPacer(t *testing.T) {
 	const mib = 1 << 20
 	p := pacer{headroom: 64 * mib}

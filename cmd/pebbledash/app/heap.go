@@ -12,7 +12,7 @@ import (
 const (
 	// restInterval is the time without a collection after which the process counts as idle.
 	restInterval = 10 * time.Second
-	// worthReturning is how much memory is worth a collection.
+	// worthReturning is the minimum number of returnable bytes that justifies a forced collection.
 	worthReturning = 64 << 20
 )
 
@@ -20,8 +20,8 @@ const (
 type heapUse struct {
 	// collections is how often the collector has run.
 	collections uint64
-	// returnable is the most that a collection would free, plus the free bytes that the operating
-	// system has not got back.
+	// returnable is an upper bound on the bytes that a collection would free, plus the free bytes that have not
+	// been returned to the operating system.
 	returnable uint64
 }
 

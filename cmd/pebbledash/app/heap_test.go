@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Memory is returned when the collector has rested for a while and there is enough of it.
+// Memory is returned after an interval without a collection, if enough of it is unused.
 func TestReturnMemory(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

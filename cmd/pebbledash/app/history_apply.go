@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// newHistoryApply returns "history apply".
+// newHistoryApply returns the "history apply" command.
 func newHistoryApply(environ []string) *cobra.Command {
 	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Put declared objects back as they were at a moment, through kube-apiserver")
 	cmd.Long = `Puts objects back as they were at a moment, through kube-apiserver. It first shows a plan with a
@@ -77,7 +77,7 @@ at all.`
 	return cmd
 }
 
-// undoing is a run of "history apply".
+// undoing holds the state of one run of "history apply".
 type undoing struct {
 	cmd     *cobra.Command
 	flags   historyFlags
@@ -152,7 +152,7 @@ func (u *undoing) confirm(plan *undo.Plan, server string) error {
 	return nil
 }
 
-// readLine reads a line, unless ctx ends first.
+// readLine reads a line. It returns early if ctx is done.
 func readLine(ctx context.Context, in io.Reader) (string, error) {
 	type result struct {
 		line string
@@ -227,7 +227,7 @@ func (b objectBar) set(stage string, done, total int) {
 	}
 }
 
-// erase frees the bar's line for other output.
+// erase clears the bar so that other output can use its line.
 func (b objectBar) erase() {
 	if b.drawn {
 		fmt.Fprint(terminal.Raw(b.out), "\r\x1b[K")

@@ -63,10 +63,10 @@ type target struct {
 	key, end string
 	// namespace limits the range to one namespace and its objects.
 	namespace string
-	// otherwise is read if the range is empty.
+	// otherwise is a fallback target, which is read if the range is empty.
 	otherwise *target
-	// custom means that the resource is none of Kubernetes' own, so its name must be looked up. defined
-	// means that it has a definition, or that the user may not read definitions.
+	// custom is set if the resource is not built in, so its name must be looked up. defined is set if it has a
+	// CustomResourceDefinition, or if the user may not read definitions.
 	custom, defined bool
 	// named means that the user has named the resource. shallow excludes keys with a further slash.
 	named, shallow bool
@@ -117,7 +117,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		if isObject && (strings.HasSuffix(arg, "/") || strings.Contains(arg, "//")) {
 			return nil, usageError{fmt.Errorf("%q does not name an object: write deployments/web, or a key that begins with a slash", arg)}
 		}
-		if strings.Contains(name, "/") { // as "history changes" prints it
+		if strings.Contains(name, "/") { // the form that "history changes" prints
 			all = append(all, ofKey(prefix, keyOf(prefix, arg)))
 			continue
 		}
@@ -126,7 +126,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			if err != nil {
 				return nil, err
 			}
-			if len(names) > 0 { // as "deployment web"
+			if len(names) > 0 { // such as "deployment web"
 				return f.objects(prefix, resources, names)
 			}
 		}
@@ -139,7 +139,8 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 	return all, nil
 }
 
-// keyOf returns the key of an object that is named with its namespace, as deployments/shop/web or deploy/shop/web.
+// keyOf returns the key of an object whose name includes its namespace, such as deployments/shop/web or
+// deploy/shop/web.
 func keyOf(prefix route.Prefix, object string) string {
 	key := prefix.Join(object)
 	if path, _ := prefix.ResourceOf([]byte(key)); !objects.IsOwn(string(path)) {
@@ -267,7 +268,7 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 type askHistory struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil with conn
-	// local, if not nil, reads a restored backup instead.
+	// local, if not nil, reads versions from a restored backup instead of a member.
 	local func(target, func(*historypb.Version) error) error
 	// ctx is the context of the calls.
 	ctx          context.Context //nolint:containedctx // It carries the credentials.
@@ -276,13 +277,13 @@ type askHistory struct {
 	changed bool
 	// authors asks for the authors of the versions.
 	authors bool
-	// from and to are the moments; after the first answer they are its revisions.
+	// from and to bound the time range. After the first response they are pinned to its revisions.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
 
-// open connects to a member, resolves the custom resources in the targets, and checks their names. from and
-// to are for historyclient.ParseMoment.
+// open connects to a member, resolves the custom resources in the targets, and checks their names. from and to are
+// parsed by historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*askHistory, error) {
 	a, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -346,13 +347,13 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*askHistory
 	return a, err
 }
 
-// define finds the custom resource that a target names. Its definition may be gone, too.
+// define resolves the custom resource that a target names, even if its definition has been deleted.
 func (a *askHistory) define(f *historyFlags, t *target) error {
 	all, err := a.definitions(f, t.resource)
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.defined = true // The name may be right as it is.
+		t.defined = true // Assume that the user gave the plural and the group.
 		return nil
 	case isForbidden(err):
 		return fmt.Errorf("%q is not a built-in resource, and you may not read custom resource definitions: use the plural and the group, as in widgets.example.com: %w", t.resource, err)
@@ -380,13 +381,13 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resources that have had a name since the first moment.
+// definitions returns the custom resources that name has referred to at any time since a.from.
 func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.Custom, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *a // a copy, with moments of its own
+	ask := *a // a copy, so that a's moments stay unchanged
 	ask.to, ask.changed = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
@@ -402,7 +403,7 @@ func (a *askHistory) definitions(f *historyFlags, name string) (found []objects.
 			return nil
 		})
 	}
-	// A definition has the name of its resource. Reading all definitions may take long.
+	// A definition is named plural.group, so try that name first. Reading all definitions can be slow.
 	if strings.Contains(name, ".") {
 		err = look(strings.ToLower(name))
 	}
@@ -418,7 +419,7 @@ func (a *askHistory) close() {
 	}
 }
 
-// versions calls fn for the versions of all keys of a target, by key.
+// versions calls fn for each version of each key in a target, in key order.
 func (a *askHistory) versions(t target, fn func(*historypb.Version) error) error {
 	found, err := a.versionsOf(t, fn)
 	if err == nil && !found && t.otherwise != nil {
@@ -486,7 +487,7 @@ func (a *askHistory) settle(h *historypb.Head) {
 	a.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
 }
 
-// lacks returns a note if the history begins after the first moment, and otherwise "".
+// lacks returns a note if the history begins after the start of the requested range, and otherwise "".
 func (a *askHistory) lacks() string {
 	h := a.head
 	if h == nil || h.From >= h.Since {

@@ -19,7 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// shown returns the summary, escaped for a terminal. It must be in the last column of a table.
+// shown returns the summary of r, escaped for a terminal. Its colour codes would break the alignment of a table in
+// any column but the last.
 func shown(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
@@ -50,7 +51,7 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 	return append(cells, shown(r, coloured))
 }
 
-// newHistoryVersions returns "history versions".
+// newHistoryVersions returns the "history versions" command.
 func newHistoryVersions(environ []string) *cobra.Command {
 	cmd := newOffline("versions OBJECT", "List the versions of an object: when, by whom, and what changed")
 	cmd.Long = `Lists the versions of an object, also those that compactions have freed.
@@ -124,7 +125,7 @@ func keyValue(v *historypb.Version) *mvccpb.KeyValue {
 	}
 }
 
-// newHistoryChanges returns "history changes".
+// newHistoryChanges returns the "history changes" command.
 func newHistoryChanges(environ []string) *cobra.Command {
 	cmd := newOffline("changes [RESOURCE|OBJECT]...", "List what changed between two moments, in a namespace or of some resources")
 	cmd.Long = `Lists what changed between two moments.
@@ -193,7 +194,7 @@ them.`
 	return cmd
 }
 
-// matches reports whether one of the versions has the labels.
+// matches reports whether the labels of any of the versions match the selector.
 func matches(selector labels.Selector, versions ...*unstructured.Unstructured) bool {
 	return selector.Empty() || slices.ContainsFunc(versions, func(obj *unstructured.Unstructured) bool {
 		return obj != nil && selector.Matches(labels.Set(obj.GetLabels()))

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any version of a target, or the user may not know. If it has
-// none, hint tells where this member's history begins, because another member may know more.
+// mayExist reports whether the history has any version of a target. It also returns true if the user may not read
+// the target. Otherwise hint states where this member's history begins, because another member's may be longer.
 func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.changed, ask.authors = nil, nil, false, false
@@ -29,12 +29,12 @@ func (a *askHistory) mayExist(t target) (ok bool, hint string, err error) {
 	return false, hint, err
 }
 
-// checkNames refuses resources and namespaces that the history does not know. So a typing error does
-// not look like a time without changes.
+// checkNames rejects resources and namespaces that are not in the history, so that a typo is not mistaken for a
+// period without changes.
 func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// A resource without a definition may be of an aggregated API server.
+		// A resource without a definition may belong to an aggregated API server.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.defined && !objects.IsOwn(path) {
 			all := below(prefix.Join(path) + "/")
 			all.resource = t.resource
@@ -57,7 +57,8 @@ func (a *askHistory) checkNames(prefix route.Prefix, targets []target) error {
 	return nil
 }
 
-// checkObjects writes a note for each named object that the history does not know. It fails if no target is left.
+// checkObjects writes a note for each named object that is not in the history. It fails if all targets are
+// missing.
 func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
@@ -80,7 +81,7 @@ func (a *askHistory) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// require returns missing if a target does not exist.
+// require returns the error missing, with a hint, if the target does not exist.
 func (a *askHistory) require(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {

@@ -25,7 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// kubeFlags are kubectl's, for commands that ask kube-apiserver.
+// kubeFlags are the kubectl flags of the commands that connect to kube-apiserver.
 type kubeFlags struct{ kubeconfig, context string }
 
 func (f *kubeFlags) add(fs *pflag.FlagSet) {
@@ -63,12 +63,12 @@ func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	return config, nil
 }
 
-// kubeHistory asks for versions through kube-apiserver, by the operators' API.
+// kubeHistory reads versions from the operators' API through kube-apiserver.
 type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// exact refuses members that drop unknown fields of objects without saying so.
+	// exact makes requests fail on older members, which silently drop unknown fields of objects.
 	exact bool
 }
 
@@ -98,7 +98,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.exact { // The same members do not know this field.
+	if k.exact { // Older members reject this field.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
@@ -153,7 +153,7 @@ func momentText(m *historypb.Moment) string {
 	return at.UTC().Format(time.RFC3339Nano)
 }
 
-// version returns a version as members send it.
+// version converts an ObjectVersion to the message that the History service would send.
 func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, error) {
 	path, err := route.PathOf(objects.Resource(v.Resource))
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// plan makes the plan of "history apply". If a namespace or definition is being deleted, it waits for
-// the end and plans again.
+// plan builds the plan of "history apply". If a namespace or definition is being deleted, it waits for the
+// deletion to finish and plans again.
 func (u *undoing) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {
@@ -38,7 +38,7 @@ func (u *undoing) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// An object that is named, and part of a resource too, counts as named.
+	// If an object is selected both by name and by its resource, the name takes precedence.
 	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.naming(), a.naming()) })
 
 	plan, err := u.planOnce(prefix)
@@ -88,7 +88,8 @@ func (u *undoing) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
 }
 
-// checkSelection tells a mistyped selection from one in which nothing has changed.
+// checkSelection returns an error if the selection matched no object at the requested moment. This distinguishes a
+// typo from a selection without changes.
 func (u *undoing) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.changed = ask.from, false
@@ -109,8 +110,8 @@ func (u *undoing) checkSelection() error {
 	return ask.nothing(u.targets)
 }
 
-// checkCluster refuses a kubeconfig of another cluster than that of the members. The UID of kube-system
-// identifies a cluster. A user who may not read it is trusted.
+// checkCluster returns an error if the kubeconfig and the members belong to different clusters. It compares the
+// UIDs of the kube-system namespace, and skips the check if the user may not read that namespace.
 func (u *undoing) checkCluster(prefix route.Prefix) error {
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
 	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
@@ -144,8 +145,8 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.in, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each object of a target that has changed since the first moment, and for a named
-// object in any case.
+// changes calls fn for each object of a target that has changed since a.from. For a named object it calls fn even
+// if there was no change.
 func (a *askHistory) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
 	a.changed = t.naming() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// times are replaced by as many signs, and those in JSON, which are shorter if they end in zeros,
-// by one.
+// times matches timestamps. withoutTimes masks those in tables with the same number of characters, and those in
+// JSON, whose length varies, with one character.
 var times = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|"time":"[^"]*"`)
 
 func withoutTimes(text string) string {
@@ -28,7 +28,7 @@ func withoutTimes(text string) string {
 	})
 }
 
-// TestHistoryCommands asks a running member. Its script has the commands
+// TestHistoryCommands runs the history commands against a running member. The commands of its script are:
 //
 //	put KEY       writes the object of its input, as kube-apiserver does; raw writes it as it is
 //	delete KEY
@@ -82,8 +82,8 @@ func TestHistoryCommands(t *testing.T) {
 	})
 }
 
-// TestHistoryForgotten asks a member about an object of which it has forgotten everything: it does not say that
-// there was none.
+// If a member's history no longer covers an object, the commands report where the history begins, and do not claim
+// that the object never existed.
 func TestHistoryForgotten(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
@@ -115,7 +115,7 @@ func words(line string) (all []string) {
 	return all
 }
 
-// TestKeyOf names objects with their namespaces, as "history changes" prints them and as kubectl calls resources.
+// keyOf accepts the names that "history changes" prints, and kubectl's names of resources.
 func TestKeyOf(t *testing.T) {
 	prefix, err := route.ParsePrefix("/registry")
 	require.NoError(t, err)

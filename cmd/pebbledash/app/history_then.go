@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// newHistoryDiff returns "history diff".
+// newHistoryDiff returns the "history diff" command.
 func newHistoryDiff(environ []string) *cobra.Command {
 	cmd := newOffline("diff [RESOURCE|OBJECT]...", "Show how objects differ between two moments, as a diff of YAML")
 	cmd.Long = `Shows how objects differ between two moments. Of the data of Secrets it shows only whether it
@@ -97,8 +97,8 @@ type differ struct {
 	coloured bool
 }
 
-// show writes the diff of an object. first is its version at the first moment, or its first version after
-// it.
+// show writes the diff of an object. first is the version at the start of the range or, if the object did not
+// exist then, its first later version.
 func (d *differ) show(first, last *historypb.Version, wanted func(...*unstructured.Unstructured) bool) error {
 	if first.Revision > d.a.head.From {
 		first = nil
@@ -163,7 +163,7 @@ func diffLine(line string, coloured bool) string {
 	return colour(strings.TrimSuffix(line, "\n"), map[byte]string{'-': red, '+': green, '@': cyan}[line[0]]) + "\n"
 }
 
-// newHistoryManifests returns "history manifests".
+// newHistoryManifests returns the "history manifests" command.
 func newHistoryManifests(environ []string) *cobra.Command {
 	cmd := newOffline("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
 	cmd.Long = `Prints objects as they were at a moment, in an order in which kubectl can apply them. It leaves
@@ -196,7 +196,8 @@ To undo an accident use "history apply", which checks much more.
 	return cmd
 }
 
-// printManifests prints objects, and notes those that need a look. It fails if some were unreadable.
+// printManifests prints the objects, and a note for each one that the user should check before applying it. It
+// returns an error if any object was unreadable.
 func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Unstructured, unreadable []string) error {
 	err := output(cmd, environ, func(out io.Writer) error { return writeManifests(out, all) })
 	for _, obj := range all {
@@ -234,7 +235,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.named && errors.Is(err, objects.ErrNoObject):
-				// For example the keys by which kube-apiservers coordinate.
+				// Not an object, such as a key that kube-apiservers use to coordinate.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.prints(obj):

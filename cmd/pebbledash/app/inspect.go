@@ -31,8 +31,8 @@ const (
 	formatYAML   = "yaml"
 )
 
-// newLook returns a command that opens a data directory and calls look, with buffered output. args
-// names its arguments. The first of formats, if any, is the default of --write-out.
+// newLook returns a command that opens a data directory and calls look with a buffered writer. args are the names
+// of the positional arguments. formats are the values of --write-out, with the default first.
 func newLook(
 	name, short string, args, formats []string,
 	look func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
@@ -79,7 +79,7 @@ func withoutPipe(err error) error {
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	groups, err := dir.Groups()
 	if err != nil {
-		return nil //nolint:nilerr // Damage to the log: what is there is shown. "verify" tells.
+		return nil //nolint:nilerr // Show the state even if the log is damaged. "verify" reports the damage.
 	}
 	var behind []string
 	for _, g := range groups {
@@ -153,7 +153,7 @@ type keyJSON struct {
 	Version        int64  `json:"version,omitempty"`
 	Value          []byte `json:"value,omitempty"`
 	Lease          int64  `json:"lease,omitempty"`
-	// Deleted is not etcd's: the version is a tombstone.
+	// Deleted marks a tombstone. etcdctl does not have this field.
 	Deleted bool `json:"deleted,omitempty"`
 }
 

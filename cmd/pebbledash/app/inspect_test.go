@@ -39,8 +39,7 @@ func stored(t *testing.T, text string) []byte {
 	return b.Bytes()
 }
 
-// storedUnknown is stored for a kind that this binary does not know: object's bytes
-// under another name.
+// storedUnknown returns the stored object, relabelled as a kind that this binary does not know.
 func storedUnknown(t *testing.T, object []byte) []byte {
 	t.Helper()
 	var u runtime.Unknown
@@ -51,7 +50,7 @@ func storedUnknown(t *testing.T, object []byte) []byte {
 	return append(append([]byte{}, protobufMagic...), b...)
 }
 
-// inspected makes a member's data directory and stops the member.
+// inspected returns the data directory of a stopped member with sample data.
 func inspected(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -88,8 +87,8 @@ func inspected(t *testing.T) string {
 // volatile matches output that depends on timing and on the file format.
 var volatile = regexp.MustCompile(`entries \d+ to \d+`)
 
-// The command "run" runs the command of its input, in which DIR is a data directory,
-// and shows the exit code if it is not 0, and what it has written.
+// TestInspect runs each command of its script, in which DIR stands for a data directory. It shows the output, and
+// the exit code if that is not 0.
 func TestInspect(t *testing.T) {
 	dir := inspected(t)
 	datadriven.RunTest(t, "testdata/inspect.txt", func(t *testing.T, d *datadriven.TestData) string {
@@ -144,7 +143,7 @@ func TestInspectDamage(t *testing.T) {
 	require.Contains(t, stderr, "pebbledash snapshot restore")
 }
 
-// closedPipe is a pipe whose reader has left.
+// closedPipe is a pipe whose read end is closed.
 type closedPipe struct{}
 
 func (closedPipe) Write([]byte) (int, error) {

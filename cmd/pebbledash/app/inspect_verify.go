@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/inspect"
 )
 
-// maxDamage bounds the lines about one group.
+// maxDamage is the maximum number of faults that are printed for one group.
 const maxDamage = 20
 
 func newVerify() *cobra.Command {

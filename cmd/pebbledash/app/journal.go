@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 )
 
-// journalHandler sends lines to systemd's journal, with the fields that etcd's have:
-// PRIORITY, PACKAGE and SYSLOG_IDENTIFIER.
+// journalHandler sends log lines to systemd's journal, with the same fields as etcd: PRIORITY, PACKAGE and
+// SYSLOG_IDENTIFIER.
 type journalHandler struct {
 	// lines writes a line to shared.line.
 	lines  slog.Handler
@@ -30,7 +30,7 @@ type journalWriter struct {
 	fallback io.Writer
 	name     string
 
-	// mu guards line, and keeps lines in order. Nothing is taken after it.
+	// mu guards line, and keeps lines in order. No other lock is taken while it is held.
 	mu   sync.Mutex
 	line bytes.Buffer
 }

@@ -13,23 +13,23 @@ import (
 // affects the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// gRPC also logs clients' mistakes as errors.
+	// Lower gRPC's errors to debug level, because they include mistakes of clients.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// Quiet discards gRPC's log, because commands return their errors. A server later routes that log
-// to its own.
+// Quiet discards gRPC's log, because commands return their errors. The server later redirects gRPC's log to the
+// member's log.
 func Quiet() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
 
-// libraryHandler lowers the level of a library's lines. Its information is only for debugging, and
-// its errors are not errors of the member.
+// libraryHandler lowers the level of a library's log lines. Errors become warnings, because they are not errors of
+// the member, and all other lines become debug lines.
 type libraryHandler struct{ slog.Handler }
 
-// retried is the message of errors that Kubernetes' libraries retry often. gateway/serving logs a
-// file that stays broken.
+// retried is the message that Kubernetes' libraries log on every failed retry. It is lowered to debug level,
+// because gateway/serving already logs a file that stays broken.
 const retried = "Unhandled Error"
 
 func libraryLevel(l slog.Level) slog.Level {

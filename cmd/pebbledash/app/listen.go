@@ -57,7 +57,7 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	return opened, nil
 }
 
-// listenForGroups is listen for groups' URLs.
+// listenForGroups is like listen, and also records the group of each listener.
 func listenForGroups(urls []options.GroupURL, tlsConfig *tls.Config) ([]Listener, error) {
 	plain := make([]url.URL, 0, len(urls))
 	for _, u := range urls {
@@ -84,7 +84,7 @@ func listenOne(u url.URL) (net.Listener, error) {
 	return entrance.Listen(l), nil
 }
 
-// removeStaleSocket removes the socket of a killed process. It keeps a socket that accepts
+// removeStaleSocket removes a socket file left by a killed process. It fails if the socket still accepts
 // connections.
 func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)

@@ -44,7 +44,7 @@ func TestListenUnix(t *testing.T) {
 	require.FileExists(t, path)
 }
 
-// A listener that cannot be opened takes the earlier ones with it.
+// If one listener cannot be opened, the earlier ones are closed.
 func TestListenAllOrNothing(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

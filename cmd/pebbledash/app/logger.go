@@ -82,7 +82,7 @@ func (cs closers) Close() error {
 	return errors.Join(errs...)
 }
 
-// newMachineHandler writes lines as etcd does, with the same keys:
+// newMachineHandler returns a handler that writes JSON lines with etcd's keys:
 //
 //	{"ts":"2026-01-02T15:04:05.678901Z","level":"info","caller":"member/member.go:42","msg":"..."}
 func newMachineHandler(w io.Writer, level slog.Level) slog.Handler {
@@ -117,11 +117,11 @@ func newMachineHandler(w io.Writer, level slog.Level) slog.Handler {
 	})
 }
 
-// personHandler writes lines for people:
+// personHandler writes human-readable lines:
 //
 //	2026-01-02T15:04:05.678Z INFO  member started  name=default revision=42
 //
-// The attributes are slog.TextHandler's, which escapes what would break a line.
+// slog.TextHandler formats the attributes, and escapes characters that would break the line.
 type personHandler struct {
 	// attrs writes " key=value" pairs and a newline to shared.line.
 	attrs  slog.Handler
@@ -130,7 +130,7 @@ type personHandler struct {
 
 type personWriter struct {
 	w io.Writer
-	// mu guards line, and makes a line one write. Nothing is taken after it.
+	// mu guards line, which is written to w in a single call. No other lock is taken while it is held.
 	mu   sync.Mutex
 	line bytes.Buffer
 }
@@ -141,9 +141,8 @@ func newPersonHandler(w io.Writer, level slog.Level) *personHandler {
 		shared: shared,
 		attrs: slog.NewTextHandler(&shared.line, &slog.HandlerOptions{
 			Level: level,
-			// The fields at the start of the line are left out of the pairs. Handle passes on a
-			// record without message and time, so an attribute with one of their names is still
-			// shown.
+			// Drop the level and the message, which Handle prints at the start of the line. Handle passes a record
+			// with an empty message and no time, so ordinary attributes named "msg" or "time" are kept.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""

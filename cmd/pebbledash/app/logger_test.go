@@ -58,7 +58,7 @@ func TestPersonHandler(t *testing.T) {
 	}
 }
 
-// TestJournal sends lines to a journal, and to stderr when that fails.
+// Log lines go to the journal, and to stderr if the journal fails.
 func TestJournal(t *testing.T) {
 	type entry struct {
 		message  string
@@ -99,7 +99,7 @@ func TestJournal(t *testing.T) {
 	}
 }
 
-// TestRotation continues a log that has become too long in a new file.
+// A log file that exceeds its size limit is rotated.
 func TestRotation(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// crowded is the number of processors from which Go's default, one thread for each, is kept.
+// crowded is the processor count at and above which GOMAXPROCS keeps Go's default.
 const crowded = 8
 
 // shareProcessors doubles GOMAXPROCS on a machine with few processors, unless it is set. With one
@@ -46,8 +46,8 @@ func threads(processors, now int, given bool) (n int, why string) {
 	return now, "one for each processor"
 }
 
-// The defaults of the memory flags are at most these shares of the memory limit. From a limit of 2
-// GiB on, the shares have no effect.
+// The default of each memory flag is capped at the memory limit divided by its share. The caps have no effect if
+// the limit is 2 GiB or more.
 const (
 	cacheShare    = 8
 	memTableShare = 64
@@ -56,10 +56,10 @@ const (
 	// memTables is the peak memory of memtables, in units of --memtable-mib: two of the state, and
 	// two of the log, which are twice as large.
 	memTables = 6
-	// spareShare is the share of the limit for stacks, code and the kernel's own accounting.
+	// 1/spareShare of the limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
-	// minHeapShare is the share of the limit that the heap gets regardless of the flags. With less,
-	// the collector would run all the time.
+	// The heap gets at least 1/minHeapShare of the limit, regardless of the flags. With less, the collector would
+	// run all the time.
 	minHeapShare = 4
 )
 
@@ -85,7 +85,7 @@ func useMemory(c *options.CompletedConfig, logger *slog.Logger) {
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
-// fitMemory lowers the memory flags that have their defaults to fit a limit in bytes. It returns
+// fitMemory lowers the memory flags that were not set explicitly so that they fit into limit, in bytes. It returns
 // the bytes that remain for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)

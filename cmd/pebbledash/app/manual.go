@@ -45,7 +45,7 @@ func newManualCommand(sections cliflag.NamedFlagSets) *cobra.Command {
 	return cmd
 }
 
-// manual is a page in the macros of man(7).
+// manual builds a manual page in man(7) format.
 type manual struct{ strings.Builder }
 
 // text writes paragraphs. Indented lines are not joined.

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 )
 
-// The manual has every flag of --help and every command, and nothing that troff misunderstands.
+// The manual lists every flag of --help and every command, and escapes everything that troff would interpret.
 func TestManual(t *testing.T) {
 	code, page, stderr := runMain(t, nil, "man")
 	require.Zero(t, code, stderr)

@@ -143,7 +143,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 	})
 }
 
-// One address for clients with TLS and without it, of etcd's client and of others.
+// One address serves gRPC and HTTP clients, both with and without TLS.
 func TestPlainTextAndTLSOnOneAddress(t *testing.T) {
 	certs := &pki{dir: t.TempDir()}
 	pair := certs.issue(t, "server")
@@ -163,9 +163,9 @@ func TestPlainTextAndTLSOnOneAddress(t *testing.T) {
 	}
 }
 
-// Members that speak over sockets in the file system.
+// Members can communicate over Unix sockets.
 func TestUnixPeers(t *testing.T) {
-	t.Chdir(t.TempDir()) // for a socket that has a relative name, and because names must be short
+	t.Chdir(t.TempDir()) // socket names may be relative, and must be short
 	clients := freeAddresses(t, 3)
 	peers := []string{"unix://localhost:1", "unix://localhost:2", "unix://" + filepath.Join(t.TempDir(), "3")}
 	var cluster []string
@@ -184,8 +184,8 @@ func TestUnixPeers(t *testing.T) {
 	requireCluster(t, []string{"m1", "m2", "m3"}, clients...)
 }
 
-// Three members that know nothing but the domain. With TLS, and without authorities of their
-// own, they have a certificate for the domain, and not for its hosts.
+// Three members find each other from the domain alone. With TLS and no CA file, their certificate names the
+// domain, not its hosts.
 func TestDiscoveryInDNS(t *testing.T) {
 	certs := systemCertificate(t)
 	for _, c := range []struct {
@@ -213,8 +213,8 @@ func TestDiscoveryInDNS(t *testing.T) {
 	}
 }
 
-// domain is a certificate for example.test and its key, which the system's authorities vouch
-// for in this process. Go can be told of authorities only once.
+// domain holds a certificate for example.test and its key. This process trusts it as a system root. It is shared
+// because x509.SetFallbackRoots may be called only once.
 var domain struct {
 	sync.Once
 	cert, key []byte
@@ -237,7 +237,7 @@ func systemCertificate(t *testing.T) *pki {
 	return certs
 }
 
-// serveDNS answers that the members of a service are on localhost, at the ports of addresses.
+// serveDNS starts a DNS server whose SRV records for service point to localhost, at the ports of addresses.
 func serveDNS(t *testing.T, service string, addresses []string) *net.Resolver {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -280,8 +280,8 @@ func serveDNS(t *testing.T, service string, addresses []string) *net.Resolver {
 	}}
 }
 
-// Three members that know nothing but the discovery service, which is a member of another
-// cluster. A fourth one comes too late.
+// Three members find each other through a discovery service, which is a member of another cluster. A fourth member
+// is refused.
 func TestDiscoveryService(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],

@@ -31,7 +31,7 @@ func newRegistry() *prometheus.Registry {
 	return reg
 }
 
-// register adds the expiry of the clients' and the members' certificates.
+// register adds metrics for the expiry times of the client-facing and peer certificates.
 func (cs *certificates) register(reg prometheus.Registerer) {
 	for side, files := range map[string]*serving.TLS{"clients": cs.clients, "members": cs.members} {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
@@ -65,7 +65,8 @@ func fileLimit() float64 {
 	return float64(l.Cur)
 }
 
-// operatorsConnections counts the connections of the operators' API. s is nil if it is off.
+// operatorsConnections returns a gauge of the open connections to the operators' API. s is nil if the API is
+// disabled.
 func operatorsConnections(s *operators.Server) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_operators_connections", Help: "Open connections of --listen-operators-urls.",

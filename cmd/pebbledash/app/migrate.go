@@ -159,10 +159,10 @@ over 90% of a quota of the new one. Expiring leases do not count as writes.`
 	return cmd
 }
 
-// askTimeout bounds the calls that should return at once.
+// askTimeout is the timeout of "migrate status" and "migrate abort".
 const askTimeout = 10 * time.Second
 
-// newMigrateAsk returns a command that makes one call to the new cluster, through answer.
+// newMigrateAsk returns a command that calls answer with the new cluster's endpoint and prints the result.
 func newMigrateAsk(use, short string, answer func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
 	cmd := newOffline(use, short)
 	cmd.Args = noArguments
@@ -218,9 +218,9 @@ type migrateProgress struct {
 	clock clock.Clock
 	// hint is the next step once both clusters are in sync.
 	hint string
-	// wasInStep reports whether they have ever been in sync.
+	// wasInStep is set once the two clusters have been in sync.
 	wasInStep bool
-	// phase and revision are those that were shown last.
+	// phase and revision are the values that were last shown.
 	phase    migrate.Phase
 	revision int64
 }

@@ -34,7 +34,7 @@ import (
 // streamWorkers is the number of goroutines that are kept, with their stacks, to serve calls.
 const streamWorkers = 256
 
-// joined is a member, its gateway, and the hub between them.
+// joined ties together a member, its gateway, and the watch hub between them.
 type joined struct {
 	env     *Env
 	hub     *watchcache.Hub
@@ -44,7 +44,7 @@ type joined struct {
 	operators *operators.Server
 	audit     audit
 	traces    *traces
-	// serving holds gateway for callbacks that may run before it exists.
+	// serving is an atomic copy of gateway, for callbacks that may run before the gateway exists.
 	serving atomic.Pointer[gateway.Server]
 	search  *search.Searcher
 	// checkup is nil until the member is open.
@@ -53,7 +53,7 @@ type joined struct {
 	ready chan struct{}
 	// failed receives the member's fatal error.
 	failed chan error
-	// lifetime ends with Stop.
+	// lifetime is canceled by Stop.
 	lifetime context.Context
 	end      context.CancelFunc
 	// background counts the goroutines that run until lifetime ends.
@@ -120,7 +120,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.serving.Store(j.gateway)
-	// The gateway has missed the changes before this point.
+	// The gateway was not notified of record changes before it was stored in j.serving.
 	j.gateway.ReadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.compact()
@@ -265,7 +265,7 @@ func (j *joined) recordsChanged(table string) {
 	}
 }
 
-// compact starts automatic compaction, which acts while this member leads.
+// compact starts automatic compaction, which runs only while this member is the leader.
 func (j *joined) compact() {
 	c := j.env.Config
 	j.background.Go(func() {
@@ -288,7 +288,7 @@ func (j *joined) progressWanted(key []byte, revision int64) {
 	}
 }
 
-// newHub makes the watch cache.
+// newHub creates the watch cache.
 func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 	c := env.Config
 	cfg := watchcache.Config{Registerer: env.Registry}
@@ -342,7 +342,7 @@ func (j *joined) Serve() error {
 			if err := j.checkSelf(); err != nil {
 				return err
 			}
-			close(j.ready) // First, for probes on the clients' ports. The sockets listen already.
+			close(j.ready) // Close first, so that probes on the client ports see the member as ready.
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {
 					go func() {
@@ -392,7 +392,7 @@ func (j *joined) checkSelf() error {
 	}
 	c, err := j.member.CompareSelf(j.lifetime)
 	if j.lifetime.Err() != nil {
-		return nil // it was stopped meanwhile
+		return nil // the member was stopped during the comparison
 	}
 	if err != nil {
 		return fmt.Errorf("the member could not be compared with the others (--feature-gates=InitialCorruptCheck=true): %w", err)
@@ -410,7 +410,7 @@ func (j *joined) checkSelf() error {
 // Stop implements server.
 func (j *joined) Stop(ctx context.Context) error {
 	j.end()
-	// The hub ends streams and the gateway ends calls, both at the same time.
+	// Close the hub, which ends watch streams, while the gateway drains its calls.
 	var wg sync.WaitGroup
 	wg.Go(func() { j.gateway.Stop(ctx) })
 	wg.Go(j.hub.Close)

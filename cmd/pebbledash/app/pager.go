@@ -80,8 +80,8 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output buffers and escapes a command's output, and shows it in a pager on a terminal. It is no
-// error if the reader stops early.
+// output buffers and escapes a command's output, and shows it in a pager on a terminal. A reader that stops early
+// does not cause an error.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {
@@ -119,8 +119,7 @@ func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Wri
 	return cmp.Or(err, pagerError(s.pager, pager.Wait()))
 }
 
-// pagerError returns an error only if the pager does not exist. Its other exit codes are the user's
-// business.
+// pagerError returns an error only if the pager does not exist. Other exit codes are ignored.
 func pagerError(name string, err error) error {
 	const notFound = 127
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == notFound {

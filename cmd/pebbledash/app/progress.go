@@ -37,7 +37,7 @@ func (l *liveLine) due(now time.Time) bool {
 	return now.Sub(l.shown) >= lineInterval
 }
 
-// show shows text. On a terminal it draws a bar that is filled to share, unless share is negative.
+// show prints text. On a terminal it also draws a bar filled to the fraction share, unless share is negative.
 func (l *liveLine) show(now time.Time, share float64, text string) {
 	l.shown = now
 	if !l.terminal {
@@ -69,7 +69,7 @@ type progress struct {
 	done, total int64
 }
 
-// newProgress returns the progress towards total bytes. 0 means that the total is not known yet.
+// newProgress returns a progress display for total bytes. A total of 0 means that it is not known yet.
 func newProgress(out io.Writer, what string, total int64) *progress {
 	p := &progress{line: newLiveLine(out), what: what, total: total, began: time.Now()}
 	p.line.shown = p.began

@@ -23,15 +23,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// stopGrace is how long requests may take to end once the server stops. Like etcd, the process
-// exits within a second and a half of SIGTERM.
+// stopGrace is how long requests may take to finish once the server stops. Like etcd, the process exits within a
+// second and a half of SIGTERM.
 const stopGrace = time.Second
 
-// resolveTimeout bounds the resolution of the names of a new cluster's members, as in etcd.
+// resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.
 const resolveTimeout = 30 * time.Second
 
-// Env holds the configuration and the resources of the process that the server uses. Tests make
-// their own.
+// Env holds the configuration and the process resources that the server uses. Tests build their own Env.
 type Env struct {
 	Config   *options.CompletedConfig
 	Logger   *slog.Logger
@@ -64,8 +63,8 @@ type server interface {
 	// Ready is closed once requests can be answered: the log is replayed, and
 	// there is a leader.
 	Ready() <-chan struct{}
-	// Stop ends requests and streams, at the latest when ctx does, and then closes
-	// the store. Serve returns. It is called once, even if Serve has failed.
+	// Stop ends requests and streams, waiting at most until ctx is done, and then closes the store. It makes Serve
+	// return. It is called once, even if Serve has failed.
 	Stop(ctx context.Context) error
 }
 
@@ -91,7 +90,7 @@ type runner struct {
 	// routeKlog may be nil.
 	routeKlog    func(*slog.Logger)
 	notifySocket string
-	// resolver finds the members of a cluster in DNS; nil is the system's.
+	// resolver looks up the members of a cluster in DNS. If it is nil, the system's resolver is used.
 	resolver *net.Resolver
 }
 
@@ -158,7 +157,7 @@ func isBelow(dir, path string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// unlessStopped returns err, or nil if the server was told to stop while it started.
+// unlessStopped returns err, or nil if ctx was canceled during startup.
 func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	if ctx.Err() == nil {
 		return err
@@ -250,8 +249,8 @@ func (r *runner) notify(logger *slog.Logger, state string) {
 	}
 }
 
-// prepareDataDir creates the data directory, accessible only to its owner. If it holds no member
-// yet, the flags of a first start are checked before.
+// prepareDataDir creates the data directory, accessible only to its owner. If the directory holds no member yet,
+// it first checks the flags that apply to a first start.
 func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
 	old, err := member.HoldsMember(cfg.DataDir)
 	if err != nil {
@@ -273,7 +272,7 @@ func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *s
 	return nil
 }
 
-// checkFirstStart makes the checks that etcd makes only for a member without data.
+// checkFirstStart runs the checks that etcd runs only for a member without data.
 func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 	initial, err := member.ParseInitialCluster(cfg.InitialCluster, cfg.InitialClusterToken)
 	if err != nil {

@@ -45,7 +45,7 @@ func (s *fakeServer) Serve() error {
 				if err != nil {
 					return
 				}
-				// A handshake that fails is the client's business.
+				// A failed handshake is checked on the client's side.
 				_, _ = io.WriteString(conn, "hello")
 				_ = conn.Close()
 			}
@@ -190,7 +190,7 @@ func TestRunStopsBeforeReady(t *testing.T) {
 	require.NotContains(t, r.log.String(), readyLine)
 }
 
-// A server that is told to stop while its store is being opened has not failed.
+// Stopping a server while it opens its store is not a failure.
 func TestRunStopsWhileOpening(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	log := &lockedBuffer{}

@@ -6,8 +6,8 @@ import (
 	"os/signal"
 )
 
-// StopOn returns a context that ends at the first of the signals; the second
-// ends the process at once.
+// StopOn returns a context that is canceled when one of the signals arrives. A second signal exits the process
+// immediately.
 func StopOn(ctx context.Context, signals ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	c := make(chan os.Signal, 2)

@@ -16,8 +16,8 @@ import (
 // restoringSuffix names the directory beside --data-dir that --skip-existing restores into.
 const restoringSuffix = ".restoring"
 
-// addSkipExisting adds --skip-existing to a restore command, so that it can run before every start of
-// a member. The data directory appears by a rename, so a restore that was killed starts over.
+// addSkipExisting adds --skip-existing to a restore command, so that it can run before every start of a member.
+// The restore writes to a staging directory and renames it, so an interrupted restore starts over.
 func addSkipExisting(cmd *cobra.Command) {
 	flags, restore := cmd.Flags(), cmd.RunE
 	skip := flags.Bool("skip-existing", false,
@@ -36,9 +36,9 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			_ = flags.Set("wal-dir", "") // It has no effect, and would not be below the staging directory.
+			_ = flags.Set("wal-dir", "") // The flag has no effect, and its path would not be below the staging directory.
 		}
-		// The rename must replace the target of a link, which may be on another disk, and not the link.
+		// If dir is a symbolic link, replace its target, which may be on another disk, and keep the link.
 		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
 				return fmt.Errorf("--data-dir is a broken link: %w", err)

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// newSnapshotCommand returns the command "snapshot", which has the flags of etcdutl's.
+// newSnapshotCommand returns the "snapshot" command, whose flags match those of etcdutl.
 func newSnapshotCommand() *cobra.Command {
 	cmd := newOffline("snapshot", "Restore snapshots of etcd or Pebbledash, and show what they contain")
 	cmd.AddCommand(newSnapshotRestore(), newSnapshotStatus())
@@ -47,7 +47,7 @@ func refuseOthers(cmd *cobra.Command, hint string) {
 	}
 }
 
-// newOffline returns a subcommand with its own help, instead of the server's flags.
+// newOffline returns a subcommand whose help lists its own flags instead of the server's.
 func newOffline(use, short string) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, SilenceErrors: true, SilenceUsage: true}
 	plain := &cobra.Command{}

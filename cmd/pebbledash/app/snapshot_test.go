@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// snapshotOf36 is a file of etcd 3.6.
+// snapshotOf36 returns the path of a snapshot taken from etcd 3.6.
 func snapshotOf36(t *testing.T) string {
 	t.Helper()
 	f, err := os.Open("../../../storage/member/testdata/etcd/etcd-v3.6.16.db.gz")
@@ -105,7 +105,7 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	restore := func(file string) (int, string, string) {
 		return runMain(t, nil, "snapshot", "restore", file, "--data-dir="+dir+"/", "--skip-existing")
 	}
-	// Files that are not a member's stay.
+	// Files that do not belong to a member are kept.
 	stray := filepath.Join(dir, "notes")
 	require.NoError(t, os.Mkdir(dir, 0o700))
 	require.NoError(t, os.WriteFile(stray, nil, 0o600))
@@ -125,7 +125,7 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	require.Equal(t, dir+" holds a member: nothing is restored\n", stdout)
 }
 
-// A data directory that links to another disk stays a link, also while that disk is not mounted.
+// A data directory that is a link to another disk stays a link, even while that disk is not mounted.
 func TestRestoreSkipsExistingThroughLink(t *testing.T) {
 	path, link, target := snapshotOf36(t), filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "data")
 	args := []string{"snapshot", "restore", path, "--data-dir=" + link, "--wal-dir=" + link + "/member/wal", "--skip-existing"}

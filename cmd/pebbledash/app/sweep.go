@@ -11,7 +11,7 @@ import (
 // the objects of every resource that it serves about once a minute.
 const sweepInterval = 30 * time.Minute
 
-// sweep calls the functions once in every sweepInterval, until ctx ends.
+// sweep calls the sweepers every sweepInterval until ctx is done.
 func sweep(ctx context.Context, c clock.Clock, sweepers ...func()) {
 	timer := c.NewTimer(sweepInterval)
 	defer timer.Stop()

@@ -71,7 +71,7 @@ func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options
 	return nil
 }
 
-// run reloads changed files until ctx ends.
+// run reloads changed files until ctx is done.
 func (cs *certificates) run(ctx context.Context) {
 	var both sync.WaitGroup
 	both.Go(func() { cs.clients.Run(ctx) })

@@ -25,10 +25,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// pki is a directory of certificates: each is its own authority.
+// pki is a directory of self-signed certificates.
 type pki struct {
 	dir string
-	// writes numbers the files, to give each a time of its own.
+	// writes counts the writes, to give each file a distinct modification time.
 	writes int
 }
 
@@ -46,7 +46,7 @@ func (p *pki) write(t *testing.T, name string, blocks ...*pem.Block) {
 	require.NoError(t, os.Chtimes(p.path(name), at, at))
 }
 
-// issue writes name.crt and name.key for hosts; for 127.0.0.1 if there are none.
+// issue writes name.crt and name.key for hosts, or for 127.0.0.1 if there are none.
 func (p *pki) issue(t *testing.T, name string, hosts ...string) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -117,8 +117,7 @@ func TestTLS(t *testing.T) {
 	_, err = greet(t, address, &tls.Config{RootCAs: trust(old)})
 	require.ErrorContains(t, err, "certificate required")
 
-	// The certificate is renewed, and then the authority: those that only the old
-	// one vouched for are refused.
+	// Renew the certificate, and then the CA. Clients that only the old CA trusted are then refused.
 	renewed := p.issue(t, "server")
 	client.RootCAs = trust(old, renewed)
 	require.Eventually(t, func() bool {
@@ -142,8 +141,8 @@ func TestTLS(t *testing.T) {
 	require.NoError(t, <-r.done)
 }
 
-// Two members of the same configuration talk to each other, and nobody else to
-// them. Certificates and authorities are renewed without a restart on both sides.
+// Members with the same configuration can connect to each other, and other clients cannot. Both sides pick up
+// renewed certificates and CAs without a restart.
 func TestPeerTLS(t *testing.T) {
 	p := &pki{dir: t.TempDir()}
 	cert, mallory := p.issue(t, "member"), p.issue(t, "mallory")
@@ -181,8 +180,7 @@ func TestPeerTLS(t *testing.T) {
 	_, err = greet(t, ls[0].Addr().String(), dial())
 	require.ErrorContains(t, err, "signed by unknown authority")
 
-	// The authorities come first, as must be, and then the certificate; both sides
-	// have them.
+	// Add the new CA first, and then replace the certificate. Both sides use the new files.
 	renewed := p.issue(t, "renewed")
 	ca(cert, renewed)
 	for _, kind := range []string{".crt", ".key"} {
@@ -203,8 +201,7 @@ func TestPeerTLS(t *testing.T) {
 	require.NoError(t, <-r.done)
 }
 
-// Both HTTP/2 and HTTP/1.1 can be agreed on: the client port serves gRPC and
-// health.
+// The client port negotiates both HTTP/2 and HTTP/1.1, because it serves gRPC and health checks.
 func TestTLSProtocols(t *testing.T) {
 	p := &pki{dir: t.TempDir()}
 	cert := p.issue(t, "server")
@@ -225,8 +222,7 @@ func TestTLSProtocols(t *testing.T) {
 	}
 }
 
-// Certificates that the member makes are for the hosts of its URLs, and stay when it
-// starts again.
+// Self-signed certificates cover the hosts of the member's URLs, and survive a restart.
 func TestAutoTLS(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	shown := func() *x509.Certificate {
@@ -239,7 +235,7 @@ func TestAutoTLS(t *testing.T) {
 		for _, host := range []string{"127.0.0.1", "a.example"} {
 			got, err := greet(t, r.server.env.ClientListeners[0].Addr().String(), &tls.Config{
 				RootCAs: trust(pair), ServerName: host,
-				Time: func() time.Time { return time.Unix(3600, 0) }, // The server's clock stands near 0.
+				Time: func() time.Time { return time.Unix(3600, 0) }, // The server's manual clock is near 0.
 			})
 			require.NoError(t, err)
 			require.True(t, got.Equal(pair.Leaf))

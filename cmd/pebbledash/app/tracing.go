@@ -42,7 +42,7 @@ func (t *traces) chance() int32 {
 	return t.perMillion
 }
 
-// stop sends the remaining spans, until ctx ends.
+// stop flushes the remaining spans, waiting at most until ctx is done.
 func (t *traces) stop(ctx context.Context) {
 	if t != nil {
 		_ = t.Shutdown(ctx)
@@ -61,15 +61,15 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 		}
 		t.ServiceName, t.InstanceID = serviceName, c.Name
 	case t.Address == "":
-		return nil, nil //nolint:nilnil // Nowhere.
+		return nil, nil //nolint:nilnil // Tracing is disabled.
 	}
 	var perMillion int32
 	if config.SamplingRatePerMillion != nil {
 		perMillion = *config.SamplingRatePerMillion
 	}
 	logTracing(logger)
-	// The gateway samples first, so that untraced requests cost nothing. Every span that arrives
-	// here is exported.
+	// The gateway does the sampling, so that untraced requests cost nothing. The provider therefore exports every
+	// span.
 	all := int32(1_000_000)
 	config.SamplingRatePerMillion = &all
 	of := []attribute.KeyValue{attribute.String("service.name", t.ServiceName)}
@@ -84,7 +84,7 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 	return &traces{provider, perMillion}, nil
 }
 
-// tracingConfigFile is kube-apiserver's format, which is the same in all versions.
+// tracingConfigFile is kube-apiserver's file format, which is the same in all API versions.
 type tracingConfigFile struct {
 	APIVersion string `json:"apiVersion"`
 	Kind       string `json:"kind"`

@@ -1,9 +1,9 @@
-// Package discovery finds the members of a new cluster if --initial-cluster does not name them. As
-// in etcd, it asks DNS for SRV records, or a discovery service. That is an etcd or a Pebbledash in
-// which the members register themselves.
+// Package discovery finds the members of a new cluster if --initial-cluster does not name them. Like etcd, it uses
+// either DNS SRV records or a discovery service: an etcd or Pebbledash cluster in which the members register
+// themselves.
 //
-// Every member must find the same cluster. So the members of a domain are named after their URLs
-// until they have told their own names.
+// Every member must derive the same cluster. Members found in DNS are therefore named after their addresses until
+// they publish their own names.
 package discovery
 
 import (
@@ -24,7 +24,7 @@ type Config struct {
 	PeerURLs []url.URL
 	// ClusterToken is --initial-cluster-token.
 	ClusterToken string
-	// Resolver resolves names; nil is the system's.
+	// Resolver resolves names. If it is nil, the system's resolver is used.
 	Resolver *net.Resolver
 	Clock    clock.Clock
 	Logger   *slog.Logger

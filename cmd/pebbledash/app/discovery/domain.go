@@ -13,7 +13,7 @@ import (
 // services are the SRV records to look up, with their schemes.
 var services = []struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
-// findInDomain reads the SRV records of a domain. It is enough if one of the services has some.
+// findInDomain reads the SRV records of a domain. It needs records for at least one of the services.
 func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	resolver := cfg.Resolver
 	if resolver == nil {
@@ -77,7 +77,7 @@ func addressesOf(ctx context.Context, resolver *net.Resolver, cfg Config) (map[s
 	return own, nil
 }
 
-// resolve turns host:port into ip:port; IPv4 if there is one.
+// resolve turns host:port into ip:port. It prefers an IPv4 address.
 func resolve(ctx context.Context, resolver *net.Resolver, hostPort string) (string, error) {
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {

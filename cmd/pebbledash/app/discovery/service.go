@@ -32,7 +32,7 @@ const maxBackoff = 30 * time.Second
 type service struct {
 	cfg    Config
 	client *clientv3.Client
-	// id is the member's, self its value.
+	// id is the member's ID, and self is the value that it registers: name=url,name=url.
 	id, self string
 }
 

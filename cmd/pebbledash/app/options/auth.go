@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// defaultBcryptCost is bcrypt's own.
+// defaultBcryptCost equals bcrypt.DefaultCost.
 const defaultBcryptCost = 10
 
 // AuthOptions configure tokens and passwords for authentication.
@@ -31,7 +31,7 @@ func (o *AuthOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.UintVar(&o.BcryptCost, "bcrypt-cost", o.BcryptCost, "Cost of hashing a password, between 4 and 31; each step doubles it.")
 }
 
-// maxTokenTTL is the most that fits in a time.Duration.
+// maxTokenTTL is the largest number of seconds that fits in a time.Duration.
 const maxTokenTTL = uint(1<<63-1) / uint(time.Second)
 
 // Validate returns all errors.

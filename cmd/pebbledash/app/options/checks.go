@@ -12,14 +12,14 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Features that --feature-gates turns on and that do something here.
+// The feature gates of etcd that have an effect in Pebbledash.
 const (
 	initialCorruptCheck = "InitialCorruptCheck"
 	compactHashCheck    = "CompactHashCheck"
 	setMemberLocalAddr  = "SetMemberLocalAddr"
 )
 
-// gates maps etcd's features to the reason why they have no effect here, or to "" if they have one.
+// gates maps each of etcd's feature gates to the reason why it has no effect here, or to "" if it has an effect.
 var gates = map[string]string{
 	initialCorruptCheck:            "",
 	compactHashCheck:               "",
@@ -96,7 +96,7 @@ func (o *CheckOptions) Validate() []error {
 }
 
 func (o *CheckOptions) applyTo(c *CompletedConfig) {
-	on, _ := o.features() // Validate has seen the error
+	on, _ := o.features() // Validate has reported any error
 	c.InitialCorruptCheck = on[initialCorruptCheck]
 	c.CorruptCheckTime = o.CorruptCheckTime
 	if on[compactHashCheck] {

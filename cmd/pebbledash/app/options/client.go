@@ -15,8 +15,8 @@ const (
 
 	// minWatchProgressInterval is etcd's minimum. Shorter intervals are raised to it.
 	minWatchProgressInterval = 100 * time.Millisecond
-	// maxMaxRequestBytes keeps a request below the size that gRPC, the log and a
-	// client's own limits can carry.
+	// maxMaxRequestBytes is the upper bound of --max-request-bytes. It keeps requests within the size limits of
+	// gRPC, the log and clients.
 	maxMaxRequestBytes = 1 << 30
 )
 
@@ -34,7 +34,7 @@ type ClientOptions struct {
 	GRPCTransport         string
 }
 
-// The values of --grpc-transport; gateway has them too.
+// The values of --grpc-transport. Package gateway defines the same values.
 const (
 	transportPebbledash = "pebbledash"
 	transportGRPCGo     = "grpc-go"
@@ -144,10 +144,9 @@ func defaultKeepAlive() KeepAliveConfig {
 	return KeepAliveConfig{MinTime: 5 * time.Second, Interval: 2 * time.Hour, Timeout: 20 * time.Second}
 }
 
-// withDefaults applies etcd's rules, under which pings cannot be turned off: if the interval or the
-// timeout is 0, both get their defaults. A minimum time of 0 also gets the default, and not gRPC's
-// five minutes as in etcd, because kube-apiserver pings twice a minute and release 58fbc72 allowed
-// that.
+// withDefaults applies etcd's rule that pings cannot be disabled: if the interval or the timeout is 0, both get
+// their defaults. Unlike in etcd, a MinTime of 0 also gets the default instead of gRPC's five minutes, because
+// kube-apiserver pings twice a minute and existing configurations rely on that being allowed.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
 	if k.MinTime == 0 {

@@ -31,7 +31,7 @@ type ClusterOptions struct {
 	StrictReconfigCheck bool
 	MaxLearners         int
 
-	// presumed reports whether InitialCluster was derived from other flags.
+	// presumed is set if InitialCluster was derived from other flags.
 	presumed bool
 }
 
@@ -131,7 +131,7 @@ func initialClusterOf(name string, urls URLs) string {
 	return strings.Join(parts, ",")
 }
 
-// writeInitialCluster writes all members, by name, each with its URLs in order.
+// writeInitialCluster formats c as name=url,name=url, sorted by name and then by URL.
 func writeInitialCluster(c member.InitialCluster) string {
 	var parts []string
 	for _, m := range c.Members {

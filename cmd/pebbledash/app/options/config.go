@@ -16,7 +16,7 @@ import (
 // CompletedConfig holds every setting of the server, resolved and checked.
 // Only [CompletedOptions.Config] makes one.
 type CompletedConfig struct {
-	// Name is the member's, unique in its cluster.
+	// Name is the member's name, which is unique in its cluster.
 	Name    string
 	DataDir string
 
@@ -24,15 +24,14 @@ type CompletedConfig struct {
 	AdvertisePeerURLs []url.URL
 	// PeerLocalAddr is the source address of connections to other members, or zero.
 	PeerLocalAddr netip.Addr
-	// PeerTLS is for serving other members and for connecting to them. With PeerAutoTLS it does not
-	// name its files yet.
+	// PeerTLS is for serving other members and for connecting to them. With PeerAutoTLS the file names are filled
+	// in at startup.
 	PeerTLS     serving.TLSConfig
 	PeerAutoTLS bool
 	// InitialCluster lists all members as "name=url,name=url", sorted by name. With Discovery it is
 	// empty until the members are found.
 	InitialCluster string
-	// PresumedCluster reports whether no flag names the members, so that InitialCluster has only
-	// this one.
+	// PresumedCluster is set if no flag names the members. InitialCluster then contains only this member.
 	PresumedCluster bool
 	// InitialName is this member's name in InitialCluster, if it differs from Name.
 	InitialName         string
@@ -47,10 +46,9 @@ type CompletedConfig struct {
 	ElectionTimeout time.Duration
 	// ForceNewCluster makes this member the only one of a cluster that has lost its quorum.
 	ForceNewCluster bool
-	// StrictReconfigCheck refuses changes of the members that would cost the
-	// quorum.
+	// StrictReconfigCheck refuses membership changes that would cause a loss of quorum.
 	StrictReconfigCheck bool
-	// MaxLearners bounds the members that do not vote.
+	// MaxLearners is the maximum number of non-voting members.
 	MaxLearners int
 
 	// ResourceGroups and EtcdPrefix are the flags' values, and Routes is their parsed form. They
@@ -75,7 +73,7 @@ type CompletedConfig struct {
 	EnablePprof           bool
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// TLS is for serving clients. With AutoTLS it does not name its files yet.
+	// TLS is for serving clients. With AutoTLS the file names are filled in at startup.
 	TLS     serving.TLSConfig
 	AutoTLS bool
 	// SelfSignedYears is the lifetime of self-signed certificates.
@@ -83,7 +81,7 @@ type CompletedConfig struct {
 
 	// MaxRequestBytes bounds one request of a client.
 	MaxRequestBytes int
-	// MaxTxnOps bounds the operations of one transaction, branch by branch.
+	// MaxTxnOps is the maximum number of operations in each branch of a transaction.
 	MaxTxnOps int
 	// MaxConcurrentStreams bounds the streams of one connection.
 	MaxConcurrentStreams uint32
@@ -104,8 +102,8 @@ type CompletedConfig struct {
 	MaxMutatingRequestsInflight int
 	ResourceMaxInflight         route.Numbers
 
-	// WatchCache enables the cache of resources. It keeps WatchCacheSize events of each resource,
-	// unless WatchCacheSizes has another number, and WatchCacheBytes in all.
+	// WatchCache enables the cache of resources. It keeps WatchCacheSize events per resource, unless
+	// WatchCacheSizes overrides that number, and uses at most WatchCacheBytes in total.
 	WatchCache      bool
 	WatchCacheSize  int
 	WatchCacheSizes route.Numbers
@@ -118,28 +116,28 @@ type CompletedConfig struct {
 	CacheBytes    int64
 	MemTableBytes uint64
 
-	// QuotaBytes bounds the versions of all keys: 0 is the default, and a negative value is no
-	// bound. GroupQuotaBytes bounds single groups.
+	// QuotaBytes limits the total size of all versions of all keys. 0 selects the default, and a negative value
+	// disables the limit. GroupQuotaBytes limits individual groups.
 	QuotaBytes      int64
 	GroupQuotaBytes map[string]int64
 
-	// CompactionPeriod or CompactionRevisions is the history that automatic compaction keeps. It is
-	// off if both are 0.
+	// CompactionPeriod or CompactionRevisions sets how much automatic compaction retains. Automatic compaction is
+	// disabled if both are 0.
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
-	// InitialCorruptCheck compares the member's data with the others before it serves.
-	// CorruptCheckTime is how often the leader compares all members. CompactHashCheckTime is how
-	// often it checks for a compaction to compare after. 0 is never.
+	// InitialCorruptCheck compares the member's data with that of the other members before it serves.
+	// CorruptCheckTime is how often the leader compares all members. CompactHashCheckTime is how often the leader
+	// checks for a new compaction, which triggers a comparison. 0 disables either check.
 	InitialCorruptCheck                    bool
 	CorruptCheckTime, CompactHashCheckTime time.Duration
 
-	// SlowRequest is the duration from which a call is logged; 0 for the default.
+	// SlowRequest is the duration above which a call is logged; 0 selects the default.
 	SlowRequest time.Duration
 
 	// SnapshotCount is how many entries of a group are applied before its log is truncated.
 	SnapshotCount uint64
-	// CatchUpEntries are kept in each log for members that are behind.
+	// CatchUpEntries is the number of entries that each log retains for lagging members.
 	CatchUpEntries uint64
 
 	// AuthToken selects the kind of tokens. AuthTokenTTL is how long an unused simple token lasts.
@@ -165,7 +163,7 @@ type KeepAliveConfig struct {
 	// MinTime is the shortest allowed interval between a client's pings. Pings are allowed without
 	// streams.
 	MinTime time.Duration
-	// Interval is the silence after which the server pings a client.
+	// Interval is the idle time after which the server pings a client.
 	Interval time.Duration
 	// Timeout is how long the server waits for the answer to its ping.
 	Timeout time.Duration
@@ -185,7 +183,7 @@ type TracingConfig struct {
 // LogConfig configures the level, format and outputs of the log.
 type LogConfig struct {
 	Level slog.Level
-	// JSON selects JSON instead of lines for people.
+	// JSON selects JSON instead of human-readable lines.
 	JSON bool
 	// Outputs are "stderr", "stdout" or paths of files, or the journal alone. Never
 	// empty.

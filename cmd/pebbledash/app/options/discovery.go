@@ -25,15 +25,15 @@ const whyNoV2Service = "the v2 discovery service no longer exists; use --initial
 
 // DiscoveryConfig is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
-	// V2 is the URL of a discovery service of etcd 3.6 or older. A member with data ignores it, and
-	// a new member refuses it.
+	// V2 is the URL of a v2 discovery service, as used by etcd 3.6 and older. It is ignored if the member has
+	// data, and is an error otherwise.
 	V2 string
 
 	// SRV is the domain whose SRV records name the members. ServiceName is a suffix of the records'
 	// names.
 	SRV, ServiceName string
 
-	// Endpoints are those of the discovery service, and Token names the cluster there.
+	// Endpoints are the endpoints of the discovery service. Token identifies the cluster at that service.
 	Endpoints []string
 	Token     string
 

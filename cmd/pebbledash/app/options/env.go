@@ -75,13 +75,13 @@ func flagOfEnv(name string) string {
 	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, envPrefix), "_", "-"))
 }
 
-// cleanKey removes the stray characters that a file of variables may leave around a name.
+// cleanKey strips a byte order mark, blanks and "export " from a name that came from an environment file.
 func cleanKey(key string) string {
 	return strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(strings.TrimPrefix(key, "\ufeff")), "export "))
 }
 
-// cleanValue does the same for a value. Docker, for example, keeps a file's quotation marks, blanks
-// and carriage returns.
+// cleanValue strips surrounding white space and quotation marks from a value. Docker, for example, passes them on
+// from an environment file.
 func cleanValue(value string) string {
 	value = strings.TrimSpace(value)
 	for _, mark := range []string{`"`, `'`} {

@@ -19,9 +19,9 @@ var otherDefaults = map[string]string{
 	"initial-cluster": "it follows from --name and --initial-advertise-peer-urls",
 }
 
-// TestEveryNameOfEtcd: each flag and each key of the configuration file of every etcd from 3.4
-// on (etcdfiles/names.txt, which names.sh writes) is here, takes the default that it has there,
-// and is in docs/flags.md. -rewrite writes that.
+// TestEveryNameOfEtcd checks that every flag and configuration key of etcd 3.4 and later exists here, accepts
+// etcd's default, and is listed in docs/flags.md. names.sh writes the list, etcdfiles/names.txt. Run with -rewrite
+// to regenerate docs/flags.md.
 func TestEveryNameOfEtcd(t *testing.T) {
 	list, err := os.ReadFile("etcdfiles/names.txt")
 	require.NoError(t, err)
@@ -84,8 +84,8 @@ URLs on which it listens.
 	require.Equal(t, page, string(have), "docs/flags.md is old: run go test ./cmd/pebbledash/app/options -args -rewrite")
 }
 
-// TestDefaultsOfEtcd: a flag that is not given does what it does in etcd 3.7
-// (etcdfiles/flags.txt, which gateway/conformance/etcdctl holds to the real etcd).
+// TestDefaultsOfEtcd checks that flags have the defaults of etcd 3.7. gateway/conformance/etcdctl verifies the
+// list, etcdfiles/flags.txt, against the real etcd.
 func TestDefaultsOfEtcd(t *testing.T) {
 	list, err := os.ReadFile("etcdfiles/flags.txt")
 	require.NoError(t, err)
@@ -99,7 +99,7 @@ func TestDefaultsOfEtcd(t *testing.T) {
 	}
 }
 
-// allFlags returns new options with their flags, as the command has them.
+// allFlags returns new options and their flags, set up as in the command.
 func allFlags() (*Options, *pflag.FlagSet) {
 	o := New()
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -110,7 +110,7 @@ func allFlags() (*Options, *pflag.FlagSet) {
 	return o, flags
 }
 
-// meaningOf says what a key does, whose sections have dots behind them.
+// meaningOf describes the effect of a configuration key. path separates its sections with dots.
 func meaningOf(t *testing.T, flags *pflag.FlagSet, path string) string {
 	t.Helper()
 	parts := strings.Split(path, ".")
@@ -139,7 +139,7 @@ func assertFound(t *testing.T, f *pflag.Flag, name string) bool {
 	return f != nil
 }
 
-// normal writes a default so that 1m and 1m0s are the same.
+// normal normalizes a default value, so that 1m equals 1m0s.
 func normal(v string) string {
 	if v == "math.MaxUint32" { // as etcd prints it
 		v = strconv.Itoa(math.MaxUint32)
@@ -152,8 +152,7 @@ func TestInheritedFlagsAreSorted(t *testing.T) {
 	require.True(t, slices.IsSortedFunc(inheritedFlags, func(a, b inherited) int { return strings.Compare(a.name, b.name) }))
 }
 
-// TestConfigFile reads what etcd's own sample of a configuration file has, and refuses
-// what is wrong in one.
+// TestConfigFile reads etcd's sample configuration file, and checks that invalid files are refused.
 func TestConfigFile(t *testing.T) {
 	read := func(t *testing.T, file string) (*Options, error) {
 		t.Helper()

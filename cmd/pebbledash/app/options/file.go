@@ -28,9 +28,9 @@ type section struct {
 	prefix string
 	// flags maps the keys that are not named after their flags.
 	flags map[string]string
-	// idle maps etcd's keys without flag or effect to the reason.
+	// idle maps etcd's keys that have no flag and no effect here to the reason.
 	idle map[string]string
-	// sections are its keys that hold further keys.
+	// sections are the nested sections, by key.
 	sections map[string]section
 }
 
@@ -147,7 +147,7 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 		return
 	}
 	var keys map[string]yaml.Node
-	if err := n.Decode(&keys); err != nil { // such as a key that comes twice
+	if err := n.Decode(&keys); err != nil { // such as a duplicate key
 		r.errs = append(r.errs, err)
 		return
 	}
@@ -173,7 +173,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		r.unknown(path, key, n, s)
 		return
 	}
-	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // where "" is no groups
+	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // an empty resource-groups string means no groups
 		return
 	}
 	if other := r.setBy[flag.Name]; other != "" {
@@ -198,7 +198,7 @@ func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	}
 	flag := r.fs.Lookup(name)
 	if flag == nil && s.prefix != "" && strings.HasPrefix(key, s.prefix) {
-		return r.lookup(strings.TrimPrefix(key, s.prefix), s) // it has the flag's whole name
+		return r.lookup(strings.TrimPrefix(key, s.prefix), s) // the key is the flag's full name
 	}
 	if flag == nil || isCommandFlag(name) {
 		return nil
@@ -285,7 +285,7 @@ func scalar(flag *pflag.Flag, n *yaml.Node) string {
 		}
 		return strings.ToLower(text)
 	case "duration":
-		if nanoseconds, err := strconv.ParseInt(text, 0, 64); err == nil { // as etcd has them
+		if nanoseconds, err := strconv.ParseInt(text, 0, 64); err == nil { // etcd's file gives durations in nanoseconds
 			return time.Duration(nanoseconds).String()
 		}
 		return text

@@ -91,7 +91,7 @@ func TestEmptyValuesCountAsNone(t *testing.T) {
 		file.WriteString("discovery-config: {}\nsocket-options:\n")
 		require.Equal(t, want, config(t, file.String()), empty)
 	}
-	// Released versions have read this as no groups.
+	// An empty string means no groups, for compatibility with released versions.
 	require.Equal(t, "core=1", config(t, `resource-groups: ""`).Routes.String())
 	require.Equal(t, want.Routes.String(), config(t, "resource-groups:").Routes.String())
 }
@@ -152,7 +152,7 @@ func TestFileWithoutAdvertisedURLs(t *testing.T) {
 	}
 }
 
-// The host's address is advertised where etcd does that.
+// The host's address is advertised in the same cases as in etcd.
 func TestAdvertisedHost(t *testing.T) {
 	o, flags := allFlags()
 	o.HostAddress = func() string { return "192.0.2.7" }
@@ -183,7 +183,7 @@ func TestFileErrors(t *testing.T) {
 	} {
 		o, flags := allFlags()
 		_, err := o.ApplyFile(flags, []byte(bad.file))
-		if bad.want == "a" { // a key that nobody looks into
+		if bad.want == "a" { // an unknown key, whose value is never read
 			continue
 		}
 		require.ErrorContains(t, err, bad.want, bad.file)

@@ -9,18 +9,17 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// former is a flag that etcd 3.4, 3.5 or 3.6 has and 3.7 lacks, or that every etcd ignores. It is
-// accepted as a flag, a variable and a configuration key, and takes effect if it has a successor.
+// former is a flag that etcd 3.4, 3.5 or 3.6 has but 3.7 lacks, or that every etcd ignores. It is accepted as a
+// flag, a variable and a configuration key, and takes effect if it has a successor.
 type former struct {
 	name string
 	// now is the name of the successor, optionally with "=" and a fixed value.
 	now string
-	// gate is the feature of --feature-gates that a switch has become.
+	// gate is the feature gate that has replaced this boolean flag.
 	gate string
-	// why is the reason why there is neither, as the end of a sentence.
+	// why explains why the flag has neither a successor nor a gate. It ends a sentence.
 	why string
-	// text reports whether a flag without a successor needs a value. Otherwise it is a switch that
-	// accepts any value.
+	// text is set if a flag without a successor requires a value. Otherwise the value is optional.
 	text bool
 	// only lists the accepted values, starting with etcd's default. If it is empty, all are
 	// accepted.
@@ -98,8 +97,8 @@ type FormerOptions struct {
 	errs     []error
 }
 
-// AddFlags adds formerFlags to fs, which must have all others. They are in no section, so that
-// --help and /flagz do not show them.
+// AddFlags adds formerFlags to fs, which must already contain all other flags. The former flags belong to no
+// section, so --help and /flagz do not show them.
 func (o *FormerOptions) AddFlags(fs *pflag.FlagSet) {
 	o.fs = fs
 	for _, f := range formerFlags {
@@ -134,8 +133,8 @@ func (f *former) effect() string {
 	return "has no effect: " + f.why
 }
 
-// Complete passes the values on to the successors. If both flags were given, the former one wins,
-// as in etcd 3.6.
+// Complete copies the value of each former flag to its successor. If both were given, the former flag wins, as in
+// etcd 3.6.
 func (o *FormerOptions) Complete() {
 	if o.fs == nil {
 		return
@@ -175,7 +174,7 @@ func (o *FormerOptions) applyTo(c *CompletedConfig) { c.Warnings = append(o.warn
 // formerValue is the value and the type of a former flag.
 type formerValue struct{ text, kind string }
 
-// Set implements pflag.Value. It checks only switches; the successor checks other values.
+// Set implements pflag.Value. It validates only boolean flags; the successor validates other values.
 func (v *formerValue) Set(s string) error {
 	v.text = s
 	if v.kind != "bool" {

@@ -81,7 +81,7 @@ func (o *GroupOptions) routes() (*route.Table, error) {
 
 func (o *GroupOptions) applyTo(c *CompletedConfig) {
 	c.ResourceGroups, c.EtcdPrefix = o.ResourceGroups, o.EtcdPrefix
-	c.Routes, _ = o.routes() // Validate has seen the error
+	c.Routes, _ = o.routes() // Validate has reported any error
 	c.GroupListenClientURLs = o.ListenURLs.list()
 	c.SpreadLeaders = o.SpreadLeaders
 	c.GroupQuotaBytes = o.QuotaBytes
@@ -93,7 +93,7 @@ type GroupURL struct {
 	URL   url.URL
 }
 
-// String returns the form of the command line.
+// String returns u in its command-line form, group=url.
 func (u GroupURL) String() string { return u.Group + "=" + u.URL.String() }
 
 // GroupURLs is a sorted list without duplicates. Set adds to it, and the empty string clears it.

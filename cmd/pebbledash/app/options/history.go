@@ -81,7 +81,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 		Limits:    history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
 		Resources: map[string]history.Limits{},
 	}
-	// Heartbeats have no history unless a flag names them.
+	// Heartbeat resources, such as leases, have no history unless a flag names them.
 	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
 	for _, name := range route.Heartbeats() {
 		retentions[name] = 0

@@ -57,6 +57,6 @@ func (o *HTTPOptions) hosts() []string {
 
 func (o *HTTPOptions) applyTo(c *CompletedConfig) {
 	c.EnableGRPCGateway = o.JSON
-	c.CORS, _ = o.origins() // Validate has seen the error
+	c.CORS, _ = o.origins() // Validate has reported any error
 	c.HostWhitelist = o.hosts()
 }

@@ -65,5 +65,5 @@ func (o *LimitOptions) resources() (route.Numbers, error) {
 func (o *LimitOptions) applyTo(c *CompletedConfig) {
 	c.MaxRequestsInflight = o.MaxRequestsInflight
 	c.MaxMutatingRequestsInflight = o.MaxMutatingRequestsInflight
-	c.ResourceMaxInflight, _ = o.resources() // Validate has seen the error
+	c.ResourceMaxInflight, _ = o.resources() // Validate has reported any error
 }

@@ -35,7 +35,7 @@ func (l *list) Set(s string) error {
 	return nil
 }
 
-// String implements pflag.Value. Nothing is shown for an empty list, so that --help has no default.
+// String implements pflag.Value. It returns "" for an empty list, so that --help shows no default.
 func (l *list) String() string {
 	if l.values == nil || len(*l.values) == 0 { // pflag also calls it on a zero value
 		return ""

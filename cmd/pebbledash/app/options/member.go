@@ -10,7 +10,7 @@ import (
 
 const (
 	defaultName = "default"
-	// maxElectionMillis is etcd's bound: a longer one is surely a mistake.
+	// maxElectionMillis is etcd's upper bound for --election-timeout.
 	maxElectionMillis = 50_000
 )
 

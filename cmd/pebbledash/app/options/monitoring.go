@@ -73,7 +73,7 @@ func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 	return errs
 }
 
-// applyTo must run after that of SecurityOptions.
+// applyTo must run after SecurityOptions.applyTo.
 func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.ListenMetricsURLs = o.ListenMetricsURLs.list()
 	c.ListenOperatorsURLs, c.OperatorsKubeconfig = o.ListenOperatorsURLs.list(), o.OperatorsKubeconfig

@@ -8,7 +8,7 @@ func nearest(given string, names []string) string {
 		return strings.ToLower(strings.NewReplacer("-", "", "_", "", ".", "", " ", "").Replace(s))
 	}
 	given = squeeze(given)
-	// A quarter of the letters may be wrong, or one of a short name.
+	// Allow edits to a quarter of the letters, but at least one edit.
 	best, meant := max(1, len(given)/4)+1, ""
 	for _, name := range names {
 		if len(given)-len(name) > best {

@@ -32,12 +32,13 @@ type Options struct {
 	Former     *FormerOptions
 	Global     *GlobalOptions
 
-	// HostAddress returns the address at which others reach this machine, or "" if it is unknown.
-	// It may be nil.
+	// HostAddress returns the address at which other hosts reach this machine, or "" if it is unknown. The
+	// function may be nil.
 	HostAddress func() string
-	// HoldsMember reports whether a data directory holds a member. nil means that none does.
+	// HoldsMember reports whether a data directory holds a member. If it is nil, no directory is assumed to hold
+	// one.
 	HoldsMember func(dir string) bool
-	// fromFile reports whether a configuration file has set the flags.
+	// fromFile is set if the flags came from a configuration file.
 	fromFile bool
 }
 
@@ -95,7 +96,7 @@ func (o *Options) Flags() cliflag.NamedFlagSets {
 	return fss
 }
 
-// secretFlags are hidden from /flagz. Their values are, or look like, secrets and not file names.
+// secretFlags are hidden from /flagz, because their values may be secrets.
 const secretFlags = `
 auth-token discovery-auth-token discovery-password discovery-token discovery-user initial-cluster-token
 `
@@ -189,7 +190,7 @@ func (c CompletedOptions) validateListeners() []error {
 	listened := append(clients, c.o.Member.ListenPeerURLs...)
 	for i, u := range listened {
 		for j, other := range listened[:i] {
-			// Clients may come with TLS and without it.
+			// A client address may be listed twice: once with TLS and once without.
 			if SameAddress(u, other) && (i >= len(shared) || j >= len(shared) || Secure(u) == Secure(other)) {
 				errs = append(errs, fmt.Errorf("cannot listen on both %s and %s: only --listen-client-urls may share an address, one with TLS and one without",
 					other.String(), u.String()))
@@ -202,7 +203,7 @@ func (c CompletedOptions) validateListeners() []error {
 
 // Config returns the finished configuration.
 //
-// REQUIRES: Validate has found nothing.
+// REQUIRES: Validate returned no errors.
 func (c CompletedOptions) Config() *CompletedConfig {
 	cfg := &CompletedConfig{}
 	c.o.Member.applyTo(cfg)

@@ -20,9 +20,9 @@ import (
 
 // TestDataDriven replays testdata. The commands are:
 //
-//	parse   One flag or ETCD_ variable a line, as a shell would pass it. Prints
+//	parse   One flag or ETCD_ variable per line, as a shell would pass it. Prints
 //	        every error, or each setting that is not the default.
-//	help    Prints the flags by section. width=n is that of the terminal, or 0.
+//	help    Prints the flags by section. width=n is the terminal's width, or 0.
 func TestDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {

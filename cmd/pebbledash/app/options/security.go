@@ -171,7 +171,7 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without the prefix, of a flag about the connecting side's certificates.
+// flag returns the name, without o.prefix, of a flag that restricts the certificates of incoming connections.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -185,13 +185,13 @@ func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 // applyTo must run after the sections that set listeners.
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
-	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // nothing here connects to itself
+	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // the member makes no TLS connections to itself
 	if !o.Client.hasCert() {
 		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // As in etcd, they are not even read.
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// As in etcd the system's authorities vouch for the domain, and not for its hosts.
+		// As in etcd, peers' certificates are then verified against the SRV domain, not against their host names.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth
@@ -215,7 +215,7 @@ func (o *SecurityOptions) config(side *sideOptions) serving.TLSConfig {
 		TrustedCAFile: side.TrustedCAFile, CRLFile: side.CRLFile,
 		AllowedNames: slices.Clone(side.AllowedNames), AllowedHosts: slices.Clone(side.AllowedHosts),
 	}
-	c.MinVersion, _ = tlsVersion("", o.MinVersion) // Validate has seen the errors
+	c.MinVersion, _ = tlsVersion("", o.MinVersion) // Validate has reported any errors
 	c.MaxVersion, _ = tlsVersion("", o.MaxVersion)
 	for _, name := range o.CipherSuites {
 		c.CipherSuites = append(c.CipherSuites, cipherSuite(name))

@@ -30,8 +30,8 @@ type StorageOptions struct {
 	MemTableMiB         int
 }
 
-// Bounds of the memory flags. A smaller memtable would be flushed every few requests. A larger one
-// takes longer to replay than a supervisor waits for a restart.
+// Bounds of the memory flags. A smaller memtable would be flushed every few requests. With a larger one, replaying
+// the log at a restart could outlast a supervisor's timeout.
 const (
 	maxBlockCacheMiB = 1 << 24
 	minMemTableMiB   = 4
@@ -117,5 +117,5 @@ func (o *StorageOptions) applyTo(c *CompletedConfig) {
 	c.QuotaBytes = o.QuotaBytes
 	c.CacheBytes = int64(o.BlockCacheMiB) << 20
 	c.MemTableBytes = uint64(o.MemTableMiB) << 20
-	c.CompactionPeriod, c.CompactionRevisions, _ = o.retention() // Validate has seen the error
+	c.CompactionPeriod, c.CompactionRevisions, _ = o.retention() // Validate has reported any error
 }

@@ -38,7 +38,7 @@ func (us *URLs) Type() string { return "urls" }
 // list returns a copy that the caller may keep.
 func (us *URLs) list() []url.URL { return slices.Clone(*us) }
 
-// checkBind returns an error for every URL that cannot be listened on. The only accepted name is
+// checkBind returns an error for every URL that cannot be listened on. The host must be an IP address or
 // localhost.
 func (us *URLs) checkBind(flag string) []error {
 	var errs []error
@@ -50,7 +50,7 @@ func (us *URLs) checkBind(flag string) []error {
 	return errs
 }
 
-// checkAdvertised returns an error for every URL that nobody could connect to.
+// checkAdvertised returns an error for every TCP URL without a host.
 func (us *URLs) checkAdvertised(flag string) []error {
 	var errs []error
 	for _, u := range *us {

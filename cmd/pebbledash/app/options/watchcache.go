@@ -60,6 +60,6 @@ func (o *WatchCacheOptions) sizes() (route.Numbers, error) {
 func (o *WatchCacheOptions) applyTo(c *CompletedConfig) {
 	c.WatchCache = o.Enabled
 	c.WatchCacheSize = o.DefaultSize
-	c.WatchCacheSizes, _ = o.sizes() // Validate has seen the error
+	c.WatchCacheSizes, _ = o.sizes() // Validate has reported any error
 	c.WatchCacheBytes = int64(o.MaxMiB) << 20
 }

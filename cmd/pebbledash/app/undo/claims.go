@@ -17,11 +17,11 @@ import (
 
 // claimUsers indexes the writing steps by the claims that their objects use.
 type claimUsers struct {
-	// mounting has workloads by the claims that they name.
+	// mounting maps each claim to the workloads that mount it.
 	mounting map[Ref][]*Step
-	// sets has StatefulSets by their claims without the ordinals.
+	// sets maps a claim's name, without its ordinal, to the StatefulSet that creates the claim.
 	sets map[Ref][]*Step
-	// created has deleted objects by their old UIDs.
+	// created maps the old UID of a deleted object to the step that recreates it.
 	created map[types.UID][]*Step
 }
 
@@ -49,8 +49,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps whose objects make an empty claim in place of a missing one: its StatefulSet,
-// or the custom resource that controls it.
+// makers returns the steps whose objects would replace a missing claim with an empty one: the claim's StatefulSet,
+// or the custom resource that controls the claim.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.sets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.was != nil && len(makers) == 0 {
@@ -61,8 +61,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims pairs each claim that the plan creates with its volume, or refuses the claim. Without
-// the bond a claim would take any free volume, with another claim's data on it.
+// resolveClaims pairs each claim that the plan creates with its volume, or refuses the claim. An unpaired claim
+// could bind to any free volume, including one that holds another claim's data.
 func (p *Plan) resolveClaims(ctx context.Context) {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -71,7 +71,7 @@ func (p *Plan) resolveClaims(ctx context.Context) {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.mounting[s.Ref])
-		// A controller's claim comes back with its users, or with its namespace.
+		// A claim that a controller created is restored only with a workload that uses it, or with its namespace.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -109,11 +109,11 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// protect warns if the disk of a claim that is being deleted will be erased. Running pods hold the claim,
-// so it refuses the steps that would replace them.
+// protect warns if deleting a claim will erase its disk. Running pods delay that deletion, so protect also refuses
+// the steps that would replace them.
 func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.is, "spec", "volumeName")
-	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The claim has no volume. The name goes into a command.
+	if len(validation.IsDNS1123Subdomain(name)) > 0 { // No volume, or a name that is unsafe in the command below.
 		return
 	}
 	if volume, err := p.get(ctx, Ref{Resource: volumes, Name: name}); err == nil && (volume == nil || isRetained(volume)) {
@@ -129,7 +129,7 @@ func (p *Plan) protect(ctx context.Context, claim *Step, users []*Step) {
 	}
 }
 
-// keepBond keeps the volume and the size of an existing claim, neither of which can go back.
+// keepBond keeps the current volume and size of an existing claim, because neither can be reverted.
 func (s *Step) keepBond() error {
 	was, is := text(s.was, "spec", "volumeName"), text(s.is, "spec", "volumeName")
 	if s.bound = was == "" || was == is; !s.bound {

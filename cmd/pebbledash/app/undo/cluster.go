@@ -21,14 +21,14 @@ const (
 	fieldManager = "pebbledash-history"
 	// maxRequests bounds the requests in flight to kube-apiserver.
 	maxRequests = 8
-	// pollInterval is the time between two questions whether something has happened.
+	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
 	// patience is how long the control plane may take to notice a new object.
 	patience = 30 * time.Second
-	// deletionPatience is how long the deletion of a namespace may make no progress. Pods get 30 seconds
-	// to end by default.
+	// deletionPatience is how long to wait for a namespace whose deletion makes no progress. By default, pods have
+	// 30 seconds to terminate.
 	deletionPatience = 90 * time.Second
-	// failurePatience replaces deletionPatience if the conditions of a namespace say that its deletion fails.
+	// failurePatience replaces deletionPatience if a namespace's conditions report that its deletion is failing.
 	failurePatience = 10 * time.Second
 )
 
@@ -39,11 +39,11 @@ var (
 	namespaces  = schema.GroupResource{Resource: "namespaces"}
 	volumes     = schema.GroupResource{Resource: "persistentvolumes"}
 
-	// conflicts paces the attempts to write an object that a controller writes too, for some ten seconds.
+	// conflicts is the backoff for retrying a write that conflicts with a controller. It lasts about ten seconds.
 	conflicts = wait.Backoff{Steps: 11, Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.1}
 )
 
-// updateOptions makes kube-apiserver refuse the fields that it would drop.
+// updateOptions returns options that make kube-apiserver reject unknown fields instead of dropping them.
 func updateOptions(dryRun ...string) metav1.UpdateOptions {
 	return metav1.UpdateOptions{FieldManager: fieldManager, FieldValidation: metav1.FieldValidationStrict, DryRun: dryRun}
 }
@@ -52,7 +52,7 @@ func updateOptions(dryRun ...string) metav1.UpdateOptions {
 func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
 	version := s.was.GroupVersionKind().Version
 	if s.Resource == definitions {
-		version = "v1" // They are stored in a version that is not served.
+		version = "v1" // Definitions are stored in a version that is not served.
 	}
 	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
 }
@@ -66,7 +66,8 @@ func (p *Plan) get(ctx context.Context, ref Ref) (*unstructured.Unstructured, er
 	return obj, err
 }
 
-// inParallel calls fn for each step until ctx ends, and report with each result, one at a time.
+// inParallel calls fn concurrently for each step until ctx is done. It passes each result to report, one at a
+// time.
 func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *Step) error, report func(*Step, error)) {
 	var mu sync.Mutex
 	var g errgroup.Group
@@ -86,9 +87,9 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // report has seen the errors.
 }
 
-// AwaitDeletions waits for the end of the namespaces and definitions that Resolve has found being deleted,
-// or until they make no more progress. It calls waiting with news about them. It reports whether it
-// has waited: then more objects are gone, and the plan is out of date.
+// AwaitDeletions waits until the terminating namespaces and definitions that Resolve found are gone, or until
+// their deletion stops making progress. It calls waiting with each status update. It reports whether it waited, in
+// which case the plan is out of date.
 func (p *Plan) AwaitDeletions(ctx context.Context, waiting func(ref Ref, remaining string)) (bool, error) {
 	left := map[Ref]string{}
 	for _, ref := range p.deleting {
@@ -131,7 +132,7 @@ func isStuck(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// remaining returns kube-apiserver's account of the things that delay a deletion.
+// remaining returns the messages of the conditions that delay the deletion of obj.
 func remaining(obj *unstructured.Unstructured) string {
 	var messages []string
 	for _, c := range itemsAt(obj, "status", "conditions") {

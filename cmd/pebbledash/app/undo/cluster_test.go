@@ -11,7 +11,7 @@ import (
 	"k8s.io/client-go/dynamic/fake"
 )
 
-// A namespace whose deletion cannot proceed is not worth the full wait.
+// AwaitDeletions gives up early on a namespace whose deletion is stuck.
 func TestAwaitDeletions(t *testing.T) {
 	for condition, want := range map[string]time.Duration{
 		"NamespaceContentRemaining": deletionPatience, "NamespaceDeletionDiscoveryFailure": failurePatience,

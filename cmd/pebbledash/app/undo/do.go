@@ -17,8 +17,8 @@ import (
 
 var errChanged = errors.New("it has changed since the plan was made; try again")
 
-// Do carries out the steps that write, kind after kind, and calls report with the outcome of each. A
-// failure stops only the steps that need the failed one.
+// Do executes the steps that write, one resource at a time, and calls report with the outcome of each. A failure
+// stops only the steps that depend on the failed step.
 func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	steps := p.writing()
 	slices.SortFunc(steps, func(a, b *Step) int { return objects.Compare(a.After, b.After) })
@@ -39,7 +39,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do carries out a step. It repeats a write that may have come too early until patient ends.
+// do executes a step. If the control plane is not ready for the write yet, do retries it until patient is done.
 func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
@@ -50,7 +50,7 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	if s.Action == Create {
 		write = p.create
 	}
-	_ = wait.PollUntilContextCancel(patient, pollInterval, true, func(context.Context) (bool, error) { // err tells the outcome.
+	_ = wait.PollUntilContextCancel(patient, pollInterval, true, func(context.Context) (bool, error) { // err holds the outcome.
 		err = write(ctx, s)
 		return !s.isEarly(err), nil
 	})
@@ -63,8 +63,8 @@ func (p *Plan) do(ctx, patient context.Context, s *Step) (err error) {
 	return nil
 }
 
-// isEarly reports whether an error may end once earlier steps have taken effect: kube-apiserver serves a
-// definition, and controllers add a namespace's service account and the status of its quotas.
+// isEarly reports whether an error may clear once earlier steps have taken effect: when kube-apiserver serves a
+// new definition, or when controllers have added a namespace's service account and quota status.
 func (s *Step) isEarly(err error) bool {
 	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
 		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
@@ -76,7 +76,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
 		return err
 	}
-	// The new namespace has been given a bare one.
+	// Kubernetes has already created an empty default service account in the new namespace.
 	is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 	if err != nil {
 		return err
@@ -87,7 +87,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 
 func (p *Plan) update(ctx context.Context, s *Step) error {
 	client, is := p.clientFor(s), s.is
-	// Controllers go on writing the status.
+	// Retry on conflicts, because controllers keep writing the status.
 	return retry.RetryOnConflict(conflicts, func() (err error) {
 		if is == nil {
 			if is, err = client.Get(ctx, s.Name, metav1.GetOptions{}); err != nil {
@@ -102,7 +102,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := changed(is, s.Before, s.After)
 		if s.reserves {
-			// With this annotation Kubernetes would open the volume to all claims if its own bound elsewhere.
+			// With this annotation, Kubernetes would release the volume to any claim if the intended claim bound
+			// elsewhere.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -111,11 +112,12 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// returnFields gives the written fields back to their former managers. Otherwise the next server-side apply
-// by Helm, Flux or kubectl would conflict, and the next undo would take controllers' fields for people's.
+// returnFields gives the written fields back to their former managers. Otherwise the next server-side apply by
+// Helm, Flux or kubectl would conflict, and the next undo would mistake controller-owned fields for user-owned
+// ones.
 func (p *Plan) returnFields(ctx context.Context, s *Step) error {
 	former := s.was.GetManagedFields()
-	var kept []metav1.ManagedFieldsEntry // of the controllers whose last values a new object has
+	var kept []metav1.ManagedFieldsEntry // entries of the controllers whose values the recreated object keeps
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.is)
 		for i, e := range s.is.GetManagedFields() {

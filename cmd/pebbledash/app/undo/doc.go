@@ -13,7 +13,7 @@
 // Invariants:
 //
 //  1. Nothing is deleted.
-//  2. An object is written only if it still is as the plan has shown it. Its status may differ.
+//  2. An object is written only if it has not changed since the plan showed it. Its status may differ.
 //  3. An object that cannot be decoded without loss is not written.
 //  4. A volume that had a claim is never open to a claim of another name, even if Do is interrupted.
 //  5. An object that has not changed costs no request to kube-apiserver.

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// manifest returns the fields of an existing object that an undo may change. Finalizers are not among
-// them: a removed one has done its work, and an added one has work to do.
+// manifest returns the fields of an existing object that an undo may change. It excludes finalizers: a removed
+// finalizer has done its work, and an added finalizer still has work to do.
 func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	m := objects.Manifest(obj)
 	m.SetFinalizers(nil)
@@ -44,7 +44,7 @@ func forCreation(m, was *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropNotes removes the annotations of controllers, which were about the deleted object.
+// dropNotes removes the annotations that controllers set, because they describe the deleted object.
 func dropNotes(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
@@ -54,14 +54,15 @@ func dropNotes(m *unstructured.Unstructured, by owners) {
 	m.SetAnnotations(annotations)
 }
 
-// changed returns a copy of a live object with the changes between two of its manifests.
+// changed returns a copy of live with the differences between the manifests before and after applied.
 func changed(live, before, after *unstructured.Unstructured) *unstructured.Unstructured {
 	obj := live.DeepCopy()
 	overlay(obj.Object, before.Object, after.DeepCopy().Object)
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Manifests lack the mounts of the pod's token, and mounts cannot change.
+	// Manifests omit the mount of the service account token, and a pod's mounts are immutable, so keep the live
+	// mounts.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {
@@ -111,6 +112,6 @@ func replicasOf(obj *unstructured.Unstructured) int64 {
 // copyField copies a field, if from has it.
 func copyField(to, from *unstructured.Unstructured, path ...string) {
 	if v := nested(from, path...); v != nil {
-		_ = unstructured.SetNestedField(to.Object, v, path...) // Both are of one kind, so the parents are maps.
+		_ = unstructured.SetNestedField(to.Object, v, path...) // Both objects have the same kind, so the parents are maps.
 	}
 }

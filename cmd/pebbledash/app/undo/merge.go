@@ -24,10 +24,10 @@ func (f field) child(name string) field {
 	return field{v, ok, f.owners.field(name)}
 }
 
-// A merger joins two versions of an object: people's fields as they were, and controllers' fields
-// as they are. The results share memory with the versions.
+// A merger combines two versions of an object. It takes user-owned fields from the old version and
+// controller-owned fields from the current one. The results share memory with the inputs.
 type merger struct {
-	// kept lists the fields that differ and stay, with their managers.
+	// kept lists the fields that differ but keep their current value, with their managers.
 	kept []string
 }
 
@@ -65,8 +65,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose returns one version of a field as a whole. The last writer of a field owns it. Nothing
-// records who has removed a field, so its earlier owner is assumed.
+// choose picks either the old or the current version of a whole field. A field is owned by its last writer.
+// Kubernetes does not record which manager removed a field, so choose assumes that its previous owner did.
 func (m *merger) choose(path string, was, is field) field {
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
@@ -95,8 +95,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges lists item by item. sample shows how items are identified. It fails if they cannot
-// be told apart.
+// mergeLists merges lists item by item. sample shows how items are identified. It returns false if two items have
+// the same identity.
 func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sample)
 	after, orderAfter, okAfter := itemsOf(is, sample)
@@ -107,7 +107,7 @@ func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is f
 	for _, id := range orderBefore {
 		join := m.merge
 		if !after[id].exists {
-			join = m.choose // A part of an item would be invalid.
+			join = m.choose // Merging only part of an item would make it invalid.
 		}
 		if f := join(path+id, before[id], after[id]); f.exists {
 			merged = append(merged, f.value)
@@ -121,7 +121,7 @@ func (m *merger) mergeLists(path string, sample fieldpath.PathElement, was, is f
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}, true
 }
 
-// itemsOf returns the items of a list by their identities, and these in the list's order.
+// itemsOf returns the items of a list by identity, and the identities in list order.
 func itemsOf(list field, sample fieldpath.PathElement) (items map[string]field, order []string, ok bool) {
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
@@ -141,7 +141,7 @@ func itemsOf(list field, sample fieldpath.PathElement) (items map[string]field, 
 	return items, order, isA[[]any](list) && len(items) == len(values)
 }
 
-// overlay makes the changes between two manifests in an object. Fields that neither manifest has stay.
+// overlay applies the differences between two manifests to obj. Fields that are in neither manifest are unchanged.
 func overlay(obj, before, after map[string]any) {
 	for name, was := range before {
 		if _, stays := after[name]; stays {

@@ -22,21 +22,21 @@ var tools = []string{
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
-// toolAnnotations identify kubectl and Helm under any manager's name.
+// toolAnnotations identify kubectl and Helm even if they use another manager name.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
 // An owner is a field manager that owns a field, or a field below it.
 type owner struct {
 	manager string
 	person  bool
-	// below are the owned fields below the field; nil if it is owned as a whole.
+	// below is the set of owned subfields, or nil if the field is owned as a whole.
 	below *fieldpath.Set
 }
 
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf reads the managed fields of an object. more are patterns besides tools.
+// ownersOf reads the managed fields of an object. more holds patterns that count as tools too.
 func ownersOf(obj *unstructured.Unstructured, more []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, below: fieldsOf(entry)}
@@ -54,9 +54,9 @@ func fieldsOf(entry metav1.ManagedFieldsEntry) *fieldpath.Set {
 	return set
 }
 
-// matchesAny reports whether a name matches one of the patterns, in any case.
+// matchesAny reports whether a name matches one of the patterns, ignoring case.
 func matchesAny(patterns []string, name string) bool {
-	// A star matches slashes too, which the names of some managers have.
+	// Replace slashes so that * matches them: some managers have slashes in their names.
 	fold := func(s string) string { return strings.ReplaceAll(strings.ToLower(s), "/", "\x00") }
 	name = fold(name)
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
@@ -104,7 +104,7 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names lists the managers that are people's tools, or the others.
+// names lists the managers that are tools if people is set, and the controllers otherwise.
 func (all owners) names(people bool) string {
 	var names []string
 	for _, o := range all {
@@ -115,8 +115,8 @@ func (all owners) names(people bool) string {
 	return strings.Join(names, ", ")
 }
 
-// declare reports whether people have declared the object with these owners. A label on a
-// controller's object is not enough. Objects that consist of a name have no owners, and count.
+// declare reports whether a person declared the object that has these owners. A label that a person added to a
+// controller's object is not enough. An object with nothing but a name has no owners, and counts as declared.
 func (all owners) declare(obj *unstructured.Unstructured) bool {
 	var content owners
 	for name := range obj.Object {
@@ -127,8 +127,8 @@ func (all owners) declare(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields gives the fields that the undo owns in entries to the managers that had them in first, or
-// else in second. Defaults had no manager, and get none.
+// transferFields reassigns the fields that fieldManager owns in entries. Each goes to the manager that owned it in
+// first or, failing that, in second. Defaulted fields had no manager, and get none.
 func transferFields(entries, first, second []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

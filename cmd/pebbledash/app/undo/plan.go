@@ -15,18 +15,18 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// A Change is the history of one object since the moment.
+// A Change is the history of one object since the moment that the undo returns to.
 type Change struct {
 	// Ref names the object. The API group may be missing.
 	Ref
-	// Existed reports whether the object existed at the moment. Was is its stored value then, or nil if
-	// the history does not keep it.
+	// Existed is set if the object existed at the moment. Was is its stored value at that moment, or nil if the
+	// history does not have it.
 	Existed bool
 	Was     []byte
-	// Last is the newest stored value, and Deleted reports whether the object was deleted after it.
+	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between are the values before Last. Only those of volumes are needed.
+	// Between holds the values that precede Last. They are needed only for volumes.
 	Between [][]byte
 }
 
@@ -48,7 +48,7 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// releases are the Helm releases that have a revision from after the moment.
+	// releases are the Helm releases that have a revision newer than the moment.
 	releases map[string]bool
 	// deleting are the namespaces and definitions whose deletion is under way.
 	deleting []Ref
@@ -71,8 +71,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// Add decides about an object as far as its history allows. If an object is added twice, the first
-// call counts.
+// Add chooses a provisional action for an object from its history alone. If an object is added twice, the first
+// call wins.
 func (p *Plan) Add(c *Change, naming Naming) {
 	s := &Step{Ref: c.Ref, naming: naming}
 	if c.Existed {
@@ -84,7 +84,7 @@ func (p *Plan) Add(c *Change, naming Naming) {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
 	if !s.Writes() {
-		s.was, s.is = nil, nil // Most objects of a large cluster end here.
+		s.was, s.is = nil, nil // Free the memory: most objects of a large cluster are not written.
 	}
 	if s.Action != same && p.byRef[s.Ref] == nil {
 		p.insert(s)
@@ -95,7 +95,7 @@ func (p *Plan) insert(s *Step) {
 	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
 }
 
-// judgeNew decides about an object that did not exist at the moment.
+// judgeNew chooses the action for an object that did not exist at the moment.
 func (p *Plan) judgeNew(s *Step, c *Change) {
 	s.Action = same
 	if s.naming == ByName {
@@ -115,7 +115,7 @@ func (p *Plan) judgeNew(s *Step, c *Change) {
 	}
 }
 
-// judge decides about an object that existed at the moment.
+// judge chooses the action for an object that existed at the moment.
 func (p *Plan) judge(s *Step, c *Change) {
 	if c.Was == nil {
 		s.skip(Refuse, "the history does not keep its version of that moment; see --history-retention")
@@ -160,7 +160,8 @@ func (p *Plan) judge(s *Step, c *Change) {
 	}
 }
 
-// applyRules leaves an object out if a rule says so, or if it is not people's. is is nil if it is gone.
+// applyRules skips an object that falls under a rule or that no person declared. The argument is holds the current
+// version, or nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, is *unstructured.Unstructured) {
 	r := ruleFor(s.was, is)
 	if r == nil && hasRun(s.is) {
@@ -200,11 +201,12 @@ func undeclared(by owners) string {
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
 
-// desire sets the manifest that a step is to write, and its reason. It returns the fields that stay.
+// desire sets the manifest that a step will write, and its reason. It returns the fields that keep their current
+// values.
 func (p *Plan) desire(s *Step) (kept []string) {
 	was, is, by := manifest(s.was), manifest(s.is), p.owners(s.was)
 	s.After = was
-	// A name asks for the whole object. But a node has the records of many controllers.
+	// A named object is restored as a whole, except for a Node, in which many controllers keep state.
 	if s.naming != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.is)})
@@ -260,8 +262,8 @@ func (p *Plan) prepareUpdate(s *Step) {
 	}
 }
 
-// prepareCreation sets the manifest of a deleted object. Fields that controllers have set, such as the
-// number of replicas, have their last values.
+// prepareCreation sets the manifest that recreates a deleted object. Fields that controllers have set, such as the
+// number of replicas, keep their last values.
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
 	p.desire(s)
@@ -278,7 +280,7 @@ func (p *Plan) prepareCreation(s *Step) {
 	}
 }
 
-// some lists the first few of many.
+// some joins the first three strings, and counts the rest.
 func some(all []string) string {
 	const few = 3
 	if len(all) > few {

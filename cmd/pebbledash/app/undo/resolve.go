@@ -16,7 +16,7 @@ import (
 
 var errLeaving = errors.New("it is being deleted; try again when it is gone")
 
-// Resolve completes the plan with the help of kube-apiserver. It changes nothing there.
+// Resolve completes the plan by querying kube-apiserver. It changes nothing in the cluster.
 func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) error {
 	p.leaveHelmRecords()
 	if err := p.findAutoscalers(ctx); err != nil {
@@ -76,7 +76,8 @@ func (p *Plan) finish() {
 	})
 }
 
-// leaveHelmRecords keeps a release from having two deployed revisions, or one that blocks Helm.
+// leaveHelmRecords skips Helm's release records if restoring them would leave a release with two deployed
+// revisions, or with a pending revision that blocks Helm.
 func (p *Plan) leaveHelmRecords() {
 	for _, s := range p.writing() {
 		release := helmRelease(s.was)
@@ -95,7 +96,7 @@ func (p *Plan) leaveHelmRecords() {
 	}
 }
 
-// resolve compares a step with the live object, and has kube-apiserver try the change.
+// resolve compares a step with the live object, and tests the change with a dry run.
 func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	if s.Action == Create {
 		p.prepareCreation(s)
@@ -104,7 +105,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		return nil
 	}
 	client := p.clientFor(s)
-	// Controllers go on writing the object meanwhile.
+	// Retry on conflicts, because controllers keep writing the object.
 	return retry.RetryOnConflict(conflicts, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
@@ -121,7 +122,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		if p.prepareUpdate(s); !s.Writes() || s.awaitsDefinition() {
 			return nil
 		}
-		// kube-apiserver sets defaults, and refuses some changes.
+		// The dry run applies kube-apiserver's defaults, and reveals changes that it would refuse.
 		result, err := client.Update(ctx, changed(is, s.Before, s.After), updateOptions(metav1.DryRunAll))
 		if err != nil {
 			return err
@@ -138,8 +139,8 @@ func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
 
-// findParents makes steps depend on those of their namespaces and definitions, and refuses
-// creations that would lack either.
+// findParents makes each step depend on the steps that write its namespace and its definition. It refuses a
+// creation if either would be missing.
 func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
@@ -153,7 +154,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 			}
 			if _, known := live[ref]; !known {
 				obj, err := p.get(ctx, ref)
-				if apierrors.IsForbidden(err) { // The user may have rights to its objects all the same.
+				if apierrors.IsForbidden(err) { // The user may still have rights to the objects in it.
 					obj, err = &unstructured.Unstructured{}, nil
 				}
 				if err != nil {
@@ -167,7 +168,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	return nil
 }
 
-// parents returns the namespace and the definition of a step's object, as far as it has them.
+// parents returns the namespace and the definition of a step's object, if it has them.
 func (s *Step) parents() (refs []Ref) {
 	if s.Namespace != "" {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})
@@ -178,8 +179,8 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses a creation if its namespace or definition cannot get new objects. live is nil if
-// that is gone.
+// checkParent refuses a creation if its namespace or definition cannot accept new objects. live is that parent, or
+// nil if it was deleted.
 func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
 	switch {
 	case live == nil:

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// Naming is how precisely the user has asked for an object.
+// Naming is how precisely the user selected an object.
 type Naming int
 
 // Namings, from the widest to the most precise.
@@ -35,11 +35,12 @@ const (
 	kindVolume      = "PersistentVolume"
 )
 
-// A rule keeps objects out of a plan, whoever has written them, unless the user names them precisely enough.
+// A rule keeps objects out of a plan, regardless of their field managers, unless the user names them precisely
+// enough.
 type rule struct {
 	reason string
 	unless Naming
-	// risk is the effect of including an object that no later undo takes back.
+	// risk is the irreversible effect of including an object.
 	risk string
 	// kinds are patterns for the kinds that always fall under the rule.
 	kinds []string
@@ -86,10 +87,11 @@ var (
 	leaving = rule{reason: "it was being deleted at that moment", unless: ByName}
 )
 
-// schedules are kinds that sound like those of runsOnce, and only say when to run something.
+// schedules are kinds that match the patterns of runsOnce but only schedule runs.
 var schedules = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
-// ruleFor returns the rule that an object falls under, or nil. is is nil if the object is gone.
+// ruleFor returns the rule that an object falls under, or nil. was is the old version; the current version, is, is
+// nil if the object was deleted.
 func ruleFor(was, is *unstructured.Unstructured) *rule {
 	kind := kindOf(was)
 	controller := metav1.GetControllerOf(was)
@@ -100,7 +102,7 @@ func ruleFor(was, is *unstructured.Unstructured) *rule {
 		corev1.SecretType(text(was, "type"))):
 		return &credential
 	case kind == kindClaim && controller != nil && controller.Kind != kindPod && was.GetDeletionTimestamp() == nil:
-		return nil // Its controller would make an empty one.
+		return nil // Restore the claim, or its controller would create an empty one.
 	case isDefaultAccount(was) && (is != nil || !isBare(was)):
 		return nil
 	case objects.IsMade(was):
@@ -115,7 +117,7 @@ func ruleFor(was, is *unstructured.Unstructured) *rule {
 	return nil
 }
 
-// hazardOf returns the rule about the effects of writing an object, or nil.
+// hazardOf returns the rule that describes the hazard of writing an object, or nil.
 func hazardOf(was, is *unstructured.Unstructured) *rule {
 	kind := kindOf(was)
 	for _, r := range []*rule{&notes, &rights, &admission, &outside} {
@@ -133,7 +135,7 @@ func hazardOf(was, is *unstructured.Unstructured) *rule {
 	return nil
 }
 
-// hasRun reports whether the status of an object, of any kind, says that its work is over.
+// hasRun reports whether the status of an object, of any kind, has a completion time.
 func hasRun(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc([]string{"completionTime", "completionTimestamp", "finishedAt"}, func(name string) bool {
 		return nested(obj, "status", name) != nil
@@ -159,8 +161,8 @@ func (r *rule) advice() string {
 	return r.reason + "; name it to include it"
 }
 
-// Caution returns why applying an object's old manifest may do harm, or "". It reports omit for
-// objects that nobody declares: the records of controllers, and requests for certificates.
+// Caution returns why applying an object's old manifest may do harm, or "". omit is true for objects that nobody
+// declares: controllers' state and certificate requests.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -169,7 +171,7 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf returns the effect of a change that no later undo takes back, or "". before is nil for a creation.
+// riskOf returns the irreversible effect of a change, or "". before is nil for a creation.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:
@@ -207,7 +209,8 @@ func isBare(obj *unstructured.Unstructured) bool {
 	return len(obj.Object) == apiVersionKindAndMetadata && len(obj.GetLabels())+len(obj.GetAnnotations()) == 0
 }
 
-// helmRelease returns the release of which an object is one of Helm's records, or "".
+// helmRelease returns the name and namespace of the release if obj is one of Helm's release records, and otherwise
+// "".
 func helmRelease(obj *unstructured.Unstructured) string {
 	if labels := obj.GetLabels(); labels["owner"] == "helm" && strings.HasPrefix(obj.GetName(), "sh.helm.release.") {
 		return labels["name"] + " -n " + obj.GetNamespace()

@@ -78,7 +78,7 @@ type model struct {
 	changes  map[Ref]*Change // since the moment; nil before it
 	revision int
 	refused  string
-	// raced holds the objects whose first dry run has met a conflict.
+	// raced holds the objects whose first dry run was answered with a conflict.
 	raced []Ref
 	log   []string
 }
@@ -253,7 +253,7 @@ func (c *model) write(ref Ref, obj *unstructured.Unstructured, dryRun bool) (run
 	return obj, nil
 }
 
-// TestRemaining names the things that delay the deletion of a namespace, in kube-apiserver's words.
+// remaining returns the messages of the conditions that delay a namespace's deletion.
 func TestRemaining(t *testing.T) {
 	namespace := &unstructured.Unstructured{Object: map[string]any{"status": map[string]any{"conditions": []any{
 		map[string]any{"type": "NamespaceDeletionContentFailure", "status": "False", "message": "none"},

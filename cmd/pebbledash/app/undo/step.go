@@ -7,16 +7,16 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// Action is the decision of a plan about one object.
+// Action is what a plan does with one object.
 type Action int
 
 // Actions, in the order in which a plan lists them.
 const (
 	Create Action = iota
 	Update
-	// Refuse means that the object should be put back and cannot be.
+	// Refuse means that the object should be restored but cannot be.
 	Refuse
-	// Leave means that the object differs and is meant to.
+	// Leave means that the object differs but is deliberately not restored.
 	Leave
 	// Follow means that the object's controller brings it up to date.
 	Follow
@@ -48,17 +48,18 @@ func (r Ref) String() string {
 type Step struct {
 	Ref
 	Action Action
-	// Reason tells why the object is in the plan or out of it.
+	// Reason explains why the object is included or skipped.
 	Reason string
-	// Risk is the effect of the step that no later undo takes back, or "".
+	// Risk is the irreversible effect of the step, or "".
 	Risk string
-	// Urgent marks a refusal whose reason the user must act on at once.
+	// Urgent marks a refusal that needs the user's immediate attention.
 	Urgent bool
 	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
 	Before, After *unstructured.Unstructured
 
 	naming Naming
-	// was is the object at the moment. is is its newest known version, even if it was deleted since.
+	// The field was holds the object at the moment. The field is holds its newest known version, even if it has
+	// since been deleted.
 	was, is *unstructured.Unstructured
 	// onDemand marks a namespace, definition or claim that is created only if other steps need it.
 	onDemand bool
@@ -68,7 +69,7 @@ type Step struct {
 	reserves bool
 	// bound marks a claim that exists and has its old volume.
 	bound bool
-	// refusal is the argument of refuse.
+	// refusal is the error that was passed to refuse.
 	refusal error
 	failed  bool
 }
@@ -76,7 +77,7 @@ type Step struct {
 // Writes reports whether the step creates or changes its object.
 func (s *Step) Writes() bool { return s.Action == Create || s.Action == Update }
 
-// skip makes a step one that writes nothing.
+// skip turns s into a step that writes nothing.
 func (s *Step) skip(action Action, reason string) {
 	s.Action, s.Reason, s.Risk, s.Before, s.After = action, reason, "", nil, nil
 }
@@ -86,7 +87,7 @@ func (s *Step) refuse(err error) {
 	s.skip(Refuse, err.Error())
 }
 
-// view returns the fields of the live object that must stay as they are between plan and write.
+// view returns the fields of the live object that must not change between planning and writing.
 func (s *Step) view(live *unstructured.Unstructured) *unstructured.Unstructured {
 	m := manifest(live)
 	if s.reserves {

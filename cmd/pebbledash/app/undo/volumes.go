@@ -24,14 +24,14 @@ var (
 type pastVolume struct {
 	// versions are sorted from the oldest to the newest. There is at least one.
 	versions []*unstructured.Unstructured
-	// err tells why a version cannot be read without loss.
+	// err is set if a version cannot be decoded without loss.
 	err error
 }
 
 // pastVolumes are the volumes that have changed since the moment.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newer has the names of the volumes that were created since, by their disks.
+	// newer maps a disk to the name of a volume that has begun to use it since the moment.
 	newer map[string]string
 }
 
@@ -90,14 +90,15 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // If somebody else takes the namespace's name, the data stays locked.
+	volume.needs = slices.Clone(claim.needs) // Do not open the volume to the claim unless its namespace is restored: someone else may have taken the name.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check returns the newest version of a volume if it still has the data of the claim. live is nil if the
-// volume is deleted. A user who names the volume vouches for its disk. Errors are predicates of the volume.
+// check returns the newest version of a volume if it still holds the claim's data. live is nil if the volume was
+// deleted. If the user named the volume, check assumes that its disk exists. Each error text continues the phrase
+// "its volume NAME".
 func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -140,7 +141,7 @@ func (past pastVolumes) check(claim Ref, name string, live *unstructured.Unstruc
 	return last, nil
 }
 
-// reserve has the step reserve its volume for a claim. Kubernetes binds the two once the claim exists.
+// reserve makes the step reserve its volume for a claim. Kubernetes binds the two once the claim exists.
 func (s *Step) reserve(claim Ref) {
 	if claim != (Ref{}) {
 		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
