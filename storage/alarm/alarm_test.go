@@ -27,7 +27,7 @@ func TestRows(t *testing.T) {
 	}
 }
 
-// TestBuckets goes to etcd's rows and back.
+// TestBuckets converts rows to etcd's alarm bucket and back.
 func TestBuckets(t *testing.T) {
 	buckets := alarm.Buckets(map[string][]byte{"NOSPACE/ab": {}, "NOSPACE/ab/events": {}, "CORRUPT/0": {}, "else": {}})
 	var want []string

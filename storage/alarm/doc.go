@@ -1,5 +1,5 @@
-// Package alarm names the cluster's alarms, and converts them to and from etcd's snapshots. Alarms
-// are records in core's state (storage/mvcc/records.go). The gateway raises and enforces them.
+// Package alarm defines the cluster's alarms, and converts them to and from the format of etcd's snapshots.
+// Alarms are records in core's state (storage/mvcc/records.go). The gateway raises and enforces them.
 //
 // A row has no value. Its name is part of the file format:
 //

@@ -12,15 +12,14 @@ import (
 // blobSuffix is the extension of Pebble's blob files, which hold separated values.
 const blobSuffix = ".blob"
 
-// failStop is a file system that hides fatal failures from Pebble. It reports them to Config.Fatal
-// and blocks the failing goroutine forever, so that nothing is wrongly taken as durable. These
-// failures are fatal:
+// failStop is a file system that hides fatal failures from Pebble. It reports them to Config.Fatal and blocks
+// the failing goroutine forever, so that no failed write is taken as durable. These failures are fatal:
 //
-//   - any in a blob file, because Pebble 2.1.7 dereferences nil when it abandons one
+//   - a failed write to a blob file, because Pebble 2.1.7 dereferences nil when it abandons the file
 //     (sstable/blob.FileWriter.Close calls Abort after a failed Finish);
-//   - the sync of a directory, after which Pebble panics;
-//   - any write during Open, after which Pebble tears down state that its flushes and compactions
-//     still use.
+//   - a failed sync of a directory, after which Pebble panics;
+//   - any failed write during Open, after which Pebble tears down state that its flushes and compactions still
+//     use.
 //
 // Once the database has failed, for any reason, Create blocks too. Otherwise Pebble would retry a
 // failing flush in a tight loop. failStop is used as a pointer, because Pebble compares file
@@ -28,8 +27,8 @@ const blobSuffix = ".blob"
 type failStop struct {
 	vfs.FS
 	fatal func(error)
-	// opening is set during Open. refused receives the first failure then, and fatal the later
-	// ones.
+	// opening is set while Open runs. During that time the first failure is sent to refused. Afterwards
+	// failures are passed to fatal.
 	refused chan error
 	opening atomic.Bool
 	// mu orders reports of failures with changes of opening. No other lock is taken while it is

@@ -7,22 +7,22 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Pebble fills a block cache with every block that is read once, such as those of old versions. The
-// operating system caches the files too, so a miss costs only some microseconds. Fit therefore keeps
-// the cache small, and lets it grow to its maximum only while misses are frequent.
+// Pebble caches every block that it reads, even blocks that are read only once, such as those of old versions.
+// The operating system caches the files too, so a miss costs only a few microseconds. Fit therefore keeps the
+// cache small, and lets it grow to its maximum only while misses are frequent.
 const (
-	// heldGrowth is the growth that Hold allows, so that an empty cache is of some use.
+	// heldGrowth is how much the cache may grow during a Hold, so that an empty cache is still useful.
 	heldGrowth = 16 << 20
-	// evictionStep is the least step by which the end of a Hold lowers the limit.
+	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
-	// A full cache doubles above busyMisses a second, which cost about a hundredth of a processor.
-	// It shrinks by a quarter after calmTime below calmMisses a second.
+	// A full cache doubles when misses exceed busyMisses per second, which costs about 1% of a CPU. It shrinks
+	// by a quarter when misses stay below calmMisses per second for calmTime.
 	busyMisses, calmMisses = 2000, 200
 	calmTime               = 30 * time.Second
 )
 
-// Cache is a block cache whose size follows the need. Its methods may be called concurrently, as long
-// as its creator or a database has a reference.
+// Cache is a block cache whose size adapts to demand. Its methods may be called concurrently, as long as its
+// creator or a database holds a reference.
 type Cache struct {
 	blocks *pebble.Cache
 
@@ -32,17 +32,17 @@ type Cache struct {
 	budget int64
 	// memTables is Pebble's usual charge for memtables, in bytes.
 	memTables int64
-	// holders counts the calls of Hold that are not released, and before is the size at the first.
+	// holders counts the unreleased calls of Hold. before is the cache's size when the first of them began.
 	holders int
 	before  int64
 	// unreserve ends the reservation that keeps Pebble within the limit.
 	unreserve func()
-	// misses is Pebble's count at the last Fit, and calm the time since they were frequent.
+	// misses is Pebble's miss count at the last Fit. calm is how long the miss rate has been below calmMisses.
 	misses int64
 	calm   time.Duration
 }
 
-// NewCache returns a cache of at most so many bytes. The caller must call Unref.
+// NewCache returns a cache with the given maximum size. The caller must call Unref.
 func NewCache(bytes int64) *Cache {
 	return &Cache{blocks: pebble.NewCache(bytes), budget: bytes, unreserve: func() {}}
 }
@@ -50,8 +50,8 @@ func NewCache(bytes int64) *Cache {
 // Unref drops the creator's reference.
 func (c *Cache) Unref() { c.blocks.Unref() }
 
-// addDatabase notes a database that uses the cache. It has one memtable in use, and one that is being flushed
-// or kept for reuse.
+// addDatabase accounts for the memtables of a database that uses the cache. A database has one active memtable,
+// and one that is being flushed or kept for reuse.
 func (c *Cache) addDatabase(memTableBytes uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,8 +65,8 @@ func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
 }
 
-// Hold keeps the cache from growing much until release is called. It is for walks over everything,
-// whose blocks are not read again.
+// Hold keeps the cache from growing much until release is called. Use it for full scans, whose blocks are not
+// read again.
 func (c *Cache) Hold() (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -95,8 +95,8 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
-// Fit sets the cache's size by the misses since the last call, which was elapsed ago. The size is
-// never below least, and is least if elapsed is 0. Fit reports whether blocks may have been freed.
+// Fit adjusts the cache's size to the miss rate. elapsed is the time since the previous call; if it is 0, Fit
+// sets the size to least. The size never drops below least. Fit reports whether blocks may have been freed.
 func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 	m := c.blocks.Metrics()
 	c.mu.Lock()
@@ -109,9 +109,9 @@ func (c *Cache) Fit(elapsed time.Duration, least int64) (freed bool) {
 	switch {
 	case elapsed == 0:
 		c.budget = least
-	case c.holders > 0: // The misses are the walk's.
+	case c.holders > 0: // Ignore the misses of a full scan.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// LSM compactions miss too, but add no blocks: the last growth must be in use.
+		// LSM compactions also cause misses, but add no blocks. Grow only if the previous growth is in use.
 		if m.Size >= (c.budget-least)/2 {
 			c.budget *= 2
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestCacheFollowsMisses reads a database of 24 MiB through a cache that may have 64.
+// TestCacheFollowsMisses reads a database of 24 MiB through a cache with a maximum size of 64 MiB.
 func TestCacheFollowsMisses(t *testing.T) {
 	const least, rows, rowBytes = 4 << 20, 3000, 8 << 10
 	cache := engine.NewCache(64 << 20)
@@ -36,7 +36,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 		require.NoError(t, it.Close())
 		return db.Metrics().BlockCache.Size
 	}
-	// walks makes each of several walks take the given time.
+	// walks scans the database several times, tells Fit that each scan took the given time, and returns the
+	// cache's size.
 	walks := func(each time.Duration) int64 {
 		for range 5 {
 			walk()

@@ -2,10 +2,10 @@ package engine
 
 import "fmt"
 
-// Checkpoint creates a database in dir, on db's file system, with db's flushed data. That is
-// everything committed before the last flush began, and a prefix of the later batches. Its tables
-// are hard links, so it is fast, and takes no space until db replaces them. It does not block
-// writers. REQUIRES: dir does not exist, and db has no write-ahead log, which would be copied.
+// Checkpoint creates a copy of db in dir, on db's file system. The copy has the flushed data: everything
+// committed before the last flush began, and a prefix of the later batches. The tables are hard links, so the
+// copy is fast and takes no space until db replaces them. Checkpoint does not block writers. REQUIRES: dir does
+// not exist, and db has no write-ahead log, which would be copied.
 func Checkpoint(db *DB, dir string) error {
 	db.replacing.RLock()
 	defer db.replacing.RUnlock()

@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A row of the i-th batch. Each batch has three, so that half a batch shows.
+// batchKey returns the key of a row of the i-th batch. Each batch has three rows, so that a partial batch can
+// be detected.
 func batchKey(i, row int) []byte {
 	return engine.AppendVersion(fmt.Appendf(nil, "row%d", row), int64(i+1), 0)
 }
@@ -38,8 +39,7 @@ func commitBatch(t *testing.T, db *engine.DB, i int, rng *rand.Rand, sync bool) 
 	require.NoError(t, b.Close())
 }
 
-// batches returns how many batches db holds, which must be whole and the first
-// ones.
+// batches returns the number of batches in db. It checks that each is complete, and that none is missing.
 func batches(t *testing.T, db *engine.DB) int {
 	t.Helper()
 	var counts [3]int
@@ -58,7 +58,7 @@ func batches(t *testing.T, db *engine.DB) int {
 	require.Equal(t, counts[0], counts[1], "half of a batch")
 	require.Equal(t, counts[0], counts[2], "half of a batch")
 
-	// None beyond the first that is missing.
+	// There must be no rows after the first missing batch.
 	it, err := db.NewIter(nil)
 	require.NoError(t, err)
 	rows := 0
@@ -70,8 +70,8 @@ func batches(t *testing.T, db *engine.DB) int {
 	return counts[0]
 }
 
-// TestLosingPower commits batches, some of them synced, and loses power. A prefix of whole batches must
-// remain, with all that were acknowledged as durable.
+// TestLosingPower commits batches, syncs some of them, and loses power. A prefix of whole batches must remain,
+// including all batches that were acknowledged as durable.
 func TestLosingPower(t *testing.T) {
 	for _, log := range []bool{true, false} {
 		t.Run(fmt.Sprintf("log=%t", log), func(t *testing.T) {
@@ -105,8 +105,7 @@ func losePower(t *testing.T, log bool, rng *rand.Rand) (lost int) {
 				durable = committed
 			}
 		}
-		// Power is lost here. Closing the database afterwards changes only the
-		// files that are lost.
+		// Lose power here. Closing the database afterwards affects only the discarded file system.
 		left := fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng})
 		require.NoError(t, db.Close())
 		fs = left
@@ -182,10 +181,11 @@ func TestFailedLog(t *testing.T) {
 	require.ErrorContains(t, <-fatal, broken.Error())
 	<-ended
 	require.False(t, acknowledged)
-	// The database is not closed: it may never come back from that.
+	// Do not close the failed database, because Close may never return.
 }
 
-// TestFailedValues fails each operation on a file of values: Fatal is called, and the flush never ends.
+// TestFailedValues fails each operation on a blob file in turn. Fatal must be called, and the flush must not
+// finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	// flush flushes a large value while the at-th operation fails.
@@ -211,7 +211,7 @@ func TestFailedValues(t *testing.T) {
 		if at == 0 {
 			<-flushed
 			require.NoError(t, db.Close())
-		} // Else it is not closed: it may never come back from that.
+		} // A failed database stays open, because Close may never return.
 		return count.Load(), flushed, fatal
 	}
 	ops, _, _ := flush(0)

@@ -12,10 +12,10 @@ import (
 
 // DB is an open Pebble database.
 //
-// During a Replace, Pebble drops the old rows of a span shortly before it shows the new ones. A
-// view opened in between has neither, and one whose opening overlaps the Replace may mix old rows
-// with later writes. So all views are opened through the methods of DB, which exclude those cases.
-// Views that are already open are not affected.
+// During a Replace, Pebble drops the old rows of a span shortly before the new rows become visible. A view
+// opened in between sees neither, and a view whose opening overlaps the Replace may mix old rows with later
+// writes. All views are therefore opened through the methods of DB, which prevent both cases. Views that are
+// already open are not affected.
 type DB struct {
 	pebble *pebble.DB
 	// packed is Config.Packed.
@@ -29,8 +29,8 @@ type DB struct {
 	replaced atomic.Pointer[replacement]
 }
 
-// replacement is a running Replace of [lower, upper). over is closed at its end. A replacement
-// without over stands for the time between two.
+// replacement describes a running Replace of [lower, upper). over is closed when the Replace ends. If over is
+// nil, no Replace is running.
 type replacement struct {
 	lower, upper []byte
 	over         chan struct{}
@@ -129,7 +129,7 @@ func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
 // Flush makes all commits durable, even without a write-ahead log.
 func (d *DB) Flush() error { return d.pebble.Flush() }
 
-// AsyncFlush begins a Flush; flushed is closed at its end.
+// AsyncFlush starts a flush, and returns a channel that is closed when the flush is done.
 func (d *DB) AsyncFlush() (flushed <-chan struct{}, err error) { return d.pebble.AsyncFlush() }
 
 // Compact runs an LSM compaction of [lower, upper].

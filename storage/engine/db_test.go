@@ -16,11 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// replaceRows is how many rows the spans of the tests below have.
+// replaceRows is the number of rows that each Replace writes.
 const replaceRows = 50
 
-// replaced keeps replacing the rows of span b by rows of one value, and then writes one more row of that
-// value, until enough returns true. Meanwhile it keeps calling each of beside.
+// replaced runs a loop until enough returns true: it replaces span b with rows of a new value, and then writes
+// one more row of that value. Meanwhile it calls each function in beside repeatedly, on its own goroutine.
 func replaced(t *testing.T, enough func() bool, beside ...func(db *engine.DB) error) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -70,8 +70,8 @@ func whole(it *pebble.Iterator) error {
 	return nil
 }
 
-// TestReplaceIsSeenWhole: readers that use the DB never see the intermediate state that Pebble shows
-// during a Replace. The test waits for that state.
+// TestReplaceIsSeenWhole: readers that go through DB never see the intermediate state that Pebble exposes
+// during a Replace. The test runs until a reader that bypasses DB has seen that state 20 times.
 func TestReplaceIsSeenWhole(t *testing.T) {
 	lower, upper := spanBounds('b')
 	opts := &engine.IterOptions{LowerBound: lower, UpperBound: upper}
@@ -98,8 +98,8 @@ func TestReplaceIsSeenWhole(t *testing.T) {
 	})
 }
 
-// TestReplaceBesideFileIters: a view that is being fixed in files is whole, too, and
-// Pebble does not panic.
+// TestReplaceBesideFileIters: a view that NewFileIters opens during a Replace is consistent, and Pebble does
+// not panic.
 func TestReplaceBesideFileIters(t *testing.T) {
 	var ranges []engine.Range
 	for _, span := range []byte("ab") {
@@ -119,8 +119,8 @@ func TestReplaceBesideFileIters(t *testing.T) {
 	})
 }
 
-// TestReplaceHoldsUpItsSpan: a Replace blocks readers of its rows and the creation of views of files, and
-// nothing else.
+// TestReplaceHoldsUpItsSpan: a Replace blocks NewFileIter and new reads of its span, but not reads of other
+// spans.
 func TestReplaceHoldsUpItsSpan(t *testing.T) {
 	lower, upper := spanBounds('b')
 	reads := map[string]func(db *engine.DB) (string, error){
@@ -161,7 +161,7 @@ func TestReplaceHoldsUpItsSpan(t *testing.T) {
 					value, err := read(db)
 					done <- seen{value, err}
 				}()
-				// Enough time for a reader that does not block.
+				// Give the reader time to finish, in case it fails to block.
 				for range 100_000 {
 					runtime.Gosched()
 				}

@@ -36,7 +36,7 @@ var ErrNotFound = pebble.ErrNotFound
 // IsDamage reports whether an error means that the data is corrupt, rather than inaccessible.
 func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
 
-// A commit with Sync waits until the write-ahead log is synced. One with NoSync does not.
+// A commit with Sync waits until the write-ahead log is synced. A commit with NoSync does not wait.
 var (
 	Sync   = pebble.Sync
 	NoSync = pebble.NoSync
@@ -52,9 +52,9 @@ const formatVersion = pebble.FormatValueSeparation
 var separation = pebble.ValueSeparationPolicy{
 	Enabled:     true,
 	MinimumSize: 256,
-	// The number of blob files that a key range may reference before its values are rewritten. Open
-	// raises it for small memtables. A quarter of it doubles the database's CPU for sustained puts
-	// of 1 KiB and makes lists no faster, because each file is in key order.
+	// The number of blob files that a key range may reference before its values are rewritten. Open raises it
+	// for small memtables. With a depth of 20, sustained puts of 1 KiB take twice the CPU in the database, and
+	// lists are no faster, because each file is in key order.
 	MaxBlobReferenceDepth: 80,
 	// Blob files with 30 % garbage are rewritten, but not while they are young. MVCC compactions
 	// are minutes apart, and may soon free most of the rest.
@@ -69,8 +69,8 @@ const (
 	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. It is also the
 	// size of the memtables at which writers stall.
 	unsortedBytes = 128 << 20
-	// leastRuns and mostRuns limit the number of flushes that this takes, because reads visit each
-	// run.
+	// leastRuns and mostRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a
+	// sorted run that reads must visit.
 	leastRuns, mostRuns = 4, 16
 )
 
@@ -93,15 +93,15 @@ type Config struct {
 	Cache      *Cache
 	// MemTableBytes is the size at which a memtable is flushed.
 	MemTableBytes uint64
-	// Packed suits data that arrives by Ingest, is rarely read, and leaves by Excise. Tables are
-	// compressed harder, and never rewritten.
+	// Packed tunes the database for data that is added with Ingest, rarely read, and deleted with Excise.
+	// Tables are compressed more strongly, and are not compacted automatically.
 	Packed bool
 	// Logger receives Pebble's own messages.
 	Logger *slog.Logger
 	// Flushed is called after each flush that made data durable. It must not
 	// block.
 	Flushed func()
-	// Stalls, if set, measures write stalls by Clock.
+	// Stalls, if not nil, records write stalls. Clock times them.
 	Stalls *Stalls
 	Clock  clock.Clock
 	// Fatal is called when writes to the disk have failed and the database cannot continue. The
@@ -137,8 +137,8 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, cfg.Fatal},
 		EventListener:               listener(cfg),
 	}
-	// Pebble does this itself only for the default file system. It adds the detection of slow
-	// operations, which stops when the database is closed.
+	// WithFSDefaults adds the detection of slow disk operations, until the database is closed. Pebble calls it
+	// only for the default file system.
 	opts.WithFSDefaults()
 	stop.FS = &longLogs{opts.FS}
 	manifests := &shortManifests{FS: &markers{&pieces{stop}}, from: cmp.Or(cfg.longManifest, longManifest)}
@@ -265,7 +265,7 @@ func (l logger) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
-// failure is a fatal message of Pebble with its cause.
+// failure is a fatal message from Pebble, with the error that caused it.
 type failure struct {
 	message string
 	cause   error

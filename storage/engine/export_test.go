@@ -11,20 +11,20 @@ type (
 // ListenerOf returns the listener for a database's events.
 func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
-// WithManifests returns cfg with other sizes: that at which the next manifest begins, and that from which a
-// manifest is shortened.
+// WithManifests returns cfg with other manifest sizes: a new manifest starts at next bytes, and a manifest is
+// shortened from long bytes on.
 func WithManifests(cfg Config, next, long int64) Config {
 	cfg.manifestBytes, cfg.longManifest = next, long
 	return cfg
 }
 
-// WithLongManifest is WithManifests for a database that is only read.
+// WithLongManifest is like WithManifests for a read-only database.
 func WithLongManifest(cfg ReadConfig, long int64) ReadConfig {
 	cfg.longManifest = long
 	return cfg
 }
 
-// ShortManifest returns an equal manifest without deleted files.
+// ShortManifest returns an equivalent manifest without the deleted files.
 var ShortManifest = shortManifest
 
 // NewDB returns a DB over an open Pebble.

@@ -7,7 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
-// FS is Pebble's view of a file system; every file of a member goes through it.
+// FS is Pebble's file system interface. A member accesses all its files through an FS.
 type FS = vfs.FS
 
 // File is one open file of an FS.

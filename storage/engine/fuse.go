@@ -9,19 +9,20 @@ import (
 // Fuse isolates a database that the member can do without. After the database has failed, every
 // call of Do fails, and the process continues. Unlike a Guard, a Fuse may be used concurrently.
 type Fuse struct {
-	// onFailure returns the error that callers get from then on.
+	// onFailure maps the first failure to the error that Do and Err return afterwards.
 	onFailure func(error) error
 	blowing   atomic.Bool
 	blown     chan struct{}
 	err       error // is set before blown is closed
 }
 
-// NewFuse returns a Fuse that calls onFailure for the first failure, and then reports its result.
+// NewFuse returns a Fuse that calls onFailure for the first failure. Later calls of Do and Err return the
+// result of onFailure.
 func NewFuse(onFailure func(error) error) *Fuse {
 	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
 }
 
-// Fatal is for Config.Fatal and ReadConfig.Fatal.
+// Fatal records a failure. Pass it as Config.Fatal or ReadConfig.Fatal.
 func (f *Fuse) Fatal(err error) {
 	if f.blowing.CompareAndSwap(false, true) {
 		f.err = f.onFailure(err)
@@ -38,8 +39,8 @@ func (f *Fuse) Err() error {
 	return f.err
 }
 
-// Do calls fn on a goroutine of its own, because a failed database ends the calling goroutine or
-// never returns. NB: fn may still run after Do has returned an error.
+// Do calls fn on a new goroutine, because a failed database may terminate or block the calling goroutine. NB:
+// fn may still be running after Do has returned an error.
 func (f *Fuse) Do(fn func() error) error {
 	if err := f.Err(); err != nil {
 		return err

@@ -12,7 +12,7 @@ type Guard struct{ fatal chan error }
 // NewGuard returns a Guard. The databases must use its Fatal.
 func NewGuard() *Guard { return &Guard{make(chan error, 1)} }
 
-// Fatal is for Config.Fatal and ReadConfig.Fatal.
+// Fatal records a failure. Pass it as Config.Fatal or ReadConfig.Fatal.
 func (g *Guard) Fatal(err error) {
 	select {
 	case g.fatal <- err:

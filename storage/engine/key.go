@@ -19,8 +19,7 @@ import (
 // (Pebble, cockroachkvs/cockroachkvs.go). It is part of the file format, and should not be changed.
 // A prefix must not be empty, because Pebble's tables cannot hold such a key.
 
-// MaxSuffix is the greatest number of bytes that a version adds to a prefix,
-// the 0x00 included.
+// MaxSuffix is the maximum number of bytes that a version adds to a prefix, including the 0x00.
 const MaxSuffix = 14
 
 // AppendPrefix terminates the prefix in key. The result is a key without a version, which sorts

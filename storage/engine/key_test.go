@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A version of a prefix, or the prefix alone if main is 0.
+// version is a version of a prefix, or the bare prefix if main is 0.
 type version struct {
 	prefix    string
 	main, sub int64
@@ -40,7 +40,7 @@ func compare(a, b version) int {
 	return cmp.Or(cmp.Compare(b.main, a.main), cmp.Compare(b.sub, a.sub))
 }
 
-// odd are prefixes that look like parts of other keys.
+// odd lists prefixes that look like parts of other keys.
 var odd = []string{
 	"", "\x00", "\x00\x00", "a", "a\x00", "a\x00\x00", "a\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09",
 	"a\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x01\x0d", "a\x01", "a\t", "a\r", "aa", "b", "\x09", "\x0d", "\xff", "\xff\xff",
@@ -105,7 +105,7 @@ func TestSplitVersion(t *testing.T) {
 		require.Equal(t, version{string(prefix), main, sub}, v)
 		require.LessOrEqual(t, len(v.key()), len(v.prefix)+engine.MaxSuffix)
 	}
-	// The greatest number of bytes is that of a key.
+	// A version with a sub-revision adds exactly MaxSuffix bytes.
 	require.Len(t, version{"abc", 1, 1}.key(), 3+engine.MaxSuffix)
 }
 
@@ -122,7 +122,7 @@ func FuzzSplitVersion(f *testing.F) {
 		n := len(prefix)
 		require.Equal(t, key[:n], prefix)
 		if sub == 0 && len(key)-n == 14 {
-			return // a sub revision of 0 that is written out: never made by us
+			return // AppendVersion never encodes a sub-revision of 0.
 		}
 		again := engine.AppendVersion(bytes.Clone(prefix), main, sub)
 		again[n] = key[n] // the prefix's terminator is 0 in all our keys
@@ -133,7 +133,7 @@ func FuzzSplitVersion(f *testing.F) {
 // TestWalk reads versions back from a database, in memory and from files.
 func TestWalk(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
-	// No key of ours has an empty prefix, and Pebble's files would not take it.
+	// Our keys never have an empty prefix, which Pebble's tables cannot hold.
 	all := slices.DeleteFunc(oddVersions(), func(v version) bool { return v.prefix == "" })
 	rng := rand.New(rand.NewPCG(1, 2))
 	rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
@@ -147,7 +147,7 @@ func TestWalk(t *testing.T) {
 	it, err := db.NewIter(nil)
 	require.NoError(t, err)
 
-	// Forwards, and from each key on.
+	// Iterate forwards, and seek to each key.
 	var got []string
 	for ok := it.First(); ok; ok = it.Next() {
 		got = append(got, string(it.Key()))
@@ -164,7 +164,7 @@ func TestWalk(t *testing.T) {
 		require.Equal(t, v.key(), it.Key())
 	}
 
-	// NextPrefix goes over the versions of a prefix.
+	// NextPrefix skips the versions of a prefix.
 	prefixes := slices.Sorted(slices.Values(odd))[1:]
 	i := 0
 	for ok := it.First(); ok; ok = it.NextPrefix() {

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A write-ahead log is longer than its contents. The rest is never replayed: not after a clean close or a
-// crash, and not in a new or a recycled log.
+// A write-ahead log file is longer than its contents. The excess must never be replayed, whether the log is new
+// or recycled, and whether the database was closed or crashed.
 func TestLogsAreLong(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "db")
 	const memtable = 1 << 20

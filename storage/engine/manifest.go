@@ -24,7 +24,7 @@ const (
 	tagDeletedTable   = 6   // level, number
 	tagNewTable       = 100 // level, number, size, least key, greatest key, least and greatest sequence number
 	tagNewTableFields = 103 // the same, and fields with tags of their own, until tableEnd
-	tagNewBacking     = 105 // number of a file that tables are parts of, size
+	tagNewBacking     = 105 // number of a backing file of virtual tables, size
 	tagDeletedBacking = 106 // number
 	tagNewBlob        = 107 // id, number, size, size of the values, time
 	tagDeletedBlob    = 108 // id, number
@@ -37,10 +37,11 @@ const (
 	bottommost  = 6  // level
 )
 
-// errUnknownManifest means that a manifest has a field or an order of changes that this package does not know.
+// errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
+// support.
 var errUnknownManifest = errors.New("engine: the manifest has an unknown edit")
 
-// listing is the sum of a manifest's edits.
+// listing is the result of applying all edits of a manifest.
 type listing struct {
 	comparer []byte
 	// numbers has the newest value of tagLog, tagNextFile and tagLastSequence, by tag.
@@ -61,7 +62,7 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// backing is the file that the table is a part of, if isPart is set.
+		// backing is the number of the file that contains the table, if isPart is set.
 		backing uint64
 		isPart  bool
 		// field is the encoded field, with its tag.
@@ -87,7 +88,7 @@ func shortManifest(in io.Reader) ([]byte, error) {
 			_, err = buf.ReadFrom(r)
 		}
 		if errors.Is(err, io.EOF) || record.IsInvalidRecord(err) {
-			break // As in Pebble: the rest was not durable.
+			break // Like Pebble, ignore a tail that was not synced.
 		}
 		if err != nil {
 			return nil, err
@@ -180,8 +181,8 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	return nil
 }
 
-// apply changes the listing in Pebble's order, which depends on the kinds of the fields and not on their places.
-// An edit that Pebble would refuse, or would not write, is an error.
+// apply applies an edit to the listing. Like Pebble, it processes the fields by kind, not in their encoded
+// order. It returns an error for an edit that Pebble would refuse, or would not write.
 func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
@@ -227,7 +228,7 @@ func (l *listing) apply(e *edit) error {
 	return nil
 }
 
-// backed reports whether a table is a file of its own, or part of a file that exists.
+// backed reports whether a table has its own file, or is part of an existing backing file.
 func (l *listing) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
 	return ok || !t.isPart
@@ -285,7 +286,7 @@ func (r *fieldReader) string() []byte {
 	return s
 }
 
-// tableFields reads the fields of a table until their end.
+// tableFields reads the tagged fields of a table, up to tableEnd.
 func (r *fieldReader) tableFields(t *tableField) error {
 	for !r.short {
 		switch tag := r.number(); tag {

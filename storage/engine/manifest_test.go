@@ -24,8 +24,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// restless opens a database with Pebble's limit for manifests, which has many small tables and rewrites its
-// blobs soon.
+// restless opens a Pebble database with the default manifest size. It creates many small tables and rewrites
+// blob files early, so that its manifest gets many edits.
 func restless(t *testing.T, fs engine.FS) *pebble.DB {
 	t.Helper()
 	opts := &pebble.Options{
@@ -70,7 +70,7 @@ func manifest(t *testing.T, fs engine.FS, dir string) (path string, content []by
 	return path, content
 }
 
-// withOneTable returns a database that is closed, and its manifest.
+// withOneTable creates and closes a database with one table, and returns its file system and its manifest.
 func withOneTable(t *testing.T) (fs *engine.MemFS, path string, content []byte) {
 	t.Helper()
 	fs = engine.NewMem()
@@ -91,9 +91,9 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// opening returns the first two records of a manifest: all files of the database when it was opened, and the first
-// edit, which has the next file number and the last sequence number. sorted are the bytes of both, in order,
-// because Pebble lists the files in any order.
+// opening returns the first two records of a manifest, shortened. They hold the files at the time of Open, the
+// next file number and the last sequence number. sorted holds the raw bytes of both records in sorted order,
+// because Pebble lists the files in random order.
 func opening(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)
@@ -189,7 +189,7 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 			case n < 85:
 				path := table(t, db, fs, fmt.Sprintf("in/%d", step), span, 0, 1+rng.IntN(500), "r")
 				require.NoError(t, engine.Replace(t.Context(), db, lower, upper, []string{path}))
-			case n < 93: // which leaves parts of tables
+			case n < 93: // Excise leaves virtual tables.
 				from := rng.IntN(5000)
 				require.NoError(t, db.Excise(t.Context(), engine.AppendPrefix(fmt.Appendf(nil, "%c%05d", span, from)), engine.AppendPrefix(fmt.Appendf(nil, "%c%05d", span, from+rng.IntN(100)+1))))
 			case n < 96:
@@ -249,8 +249,8 @@ func appendEdits(t *testing.T, fs engine.FS, path string, content []byte, edits 
 	return int(w.Size())
 }
 
-// successors returns edits that each replace a table by the next; the last one only deletes. Months of flushes leave
-// such edits.
+// successors returns edits that each replace a table with the next one, as months of flushes would. The last
+// edit only deletes.
 func successors(tables int) iter.Seq[[]byte] {
 	const first = 1 << 20
 	number := binary.AppendUvarint
@@ -277,7 +277,7 @@ func successors(tables int) iter.Seq[[]byte] {
 // TestUnknownManifest: a manifest with a field that shortManifest does not know is read unchanged.
 func TestUnknownManifest(t *testing.T) {
 	fs, path, content := withOneTable(t)
-	// Pebble ignores this field, which says where a level was compacted last.
+	// Pebble ignores this field, which is a level's compaction pointer.
 	appendEdits(t, fs, path, content, slices.Values([][]byte{[]byte("\x05\x01\x01k")}))
 	_, content = manifest(t, fs, "db")
 	_, err := engine.ShortManifest(bytes.NewReader(content))
@@ -303,7 +303,7 @@ func TestOldManifest(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, db, 'a'))
 		require.NoError(t, db.Close())
-		// Without the short manifest it is 40 times the size, a quarter of it at once.
+		// Without shortening, Open allocates 40 times the manifest's size, and holds a quarter of that at once.
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*size))
 	}
 	allocated(func() (*engine.DB, error) {
@@ -352,12 +352,12 @@ func TestFilesDoNotPileUp(t *testing.T) {
 		names, err := fs.List("db")
 		require.NoError(t, err)
 		names = slices.DeleteFunc(names, func(name string) bool { return strings.HasSuffix(name, ".sst") })
-		// LOCK, OPTIONS, two markers, the manifest and the one before it, and logs: one, and some to be used again.
+		// Expect LOCK, OPTIONS, two markers, the last two manifests, the current log and some recycled logs.
 		require.LessOrEqual(t, len(names), 10, "%v", names)
 	}
 }
 
-// FuzzShortManifest shortens manifests with any edits.
+// FuzzShortManifest shortens manifests with arbitrary edits.
 func FuzzShortManifest(f *testing.F) {
 	encode := func(t *testing.T, edits ...[]byte) []byte {
 		t.Helper()
@@ -385,7 +385,7 @@ func FuzzShortManifest(f *testing.F) {
 		require.NoError(t, err)
 		require.Equal(t, short, again)
 		require.LessOrEqual(t, len(short), len(begin)+len(edit)+len(next)+100)
-		_, err = engine.ShortManifest(bytes.NewReader(edit)) // which is no manifest
+		_, err = engine.ShortManifest(bytes.NewReader(edit)) // A bare edit is not a manifest.
 		require.Error(t, err)
 	})
 }
@@ -409,7 +409,7 @@ func TestTornManifest(t *testing.T) {
 		_, err = f.Write(bytes.Clone(torn)) // In builds with invariants, Write overwrites its argument.
 		require.NoError(t, errors.Join(err, f.Close()))
 		read, err := engine.OpenReadOnly(engine.ReadConfig{Dir: "db", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})
-		require.NoError(t, err) // which has read the long one
+		require.NoError(t, err) // Pebble has read the original manifest.
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, read, 'a'))
 		require.NoError(t, read.Close())
 	}

@@ -10,12 +10,12 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size at which Pebble begins the next manifest, unless the database has more files
-	// than the manifest has changes. Each start reads the manifest, and each checkpoint copies it. With Pebble's
-	// default of 128 MiB a start took 1.2 GB of memory and 20 s.
+	// manifestBytes is the size at which Pebble starts a new manifest, unless the database has more files than
+	// the manifest has changes. Open reads the whole manifest, and each checkpoint copies it. With Pebble's
+	// default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size from which a manifest is read without deleted files. 58fbc72 and c6eac26 used
-	// Pebble's default.
+	// longManifest is the size from which Open skips the deleted files in a manifest. Earlier releases used
+	// Pebble's default size, and may have left such a manifest.
 	longManifest = 4 * manifestBytes
 )
 
@@ -24,7 +24,7 @@ const (
 // understand is read unchanged. shortManifests is used as a pointer, because Pebble compares file systems.
 type shortManifests struct {
 	vfs.FS
-	// from is the size from which a manifest is long.
+	// from is the minimum size of a manifest that is shortened.
 	from int64
 	// opened is set once the database is open. After that only checkpoints read the manifest, and they need its real
 	// length.
@@ -45,7 +45,7 @@ func (fs *shortManifests) Open(name string, opts ...vfs.OpenOption) (vfs.File, e
 	if cerr := f.Close(); cerr != nil {
 		return nil, cerr
 	}
-	if err != nil { // If the manifest is damaged, Pebble returns the better error.
+	if err != nil { // Let Pebble read the original. If it is damaged, Pebble's error is more precise.
 		return fs.FS.Open(name, opts...)
 	}
 	return vfs.NewMemFile(short), nil

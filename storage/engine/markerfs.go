@@ -6,8 +6,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// markerPrefix begins the names of markers: empty files whose names say which manifest and which format a
-// database has.
+// markerPrefix is the name prefix of Pebble's markers. These are empty files whose names record the current
+// manifest and format version.
 const markerPrefix = "marker."
 
 // markers is a file system that syncs the directory before a marker is created, and before one is removed. Pebble 2.1.7
@@ -17,7 +17,7 @@ const markerPrefix = "marker."
 // Pebble compares file systems.
 type markers struct{ vfs.FS }
 
-// settle syncs the directory if name is that of a marker.
+// settle syncs the parent directory if name is a marker.
 func (fs *markers) settle(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), markerPrefix) {
 		return nil

@@ -13,8 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestMarkersComeLast: a marker is created when the name of its manifest is durable, and the old marker is removed when
-// the new one is durable. This holds for a new database, one that is opened again, and a checkpoint.
+// TestMarkersComeLast: a marker is created only after its manifest's name is durable, and the old marker is
+// removed only after the new marker is durable. This holds for a new database, a reopened database, and a
+// checkpoint.
 func TestMarkersComeLast(t *testing.T) {
 	var mu sync.Mutex // guards the variables below
 	unsynced := map[string]bool{}

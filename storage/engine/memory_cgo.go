@@ -13,7 +13,7 @@ static void trim(void) {}
 */
 import "C"
 
-// OutsideHeap is true if caches and memtables are outside of Go's heap, and not counted there.
+// OutsideHeap reports whether caches and memtables are allocated outside Go's heap.
 const OutsideHeap = true
 
 // ReturnMemory returns the pages of freed blocks and memtables to the operating system. glibc keeps

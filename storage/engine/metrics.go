@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Stalls measures the write stalls of the database in whose Config it is set.
+// Stalls records the write stalls and slow disk operations of a database. See Config.Stalls.
 type Stalls struct {
 	count, nanos, slow atomic.Int64
 	// began is the start of the current stall, in Unix nanoseconds.
@@ -150,11 +150,11 @@ func (c *Collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect sends the metrics of one database.
 func (c *Collector) Collect(ch chan<- prometheus.Metric, database string, m *Metrics, s *Stalls) {
 	for _, d := range c.all {
-		ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, s), database) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
+		ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, s), database) //nolint:promlinter // It cannot parse this; gateway/conformance/metrics lints the served metrics.
 	}
 	for i := range m.Levels {
 		for _, d := range c.levels {
-			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, i), database, strconv.Itoa(i)) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
+			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, i), database, strconv.Itoa(i)) //nolint:promlinter // It cannot parse this; gateway/conformance/metrics lints the served metrics.
 		}
 	}
 }

@@ -13,8 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestMetrics stalls a database's writers: its memtables are full and its disk
-// stands still.
+// TestMetrics sends a write stall and a slow disk event to the listener, and checks the resulting metrics.
 func TestMetrics(t *testing.T) {
 	var stalls engine.Stalls
 	c := clock.NewManual(time.Unix(1, 0))
@@ -72,7 +71,7 @@ func TestFlushIsNoCompaction(t *testing.T) {
 	require.Zero(t, written["pebbledash_engine_compacted_bytes_total"])
 }
 
-// collector collects one database.
+// collector is a prometheus.Collector for one database.
 type collector struct {
 	*engine.Collector
 	db     *engine.DB

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// warned is a log that says when there was a warning.
+// warned is a slog.Handler that closes seen when message is first logged.
 type warned struct {
 	slog.Handler
 	message string
@@ -33,8 +33,7 @@ func (w warned) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// A slow file operation is reported while it lasts: for logs and states, and on a given or the default
-// file system.
+// A slow file operation is reported while it is still running, both for write-ahead logs and for tables.
 func TestSlowDisk(t *testing.T) {
 	for name, suffix := range map[string]string{"log": ".log", "state": ".sst"} {
 		t.Run(name, func(t *testing.T) {

@@ -34,14 +34,14 @@ func setTableOptions(opts *pebble.Options) {
 }
 
 // packedBlockBytes is large enough to put the versions of an object, and similar objects, into one
-// block. A day's versions then compress to a 20th. Reading one row decompresses a whole block.
+// block. A day's versions then compress 20-fold. Reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
 // pack changes the options for Config.Packed.
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
-		// Zstandard would compress to a 30th, but take four times as long.
+		// Zstandard would compress 30-fold, but take four times as long.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastCompression }
 	}
 	// Avoid LSM compactions, which would compress everything again.
@@ -52,8 +52,8 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// leaveAsIs disables compression for a database that holds logs. Their entries are already
-// compressed where that pays, and are deleted soon.
+// leaveAsIs disables compression. Open uses it for a database with a write-ahead log. It does not affect the
+// tables of a TableWriter.
 func leaveAsIs(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.NoCompression }
@@ -90,7 +90,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 }
 
 // Set adds a row.
-// REQUIRES: key is greater than those before.
+// REQUIRES: key is greater than all keys added before.
 func (t *TableWriter) Set(key, value []byte) error {
 	if err := t.w.Set(key, value); err != nil {
 		return fmt.Errorf("engine: write table: %w", err)
@@ -98,7 +98,7 @@ func (t *TableWriter) Set(key, value []byte) error {
 	return nil
 }
 
-// Size estimates the table's size if it ended now.
+// Size estimates the size that the table would have if it were closed now.
 func (t *TableWriter) Size() uint64 { return t.w.Raw().EstimatedSize() }
 
 // Close ends the table and makes its content durable.

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// spanKey is the i-th key of a span, which is one letter.
+// spanKey returns the i-th key of a span. Spans are named by one letter.
 func spanKey(span byte, i int) []byte {
 	return engine.AppendVersion(fmt.Appendf(nil, "%c%05d", span, i/2), int64(9-i%2), 0)
 }
@@ -23,7 +23,7 @@ func spanBounds(span byte) (lower, upper []byte) {
 	return engine.AppendPrefix([]byte{span}), engine.AppendPrefix([]byte{span + 1})
 }
 
-// table writes n rows of a span, with value, from the i-th on.
+// table writes a table with n rows of a span, starting at the i-th key. All rows have the given value.
 func table(t *testing.T, db *engine.DB, fs engine.FS, path string, span byte, i, n int, value string) string {
 	t.Helper()
 	w, err := engine.NewTableWriter(db, fs, path)
@@ -35,7 +35,7 @@ func table(t *testing.T, db *engine.DB, fs engine.FS, path string, span byte, i,
 	return path
 }
 
-// values returns how many rows of a span have which value.
+// values counts the rows of an iterator by value.
 func values(t *testing.T, it *engine.Iterator) map[string]int {
 	t.Helper()
 	out := map[string]int{}
@@ -62,8 +62,8 @@ func set(t *testing.T, db *engine.DB, span byte, i, n int, value string) {
 	}
 }
 
-// TestReplace puts tables in place of a span whose rows are in files, in
-// memtables, deleted, and beside those of other spans in the same files.
+// TestReplace replaces a span that has rows in files and in memtables, has deleted rows, and shares its files
+// with other spans.
 func TestReplace(t *testing.T) {
 	for _, log := range []bool{true, false} {
 		t.Run(fmt.Sprintf("log=%t", log), func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestReplace(t *testing.T) {
 			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, values(t, before), "what was open stays as it was")
 			require.NoError(t, before.Close())
 
-			// It took the files. It is durable, and so are earlier commits.
+			// Replace has taken over the files. The new rows are durable, and so are earlier commits.
 			left, err := fs.List("in")
 			require.NoError(t, err)
 			require.Empty(t, left)
@@ -125,8 +125,7 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestReplaceKeepsWhatCameBefore: a crash never keeps the tables and loses an earlier batch, whatever
-// their spans.
+// TestReplaceKeepsWhatCameBefore: if the new tables survive a crash, so do all earlier batches, in any span.
 func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	db, err := engine.Open(config(fs, false))
@@ -209,8 +208,7 @@ func TestReplaceBesideCommits(t *testing.T) {
 	require.Equal(t, n, rows)
 }
 
-// TestTablesAreAsPebbles: a table that is written beside Pebble has the format,
-// the keys' schema and the filters of those that Pebble writes.
+// TestTablesAreAsPebbles: a TableWriter uses the same format, key schema and filters as Pebble's own tables.
 func TestTablesAreAsPebbles(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
@@ -233,7 +231,7 @@ func TestTablesAreAsPebbles(t *testing.T) {
 	require.Equal(t, seen[0], seen[1])
 }
 
-// TestFileIter: its view does not change, and it holds no memtables.
+// TestFileIter: the view of a file iterator does not change, and pins no memtables.
 func TestFileIter(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	set(t, db, 'a', 0, 100, "old")
@@ -241,7 +239,7 @@ func TestFileIter(t *testing.T) {
 	lower, upper := spanBounds('a')
 	it, err := engine.NewFileIter(context.Background(), db, lower, upper)
 	require.NoError(t, err)
-	// Pebble keeps one memtable for the next.
+	// Pebble keeps one flushed memtable for reuse.
 	require.NoError(t, db.Flush())
 	const kept = 1
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -255,7 +253,7 @@ func TestFileIter(t *testing.T) {
 	require.Equal(t, map[string]int{"old": 100}, values(t, it))
 	require.NoError(t, it.Close())
 
-	// An ordinary one does hold them.
+	// An ordinary iterator does pin a memtable.
 	set(t, db, 'a', 0, 10, "x")
 	it, err = db.NewIter(nil)
 	require.NoError(t, err)
@@ -266,7 +264,7 @@ func TestFileIter(t *testing.T) {
 	require.EqualValues(t, kept+1, db.Metrics().MemTable.ZombieCount)
 	require.NoError(t, it.Close())
 
-	// Nothing to wait for, and nothing at all.
+	// An empty span has nothing to flush and nothing to read.
 	it, err = engine.NewFileIter(context.Background(), db, engine.AppendPrefix([]byte{'x'}), engine.AppendPrefix([]byte{'y'}))
 	require.NoError(t, err)
 	require.False(t, it.First())

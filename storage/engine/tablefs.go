@@ -11,8 +11,8 @@ import (
 // tableSuffix is the extension of tables.
 const tableSuffix = ".sst"
 
-// pieceBytes is the write buffer for tables and blob files. Pebble writes each 8 KiB block in two
-// calls, which costs the kernel four times the CPU. A larger buffer gains nothing.
+// pieceBytes is the size of the write buffer for tables and blob files. Unbuffered, Pebble writes each 8 KiB
+// block in two calls, which takes four times as much kernel CPU. A larger buffer gains nothing.
 const pieceBytes = 64 << 10
 
 // pieces is a file system that buffers writes to tables and blob files. It is used as a pointer,
@@ -39,7 +39,7 @@ type piecesFile struct {
 	closed bool
 }
 
-// Write implements File. A failure may be that of an earlier Write.
+// Write implements File. Writes are buffered, so an error may stem from an earlier Write.
 func (f *piecesFile) Write(p []byte) (int, error) { return f.w.Write(p) }
 
 // flush writes the buffer, and closes the file if that fails. Pebble does not close an abandoned

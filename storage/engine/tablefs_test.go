@@ -80,7 +80,7 @@ func TestTablesAreWrittenInLargePieces(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// openFS counts the tables that are being written, and those that were begun.
+// openFS counts the table files that were created, and those that are still open.
 type openFS struct {
 	engine.FS
 	begun, open atomic.Int64
@@ -112,7 +112,7 @@ func TestTablesThatFailAreClosed(t *testing.T) {
 	_, err := rand.NewChaCha8([32]byte{}).Read(random)
 	require.NoError(t, err)
 	failures := int64(0)
-	for _, size := range []int{10, 200} { // less than a piece, and more
+	for _, size := range []int{10, 200} { // tables smaller and larger than the write buffer
 		for at := range int64(4) {
 			var writes atomic.Int64
 			full := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {

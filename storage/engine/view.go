@@ -11,8 +11,8 @@ import (
 // Range is the keys in [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
-// flushWithin is how long NewFileIters waits before it forces a flush. Pebble forces none if that
-// is zero.
+// flushWithin is how long NewFileIters waits before it forces a flush. It must not be zero, or Pebble would
+// never force the flush.
 const flushWithin = time.Millisecond
 
 // NewFileIter returns an iterator over [lower, upper) that may be kept for hours. An ordinary
@@ -37,7 +37,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	defer db.replacing.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)
 	defer func() {
-		// The iterators hold the files themselves.
+		// The iterators pin their files, so the snapshot is no longer needed.
 		if cerr := view.Close(); err == nil {
 			err = cerr
 		}

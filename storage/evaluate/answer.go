@@ -11,9 +11,9 @@ var ErrAnswerTooLong = errors.New("evaluate: the answer to the request is too lo
 
 type maxAnswerKey struct{}
 
-// WithMaxAnswer makes a request fail if its answer has more than the given bytes of keys and
-// values. Callers use it if they have another way to read that much, or could not deliver the
-// answer to a write. Sorted and filtered ranges are exempt, unless they are part of a write.
+// WithMaxAnswer makes a request fail if the keys and values in its answer exceed the given size. Callers use it
+// for reads that they can stream instead, and for writes whose answer would be too large to deliver. Sorted and
+// filtered ranges are exempt, unless they are part of a write.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }
@@ -36,7 +36,7 @@ func IsAgain(ctx context.Context) bool { return ctx.Value(againKey{}) != nil }
 // answers reports whether res is within the limit of WithMaxAnswer.
 func (r *request) answers(res *Result) bool {
 	if !r.steps && len(res.PrevKVs) < 2 {
-		return true // One key and value always fit.
+		return true // A single key and value always fit.
 	}
 	most := MaxAnswer(r.ctx)
 	return most == 0 || res.Bytes() <= most

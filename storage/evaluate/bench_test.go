@@ -15,7 +15,7 @@ const benchKeys = 10_000
 
 func benchKey(i int) []byte { return fmt.Appendf(nil, "/registry/pods/default/pod-%06d", i%benchKeys) }
 
-// filled is a script with benchKeys keys, all applied.
+// filled returns a script whose store has benchKeys keys.
 func filled(b *testing.B) *script {
 	b.Helper()
 	s := newScript(b)

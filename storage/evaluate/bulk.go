@@ -19,14 +19,14 @@ import (
 //     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again, which is
 //     faster each time.
 
-// Uncounted is the error of a request that deletes many keys, which must be counted before it is
-// retried. The request had no effect.
+// Uncounted is the error of a request that deletes many keys. The caller must count the keys with Count, and
+// then retry the request. The request had no effect.
 type Uncounted struct{ need []*counted }
 
 // Error implements error.
 func (*Uncounted) Error() string { return "evaluate: the keys to delete must be counted first" }
 
-// counted is the count of a selection in one store. At is 0 until it has been counted.
+// counted is the key count of a selection in one store. At is 0 until the selection has been counted.
 type counted struct {
 	store *mvcc.Store
 	mvcc.Selection
@@ -63,14 +63,14 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the missing selections, and returns them with the counts from earlier tries in ctx.
+// Count counts the missing selections. The result also includes the counts from earlier attempts in ctx.
 func (u *Uncounted) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
 	for _, c := range u.need {
 		n, err := c.count(ctx)
 		if errors.Is(err, mvcc.ErrUnsettled) {
-			continue // The next try asks for it again.
+			continue // The next attempt returns an Uncounted for this selection again.
 		}
 		if err != nil {
 			return nil, err
@@ -96,12 +96,12 @@ func (c *counted) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted limits the changes for which evaluation corrects a count.
+	// maxRecounted is the maximum number of changes for which evaluation corrects a count.
 	maxRecounted = 4096
 	// maxBulk bounds the BulkDeletes of one request.
 	maxBulk = 256
-	// maxDeadSteps limits the context checks of a scan that lists keys. Deleted keys that are still
-	// on disk can make such a scan long.
+	// maxDeadSteps bounds the length of a scan that lists keys, measured in checks of its context. Deleted keys
+	// that are still on disk can make such a scan long.
 	maxDeadSteps = 16
 )
 
@@ -117,7 +117,7 @@ func (r *request) mayList() int {
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
-// hurried wraps a patient context, and ends a scan after a number of checks.
+// hurried is a context that aborts a scan with errMany after a fixed number of calls of Err.
 type hurried struct {
 	context.Context
 	steps int
@@ -131,8 +131,8 @@ func (h *hurried) Err() error {
 	return h.Context.Err()
 }
 
-// mustList reports whether the keys of a span must be deleted one by one, however many there are.
-// That is so if the request itself changes some of them, or has too many BulkDeletes.
+// mustList reports whether the keys of a span must be deleted one by one, however many there are. This is the
+// case if the request also changes some of these keys, or already has maxBulk BulkDeletes.
 func (r *request) mustList(span mvcc.Span) bool {
 	if r.bulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -150,7 +150,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst returns one *Uncounted for all the deletes of a transaction that need counts.
+// countFirst returns a single *Uncounted for all range deletes of a transaction that still need counting, or
+// nil if there are none.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -275,8 +276,8 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// The count stays valid for this request. If the request changed these keys, they would be
-	// listed.
+	// Cache the count for the rest of the request. The request does not change these keys, or mustList would
+	// have had them listed.
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -304,8 +305,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *working) hasBulk() bool { return len(w.bulk)+len(w.over.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete deletes the version of key from revision
-// mod. head returns that version's metadata, if it is needed.
+// deletedInBulk reports whether an unapplied BulkDelete deletes the version of key that was written at revision
+// mod. It calls head only if it needs the lease of that version.
 func (w *working) deletedInBulk(key []byte, mod int64, head func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

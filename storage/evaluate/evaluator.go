@@ -27,14 +27,13 @@ type Leases interface {
 	Groups(id int64) []mvcc.GroupID
 }
 
-// Config connects evaluation to its member. The Evaluators and the MultiGroup share one, except for
-// Next, NextAt and Meanwhile. Optional functions may be nil.
+// Config connects evaluation to its member. The Evaluators and the MultiGroup of a member use the same values,
+// except for Next, NextAt and Meanwhile. Optional functions may be nil.
 type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Present returns the greatest revision that may be shown. It may be nil if there are no other
-	// groups.
+	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
 	Present func() int64
 	// Compacted returns the revision of the last compaction that core has applied here, even if it
 	// is not in effect yet. If it is nil, the state's compacted revision is used. NB: checking only
@@ -54,8 +53,8 @@ type Config struct {
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt takes the given revision for a Mirror. It is above all earlier ones. NextAt is nil for
-	// an Evaluator, because a Mirror concerns all groups.
+	// NextAt reserves the given revision for a Mirror. The revision is above all earlier ones. NextAt is nil
+	// for an Evaluator, because a Mirror involves all groups.
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during long work on many keys, so that the caller can do
 	// urgent work. It must not call the evaluator.
@@ -77,10 +76,10 @@ type Limits struct {
 type Evaluator struct {
 	stage
 	group mvcc.GroupID
-	// effects belongs to the entry being built. main is the revision of its last change.
+	// effects holds the effects of the entry being built. main is the revision of the entry's last change.
 	effects *mvcc.Effects
 	main    int64
-	// told is the last time recorded in an entry.
+	// told is the last time that was recorded in an entry, in Unix milliseconds.
 	told int64
 }
 
@@ -110,8 +109,8 @@ func (e *Evaluator) Begin(dst []byte) {
 // Len returns the current size of the entry, including the bytes passed to Begin.
 func (e *Evaluator) Len() int { return len(e.effects.Bytes()) }
 
-// Seal ends the entry and returns its encoding; ok is false, and the entry is
-// forgotten, if nothing was changed.
+// Seal ends the entry and returns its encoding. prefix is the length of the slice that was passed to Begin. If
+// the entry has no effects, Seal discards it and returns false.
 func (e *Evaluator) Seal(prefix int) (encoded []byte, ok bool) {
 	encoded = e.effects.Bytes()
 	e.effects = nil
@@ -128,7 +127,7 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > keptKeys || done.bulk
 	if many {
-		// So many keys would flush the cache, and a bulk delete invalidates it.
+		// This many keys would evict everything else from the cache, and a bulk delete invalidates it.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -158,8 +157,8 @@ func (e *Evaluator) Applied() {
 	}
 }
 
-// mayAttach implements scope. A group other than core may attach keys only to leases that it has
-// joined, which therefore exist. Joining needs a MultiGroup.
+// mayAttach implements scope. A group other than core may attach keys only to leases that it has joined, and a
+// joined lease always exists. Joining needs a MultiGroup.
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
@@ -208,13 +207,13 @@ func (e *Evaluator) tellTime() {
 // grow implements scope.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// jump implements scope. Only a MultiGroup mirrors.
+// jump implements scope. It panics, because only a MultiGroup evaluates a Mirror.
 func (e *Evaluator) jump(main int64) { panic(fmt.Sprintf("evaluate: one group jumps to %d", main)) }
 
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope: no other group takes part.
+// revoked implements scope. It does nothing, because mayRevoke has ruled out other groups.
 func (e *Evaluator) revoked(int64) {}
 
 // takesPart implements scope.

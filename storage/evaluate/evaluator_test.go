@@ -16,8 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// bench is an Evaluator over an empty store in memory, whose entries are
-// applied when the test says so.
+// bench is an Evaluator over an empty in-memory store. Its entries stay in flight until the test calls apply.
 type bench struct {
 	t        *testing.T
 	store    *mvcc.Store
@@ -29,7 +28,7 @@ type bench struct {
 	taken int
 	// meanwhile counts the calls of Config.Meanwhile; limit, if not 0, is Limits.Bytes.
 	meanwhile, limit int
-	// maxListed is Limits.Listed, and lease the lease that exists.
+	// maxListed is Limits.Listed, and lease is the ID of the only lease that exists.
 	maxListed int
 	lease     int64
 }
@@ -73,7 +72,7 @@ func newBench(t *testing.T) *bench {
 	return b
 }
 
-// entry evaluates ops into one entry and returns how each went.
+// entry evaluates ops into one entry, and returns their results and errors.
 func (b *bench) entry(ops ...evaluate.Op) (results []evaluate.Result, errs []error) {
 	b.t.Helper()
 	b.eval.Begin(nil)

@@ -13,12 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// FuzzEvaluate lets the bytes decide which requests are evaluated, how many share an entry, how many
-// entries are in flight, when they are applied, which of them raft refuses, and which requests panic.
-// Every answer must be the model's, and the applied state must be the model's at that entry.
+// FuzzEvaluate uses its input to choose the requests, how many share an entry, how many entries are in flight,
+// when they are applied, which entries raft drops, and which requests panic. Every answer must match the
+// model's, and so must the applied state after each entry.
 //
-// storage/sim has a fuzz test of its own, of histories with crashes; here it is
-// about entries.
+// This test covers entries. The fuzz test in storage/sim covers crashes.
 func FuzzEvaluate(f *testing.F) {
 	for seed := range uint64(24) {
 		rng := rand.New(rand.NewPCG(seed, 5))
@@ -39,8 +38,8 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a random source whose high bits, which decide the outcome, come from data while it
-// lasts.
+// choices is a random source that the fuzzer controls. The top byte of each number comes from data, until data
+// is used up.
 type choices struct {
 	data []byte
 	rest rand.Source
@@ -62,8 +61,8 @@ type fuzzHistory struct {
 	rng *rand.Rand
 	gen *sim.Generator
 	s   *script
-	// model is the state with everything that was evaluated; before has, for each
-	// entry in flight, the one that is built included, the state before it.
+	// model is the state after all evaluated requests. before holds the state before each unapplied entry,
+	// including the entry being built.
 	model  *sim.Model
 	before []*sim.Model
 	// open is set while an entry is being built.
@@ -114,7 +113,7 @@ func (h *fuzzHistory) begin() {
 
 func (h *fuzzHistory) evaluate(op evaluate.Op) {
 	if r, ok := op.(*evaluate.Range); ok {
-		op = &evaluate.Txn{Success: []evaluate.Op{r}} // alone it is not evaluated
+		op = &evaluate.Txn{Success: []evaluate.Op{r}} // A bare Range would bypass the evaluator.
 	}
 	h.begin()
 	got, gotErr := h.s.eval.Do(context.Background(), op)
@@ -144,8 +143,7 @@ func (h *fuzzHistory) seal() {
 	require.Equal(h.t, len(h.s.flight), h.s.eval.InFlight())
 }
 
-// apply applies up to n entries, and compares the store with the model as it was
-// behind the last of them.
+// apply applies up to n entries, and compares the store with the model's state after the last of them.
 func (h *fuzzHistory) apply(n int) {
 	n = min(n, len(h.s.flight))
 	h.s.apply(n)
@@ -178,7 +176,7 @@ func (h *fuzzHistory) lose() {
 	h.s.revision = h.s.store.Revision()
 }
 
-// panic has a transaction panic after it has changed something.
+// panic evaluates a transaction that panics after it has made changes.
 func (h *fuzzHistory) panic() {
 	h.begin()
 	before := len(h.s.panicked)

@@ -36,13 +36,13 @@ type groupScript struct {
 	space  *keyspace.Space
 	groups map[mvcc.GroupID]*scriptGroup
 	multi  *evaluate.MultiGroup
-	// revision is the last that was handed out, shown the least that may be shown,
-	// compacted that of the last compaction applied.
+	// revision is the last assigned revision, and shown is a lower bound for Config.Present. compacted is the
+	// revision of the last applied compaction.
 	revision, shown, compacted int64
-	// leases are those that are applied, with the groups that have joined.
+	// leases maps each applied lease to the groups that have joined it.
 	leases   map[int64][]mvcc.GroupID
 	panicked int
-	// mirroring is set while another cluster is mirrored. taken is the part that the mirror has taken.
+	// mirroring is set while another cluster is mirrored. taken lists the revisions passed to Config.NextAt.
 	mirroring bool
 	taken     []int64
 }
@@ -86,8 +86,8 @@ func newGroupScript(tb testing.TB) *groupScript {
 	return s
 }
 
-// TestMultiGroupShowsNoMore: a transaction that changes nothing does not show a revision that another
-// group has applied but no client has seen. No revision is taken twice for it.
+// TestMultiGroupShowsNoMore: a transaction that changes nothing must not report a revision that another group
+// has applied but that clients cannot see yet. A later write must not reuse that revision.
 func TestMultiGroupShowsNoMore(t *testing.T) {
 	s := newGroupScript(t)
 	batch := s.space.Store(s.table.Of([]byte("/r/pods/a"))).NewBatch()
@@ -144,8 +144,8 @@ func (s *groupScript) Groups(id int64) []mvcc.GroupID { return s.leases[id] }
 func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// entry group=ID evaluates the lines below into one entry of the group, and puts it in flight if it holds anything.
-	// A line is as in the scripts about one group.
+	// entry group=ID evaluates the lines below into one entry of the group, and puts it in flight unless it is
+	// empty. The lines have the syntax that script_test.go describes.
 	case "entry":
 		g := s.group(t, d)
 		g.eval.Begin(nil)
@@ -168,8 +168,8 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// cross evaluates the lines as a batch over all groups, which have nothing in
-	// flight, shows its effects, and applies them.
+	// cross evaluates the lines as one multi-group batch, prints its effects, and applies them. No group may
+	// have entries in flight.
 	case "cross":
 		s.multi.Begin()
 		out := []string{s.do(t, d.Input, s.multi.Do)}
@@ -195,8 +195,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// present REVISION lets a revision be handed out, and shown, that no group here
-	// has applied.
+	// present REVISION marks a revision as assigned and visible, although no group here has applied it.
 	case "present":
 		_, err := fmt.Sscan(d.CmdArgs[0].Key, &s.shown)
 		require.NoError(t, err)
@@ -230,7 +229,7 @@ func (s *groupScript) group(t *testing.T, d *datadriven.TestData) *scriptGroup {
 	return s.groups[mvcc.GroupID(id)]
 }
 
-// do gives each line to one, and returns the answers.
+// do passes each line to the function one, and returns the answers.
 func (s *groupScript) do(
 	t *testing.T, input string, one func(context.Context, evaluate.Op) (evaluate.Result, error),
 ) string {
@@ -332,7 +331,7 @@ func TestBatchIsGivenUp(t *testing.T) {
 	require.Empty(t, s.multi.Seal())
 }
 
-// A request whose context ends when it has changed something takes no revision.
+// A request that is canceled after it has made a change takes no revision.
 func TestCanceledTakesNoRevision(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)
@@ -370,8 +369,8 @@ func (b beside) Err() error {
 	return b.Context.Err()
 }
 
-// Another group takes a revision while a transaction reads its own changes. If the transaction then fails,
-// no revision is missing. Otherwise it gets the next revision, and so do all its results.
+// Another group takes revisions while a transaction reads its own changes. If the transaction fails, it must
+// leave no gap. If it succeeds, it takes the next free revision, and its results report that revision.
 func TestRevisionIsTakenLast(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
@@ -430,8 +429,8 @@ func TestRevisionIsTakenLast(t *testing.T) {
 	require.Equal(t, []int64{2, main, 2}, of(kv))
 }
 
-// A transaction may limit a range by a revision that is to come. The versions that it has made itself are
-// compared with the revision that it takes, and not with the one that was assumed.
+// A range in a transaction may filter by a future revision. The transaction's own versions are compared using
+// its final revision, not the provisional one.
 func TestRangeUpToARevisionToCome(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
@@ -462,8 +461,8 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	require.EqualValues(t, 2, res.Responses[3].Count, "the count is of all")
 }
 
-// A revision is not taken unless it is greater than the one that evaluation is based on. This happens when
-// the epoch has ended and the group does not know yet.
+// A request's revision exceeds all revisions that it has seen, even if Config.Next returns a lower one. Next
+// can do so when the epoch has ended and the group has not noticed yet.
 func TestRevisionsGrow(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)

@@ -20,7 +20,7 @@ type heads struct {
 	bytes      int
 }
 
-// headOrNone is a head, or the fact that the key does not exist.
+// headOrNone is a cache entry. ok is false if the key does not exist.
 type headOrNone struct {
 	head mvcc.Head
 	ok   bool

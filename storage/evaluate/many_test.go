@@ -23,7 +23,7 @@ func (b *bench) putMany() {
 	require.NoError(b.t, errs[0])
 }
 
-// takes runs fn, which must yield repeatedly.
+// takes runs fn, and checks that it calls Config.Meanwhile repeatedly.
 func (b *bench) takes(what string, fn func()) {
 	b.t.Helper()
 	before := b.meanwhile
@@ -31,8 +31,8 @@ func (b *bench) takes(what string, fn func()) {
 	require.Greater(b.t, b.meanwhile-before, manyKeys/1100, what)
 }
 
-// TestOthersHaveTheirTurn: every loop over many keys yields to the caller, also when most keys are deleted and when an
-// entry is sealed.
+// TestOthersHaveTheirTurn: every loop over many keys calls Config.Meanwhile, including a scan over deleted keys
+// and the cleanup after an entry is applied.
 func TestOthersHaveTheirTurn(t *testing.T) {
 	b := newBench(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}
@@ -143,8 +143,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// TestCountsTakeNoRevision: a transaction counts the keys that it deletes before its first step takes a
-// revision. Otherwise others might take the next one meanwhile, and leave a gap.
+// TestCountsTakeNoRevision: a transaction whose deletes must be counted first takes no revision until the retry
+// that succeeds. An unused revision would leave a gap.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 3

@@ -18,27 +18,26 @@ var (
 	ErrMirrorGap = errors.New("evaluate: changes of the mirrored cluster are missing before these")
 )
 
-// Mirror replays the changes of another cluster, the source, at their original revisions. It
-// decides only which group each change belongs to. It is atomic, and its fields take effect in
-// order.
+// Mirror replays the changes of another cluster, the source, at their original revisions. Evaluation only
+// assigns each change to its group. A Mirror is atomic, and its fields take effect in the order of their
+// declaration.
 //
 // Mirroring is idempotent, however the changes are batched: existing revisions are skipped.
 type Mirror struct {
-	// After is the revision that Revisions follow. The source has no changes between it and the
-	// first of them.
+	// After is the revision that precedes Revisions. The source has no changes between After and Revisions[0].
 	After int64
 	// Grants are leases to create, or to give a new TTL.
 	Grants []LeaseGrant
 	// Revisions is in increasing order.
 	Revisions []MirrorRevision
-	// Revokes are leases that have ended. A lease that still has keys here stays, because their
-	// deletion is in a later revision.
+	// Revokes are the leases that were revoked or have expired. A lease that still has keys here is kept,
+	// because a later revision deletes them.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
 }
 
-// MirrorRevision is one revision of the source. One without changes only advances the revision.
+// MirrorRevision is one revision of the source. If it has no changes, it only advances the revision.
 type MirrorRevision struct {
 	Revision int64
 	Changes  []MirrorChange
@@ -122,7 +121,7 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 	for i := range m.Revisions {
 		rev := &m.Revisions[i]
 		if rev.Revision <= r.head {
-			continue // mirrored before
+			continue // already mirrored
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -153,7 +152,7 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 	return nil
 }
 
-// mirrorGrant grants a lease, or gives it another TTL.
+// mirrorGrant grants a lease, or updates its TTL.
 func (r *request) mirrorGrant(g LeaseGrant) {
 	r.before = append(r.before, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, g.TTL) })
 	r.lease(g.ID, true)
@@ -190,7 +189,7 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// takeMirrored takes the mirrored revisions, so that none of them is closed before it is applied.
+// takeMirrored reserves the mirrored revisions, so that none of them is closed before it is applied.
 func (r *request) takeMirrored() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

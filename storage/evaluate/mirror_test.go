@@ -54,7 +54,7 @@ func TestMirror(t *testing.T) {
 		gen.Weights.Compact = 0
 		model := sim.NewModel()
 		for range 150 {
-			_, _ = model.Do(gen.Next(model)) // errors are part of it
+			_, _ = model.Do(gen.Next(model)) // Some generated requests fail by design.
 		}
 		rng := rand.New(rand.NewPCG(seed, 1))
 		s := newGroupScript(t)
@@ -63,7 +63,7 @@ func TestMirror(t *testing.T) {
 		granted := map[int64]bool{}
 		head := int64(mvcc.FirstRevision)
 		for next := 0; next < len(all); {
-			from := max(0, next-rng.IntN(4)) // some of it again
+			from := max(0, next-rng.IntN(4)) // Repeat some revisions.
 			to := min(len(all), next+1+rng.IntN(9))
 			op := &evaluate.Mirror{After: mvcc.FirstRevision, Revisions: all[from:to]}
 			if from > 0 {
@@ -113,7 +113,7 @@ func TestMirror(t *testing.T) {
 			}
 			require.Len(t, got, len(want), "seed %d: lease %d", seed, id)
 		}
-		// The next change is the next revision.
+		// The first write after mirroring gets the next revision.
 		s.mirroring = false
 		s.multi.Begin()
 		res, err := s.multi.Do(t.Context(), put("a", "1"))

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Space is the applied state of all groups, and knows which group owns a key.
+// Space is the applied state of all groups, together with the mapping of keys to groups.
 type Space interface {
 	State
 	Router
@@ -21,7 +21,7 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*building
-	// joined maps each lease whose groups the batch changes to its new groups other than core.
+	// joined maps each lease whose groups the batch has changed to its new list of groups, without core.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -36,12 +36,12 @@ type building struct {
 type GroupEffects struct {
 	Group   mvcc.GroupID
 	Effects []byte
-	// Revisions are the main revisions of its changes, increasing. Effects
-	// on leases or a compaction alone have none.
+	// Revisions are the main revisions of the changes, in increasing order. It is empty if the effects concern
+	// only leases or a compaction.
 	Revisions []int64
 }
 
-// NewMultiGroup makes a MultiGroup.
+// NewMultiGroup returns a MultiGroup that evaluates requests against space.
 func NewMultiGroup(space Space, cfg Config) *MultiGroup {
 	c := &MultiGroup{router: space, joined: map[int64][]mvcc.GroupID{}, stage: stage{cfg: cfg, state: space}}
 	c.init(c)
@@ -56,8 +56,8 @@ func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: a group that is not held may have applied revisions that are not shown yet. All
-		// revisions of the held groups are shown.
+		// NB: a group that is not held may have applied revisions that clients cannot see yet. All revisions of
+		// the held groups are visible.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()
@@ -134,7 +134,7 @@ func (c *MultiGroup) change(ch *change) {
 // grow implements scope. It does nothing, because the groups of the changes are not known yet.
 func (c *MultiGroup) grow(int) {}
 
-// at sets the revision of the following effects, and records the time before the first.
+// at sets the revision of the effects that follow in p. Before p's first revision it records the time.
 func (c *MultiGroup) at(p *building, main int64) {
 	if len(p.revisions) == 0 && c.cfg.Time != nil {
 		if now := c.cfg.Time(); now != 0 {
@@ -150,7 +150,7 @@ func (c *MultiGroup) at(p *building, main int64) {
 // jump implements scope. Core records revisions without changes.
 func (c *MultiGroup) jump(main int64) { c.at(c.of(mvcc.CoreGroup), main) }
 
-// join records in core that g takes part in a lease, if that is new.
+// join records in core that g takes part in a lease, unless it already does.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := c.Groups(id)
 	if slices.Contains(before, g) {

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// version is the newest version of a key that is not applied yet.
+// version is an unapplied version of a key.
 type version struct {
 	head    mvcc.Head
 	value   []byte
@@ -98,12 +98,12 @@ func (o *overlay) reset() {
 	o.bulk = nil
 }
 
-// working is the state that a request sees: the applied state, then the changes in flight, then its
-// own changes.
+// working is the state that a request sees. It has three layers: the applied state, the changes in flight, and
+// the request's own changes.
 type working struct {
 	state State
 	heads heads
-	// over holds the changes in flight, and entries their entries. The last entry is being built.
+	// over holds the changes in flight, and entries holds their entries. The last entry is still being built.
 	over    *overlay
 	entries *[]entry
 	own     map[string]*version
@@ -111,7 +111,7 @@ type working struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// gone stands for the versions that BulkDeletes have deleted.
+	// gone is the tombstone that unapplied returns for a version that a BulkDelete has deleted.
 	gone *version
 }
 
@@ -199,7 +199,7 @@ func (w *working) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 	return &merged{w: w, base: base, over: over}, nil
 }
 
-// The working state caches no counts. They are valid only at applied revisions.
+// The working state caches no counts, because counts are valid only at applied revisions.
 func (w *working) knownCount(mvcc.Span) (int64, bool) { return 0, false }
 func (w *working) noteCount(mvcc.Span, int64)         {}
 

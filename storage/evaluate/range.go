@@ -49,8 +49,8 @@ func at(state Reader, rev, head int64) (snapshot, error) {
 	return snapshot{state, rev}, nil
 }
 
-// Read answers a Range at the revision that r names, or else at head. The result's revision is head. REQUIRES: head may
-// be shown, and the groups that r touches have applied everything up to it.
+// Read answers a Range at r.Revision, or at head if that is not set. The result's revision is head. REQUIRES:
+// clients may see head, and the groups that r touches have applied everything up to it.
 func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {
 	src, err := at(state, r.Revision, head)
 	if err != nil {
@@ -158,8 +158,9 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys after which a list yields the processor. The scheduler preempts only after some
-// milliseconds, and a write of ten microseconds would wait that long at each goroutine that it passes.
+// yieldEvery is the number of keys after which a list yields the processor. The Go scheduler preempts a
+// goroutine only after several milliseconds, which would delay a 10 µs write at every handoff between
+// goroutines.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.
@@ -206,8 +207,8 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range, up to most bytes unless that is 0. As in etcd, a sort or a filter needs all keys
-// before the limit applies.
+// collect reads the keys of a range. It returns ErrAnswerTooLong if they exceed most bytes, unless most is 0 or
+// the range is sorted or filtered. As in etcd, a sort or a filter reads all keys before the limit applies.
 func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, most int) (Result, error) {
 	// etcd sorts by a target other than the key even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend

@@ -13,7 +13,7 @@ type Op interface{ isOp() }
 // SortTarget names the field by which a Range sorts.
 type SortTarget int8
 
-// The targets, in etcd's order.
+// The sort targets, numbered as in etcd.
 const (
 	SortByKey SortTarget = iota
 	SortByVersion
@@ -25,8 +25,7 @@ const (
 // SortOrder is the direction of a Range's sort.
 type SortOrder int8
 
-// The orders, in etcd's order. SortNone is ascending by key when the target is
-// the key, and ascending by the target otherwise, as in etcd.
+// The sort orders, numbered as in etcd. As in etcd, SortNone sorts in ascending order of the target.
 const (
 	SortNone SortOrder = iota
 	SortAscend
@@ -39,7 +38,7 @@ type Range struct {
 	Key, End []byte
 	// Limit limits the number of keys in the answer. Zero means no limit.
 	Limit int64
-	// Revision is the revision to read at; 0 or less is the head.
+	// Revision is the revision to read at. Zero or less means the current revision.
 	Revision   int64
 	SortTarget SortTarget
 	SortOrder  SortOrder
@@ -68,7 +67,7 @@ type DeleteRange struct {
 // CompareTarget names the field that a Compare tests.
 type CompareTarget int8
 
-// The targets, in etcd's order.
+// The compare targets, numbered as in etcd.
 const (
 	CompareVersion CompareTarget = iota
 	CompareCreate
@@ -77,10 +76,10 @@ const (
 	CompareLease
 )
 
-// CompareResult is the relation that a Compare demands.
+// CompareResult is the relation that a Compare tests for.
 type CompareResult int8
 
-// The relations, in etcd's order.
+// The relations, numbered as in etcd.
 const (
 	CompareEqual CompareResult = iota
 	CompareGreater
@@ -94,7 +93,7 @@ type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult
 	Key, End []byte
-	// Number is compared with a version, revision or lease, Value with a value.
+	// Number is the operand for a version, revision or lease. Value is the operand for CompareValue.
 	Number int64
 	Value  []byte
 }
@@ -109,10 +108,10 @@ type Txn struct {
 // Compact drops history below Revision.
 type Compact struct{ Revision int64 }
 
-// LeaseGrant makes a lease of TTL seconds. ID must not be 0.
+// LeaseGrant creates a lease of TTL seconds. ID must not be 0.
 type LeaseGrant struct{ ID, TTL int64 }
 
-// LeaseRevoke ends a lease and deletes its keys, all at one revision.
+// LeaseRevoke removes a lease and deletes its keys, all at one revision.
 type LeaseRevoke struct{ ID int64 }
 
 // LeaseCheckpoint records the remaining time of leases, so that a new leader does not restart them
@@ -123,8 +122,8 @@ type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 // must not contain 0x00.
 type Records struct {
 	Table string
-	// Version is the table version that the writer has seen. The request fails with
-	// ErrRecordsChanged if the table has another, and increments it otherwise.
+	// Version is the table version that the writer has read. If the table still has this version, the request
+	// increments it. Otherwise the request fails with ErrRecordsChanged.
 	Version int64
 	Writes  []mvcc.RecordWrite
 }
@@ -145,8 +144,8 @@ func (*Mirror) isOp()          {}
 
 // Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
 type Result struct {
-	// Revision is the store's revision when the op was evaluated: the op's own if it changed
-	// something. The response header shows it.
+	// Revision is the revision for the response header: the op's own revision if it changed a key, and
+	// otherwise the store's revision when the op was evaluated.
 	Revision int64
 
 	// KVs, More and Count answer a Range. The KeyValues belong to the caller;
@@ -155,7 +154,8 @@ type Result struct {
 	More  bool
 	Count int64
 
-	// PrevKVs answers PrevKV: none or one for a Put, all for a DeleteRange.
+	// PrevKVs holds the previous versions if the op set PrevKV: at most one for a Put, and one per deleted key
+	// for a DeleteRange.
 	PrevKVs []*mvccpb.KeyValue
 	// Deleted counts the keys that a DeleteRange deleted.
 	Deleted int64
@@ -169,7 +169,8 @@ type Result struct {
 	TTL int64
 }
 
-// Size estimates the size of an op's effects, excluding those that only evaluation reveals.
+// Size estimates the size of an op's effects. It ignores effects that depend on the state, such as the keys in
+// a deleted range.
 func Size(op Op) int {
 	const fixed = 32
 	switch op := op.(type) {

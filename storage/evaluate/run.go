@@ -205,7 +205,7 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// The only unapplied changes up to head are those in flight here.
+	// Changes up to head can be unapplied only if this stage has them in flight.
 	if g.Revision > 0 && r.s.unsettled(g.Revision) {
 		return ErrDrain
 	}
@@ -245,15 +245,15 @@ func (r *request) rang(g *Range, res *Result) error {
 	return nil
 }
 
-// limited is a range whose revision filters cannot be applied yet to the request's own versions, because their revision
-// is provisional.
+// limited is a range with revision filters that must be applied later, because the request's own versions still
+// have a provisional revision.
 type limited struct {
 	op  *Range
 	res *Result
 }
 
-// loosen returns g with filters that the request's own versions pass, and a limit that leaves room for the keys that
-// finish removes.
+// loosen returns a copy of g whose filters accept the request's own versions. It raises the limit to make up
+// for the keys that limited.finish may remove.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)

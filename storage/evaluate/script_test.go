@@ -35,13 +35,13 @@ type script struct {
 	db    *engine.DB
 	store *mvcc.Store
 	eval  *evaluate.Evaluator
-	// flight are the entries that are sealed and not applied.
+	// flight holds the entries that are sealed but not applied.
 	flight [][]byte
-	// revision is the last that was handed out.
+	// revision is the last assigned revision.
 	revision int64
-	// leases are those that are applied.
+	// leases holds the applied leases.
 	leases map[int64]bool
-	// index is that of the last applied entry.
+	// index is the index of the last applied entry.
 	index    uint64
 	panicked []string
 }
@@ -77,8 +77,8 @@ func (s *script) Groups(int64) []mvcc.GroupID { return nil }
 func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// entry evaluates the lines below into one entry, and puts it in flight if it
-	// holds anything. A line is a request:
+	// entry evaluates the lines below into one entry, and puts it in flight unless it is empty. Each line is a
+	// request:
 	//
 	//	put KEY VALUE [lease=ID] [prev] [ignore-value] [ignore-lease]
 	//	del KEY [END] [prev]
@@ -101,8 +101,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.apply(n)
 		return s.state()
 
-	// lose loses the newest entry in flight, as the end of an epoch may. reset starts again from the
-	// applied state and its revision.
+	// lose drops the newest entry in flight, as the end of an epoch may. reset restarts the evaluator from the
+	// applied state.
 	case "lose":
 		s.flight = s.flight[:len(s.flight)-1]
 		return s.state()
@@ -146,8 +146,7 @@ func (s *script) entry(t *testing.T, input string) string {
 	return strings.Join(out, "\n")
 }
 
-// apply applies the oldest n entries in flight, and tells the evaluator after
-// each of them.
+// apply applies the oldest n entries in flight, and calls Evaluator.Applied after each.
 func (s *script) apply(n int) {
 	for range n {
 		s.index++
@@ -251,7 +250,7 @@ func (p *parser) number(s string) int64 {
 	return n
 }
 
-// options calls take with each word up to the end of the request, cut at "=".
+// options calls take for each remaining word of the request, split at "=".
 func (p *parser) options(take func(name, value string)) {
 	for p.peek() != "" && p.peek() != ";" && p.peek() != "}" {
 		name, value, _ := strings.Cut(p.next(), "=")
@@ -302,7 +301,7 @@ func (p *parser) op() evaluate.Op {
 	}
 }
 
-// list calls one for each part of { a; b }.
+// list parses a list such as { a; b }, and calls the function one for each element.
 func (p *parser) list(one func()) {
 	p.t.Helper()
 	require.Equal(p.t, "{", p.next())

@@ -41,8 +41,8 @@ type State interface {
 	StoresOf(span mvcc.Span) []mvcc.Segment
 }
 
-// scope is the difference between single-group and multi-group evaluation: which leases a request
-// may touch, and where its effects go.
+// scope abstracts the differences between single-group and multi-group evaluation: which leases a request may
+// touch, and where its effects go.
 type scope interface {
 	// mayAttach returns an error unless key may be attached to the lease.
 	mayAttach(lease int64, key []byte) error
@@ -69,7 +69,8 @@ type stage struct {
 	state State
 	// records returns the version of a table. It is nil for a MultiGroup.
 	records func(table string) (int64, error)
-	// steps counts the keys since the last call of Config.Meanwhile, which is due after pace keys.
+	// steps counts the keys processed since the last call of Config.Meanwhile. The next call is due after pace
+	// keys.
 	steps, pace int
 	scope       scope
 	// limits are those of the entry that is being built.
@@ -77,19 +78,19 @@ type stage struct {
 
 	overlay overlay
 	w       working
-	// newest is the greatest revision that was applied or taken here. For a MultiGroup it counts
-	// only revisions that may be shown, and base is the greatest that any group had applied.
-	// compact is the greatest compaction evaluated here, or 0.
+	// newest is the greatest revision that was applied, or assigned by this stage. For a MultiGroup it covers
+	// only revisions that clients may see, and base is the greatest revision that any group had applied at
+	// Begin. compact is the revision of the last compaction that this stage evaluated, or 0.
 	newest, base, compact int64
-	// entries holds the entries in flight and the one being built. number is the number of the
-	// last.
+	// entries holds the entries in flight, followed by the entry being built. number is the number of the last
+	// entry.
 	number  uint64
 	entries []entry
 	// changes is a buffer that requests reuse.
 	changes []change
 }
 
-// entry remembers what an entry put into the overlay.
+// entry records what a log entry has added to the overlay.
 type entry struct {
 	number uint64
 	// first is the entry's lowest revision, or 0.
@@ -131,8 +132,8 @@ func (s *stage) begin() {
 // keptChanges is the capacity up to which stage.changes is reused.
 const keptChanges = 128
 
-// defaultPace is how many keys are changed between two calls of Config.Meanwhile: some
-// tenths of a millisecond.
+// defaultPace is the number of keys between two calls of Config.Meanwhile. That many keys take a fraction of a
+// millisecond.
 const defaultPace = 256
 
 // SetPace sets the number of keys between two calls of Config.Meanwhile.
@@ -207,13 +208,12 @@ func (r *request) forget() {
 	r.s.changes = r.changes[:0]
 }
 
-// takeRevision takes the request's revision and replaces the provisional one in the changes and the
-// answer. It runs only when the request can no longer fail: an unused revision would leave a gap,
-// because other groups may have taken the next.
+// takeRevision assigns the request's revision, and replaces the provisional revision in the changes and the
+// answer. It runs only when the request can no longer fail, because an unused revision would leave a gap.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Next may return less if the epoch has ended unnoticed. The state may then have the next
-	// sequencer's changes, and this entry will be dropped.
+	// NB: Next may return less than assumed if the epoch has ended without this member noticing. The state may
+	// then contain the next sequencer's changes, and this entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -239,9 +239,9 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// settle sets the revisions in an answer. The ops of a transaction before its first change show the
-// revision before the transaction's own, as they would with one group. The revisions between head
-// and that one belong to other groups, and may be shown to a caller that sees main.
+// settle sets the final revisions in an answer. The ops of a transaction that precede its first change report
+// revision r.main-1, as they would with a single group. The revisions between r.head and r.main belong to other
+// groups, and a caller that sees r.main may see them too.
 func (r *request) settle(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
@@ -258,7 +258,7 @@ func (r *request) settle(res *Result, assumed int64) {
 	}
 }
 
-// renumber sets the revision of the versions that a request has made itself.
+// renumber replaces the provisional revision in the versions that the request itself wrote.
 func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 	for _, kv := range kvs {
 		if kv.ModRevision == from {
@@ -288,16 +288,16 @@ type request struct {
 	size int
 	// steps is set if the request has several ops, which see each other's changes.
 	steps bool
-	// limited are the ranges that wait for the request's revision.
+	// limited holds the ranges whose filters are applied once the request's revision is known.
 	limited []limited
 	// sub is the sub-revision of the next change.
 	sub int64
-	// bulk is the number of its BulkDeletes.
+	// bulk is the number of the request's BulkDeletes.
 	bulk int
 	// ops lists the ops that a transaction runs, including nested ones. It is set only if the
 	// transaction may need bulk deletes.
 	ops []Op
-	// counts holds the current counts of its selections.
+	// counts caches the key counts that recount has brought up to date.
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
@@ -362,8 +362,7 @@ func (r *request) gone() *version {
 	return r.deleted
 }
 
-// patient returns the request's context for a long scan. Each time the scan checks it, it calls
-// Config.Meanwhile.
+// patient returns the request's context for a long scan. Its Err method also calls Config.Meanwhile.
 func (r *request) patient() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
@@ -393,7 +392,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.take(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // For a single change, append avoids zeroing the memory.
+			s.scope.grow(r.size) // Not for a single change: append is cheaper, because it does not zero the memory.
 		}
 	}
 	for i := range r.changes {
@@ -449,7 +448,7 @@ func (s *stage) take(in *entry, first, last int64) {
 	}
 }
 
-// now returns the revision that an answer shows at this point of the request.
+// now returns the revision that an answer reports at this point of the request.
 func (r *request) now() int64 {
 	if r.main != 0 {
 		return r.main
@@ -490,7 +489,7 @@ func (r *request) add(c change) {
 // changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
-// lease notes that a lease is granted or revoked.
+// lease records that the request grants a lease or, if there is false, revokes it.
 func (r *request) lease(id int64, there bool) {
 	if r.leases == nil {
 		r.leases = map[int64]bool{}

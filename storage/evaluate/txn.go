@@ -15,8 +15,8 @@ import (
 // run on the state before the transaction. Then every op of the chosen branches is checked, so that
 // nothing can fail halfway. Finally the ops run in order, each seeing the earlier ones.
 
-// branches is the outcome of a transaction's compares, and of those nested in
-// the branch taken, in the order of its ops.
+// branches records which branch a transaction takes. nested holds the same for each transaction nested in that
+// branch, in order.
 type branches struct {
 	succeeded bool
 	nested    []branches

@@ -26,8 +26,9 @@ func cpu(tb testing.TB) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// BenchmarkVersions changes many keys and scrubs the replaced versions, with and without a history. The difference is
-// the history's cost per version. A full history drops as much as it gets, from a single slot.
+// BenchmarkVersions changes many keys and scrubs the replaced versions, with and without a history. The
+// difference is the history's cost per version. In the case "full" the history is at its size limit, and has to
+// cut its only slot.
 func BenchmarkVersions(b *testing.B) {
 	const keys = 20_000
 	for _, size := range []int{256, 1 << 10, 4 << 10} {
@@ -130,7 +131,7 @@ func BenchmarkVersions(b *testing.B) {
 	}
 }
 
-// openLarge returns an empty store on the disk, its database, and a function that opens a history beside it.
+// openLarge returns an empty on-disk store, its database, and the configuration of a history beside it.
 func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.Config) {
 	b.Helper()
 	dir := b.TempDir()

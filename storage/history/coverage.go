@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Interval is the revisions (From, To] of a group. Since is about the time of From.
+// Interval is the revisions (From, To] of a group. Since is the approximate time of revision From.
 type Interval struct {
 	From, To int64
 	Since    time.Time
@@ -18,7 +18,7 @@ type Interval struct {
 
 // contains reports whether a revision is in one of the sorted intervals.
 func contains(all []Interval, rev int64) bool {
-	for i := len(all) - 1; i >= 0; i-- { // most are in the last
+	for i := len(all) - 1; i >= 0; i-- { // Most lookups hit the last interval.
 		if rev > all[i].From {
 			return rev <= all[i].To
 		}
@@ -57,7 +57,7 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	return mvcc.GroupID(binary.BigEndian.Uint16(key[1:])), i, nil
 }
 
-// intervals has the sorted intervals of each group. It is replaced, never changed.
+// intervals holds the sorted intervals of each group. It is copied on write.
 type intervals map[mvcc.GroupID][]Interval
 
 // readIntervals reads all 'c' rows.

@@ -13,26 +13,27 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Deleting a whole slot is cheap. A slot that is too large for that, as after a storm of writes, is cut
-// instead: the versions that were replaced up to a revision are deleted, and the newer ones stay.
+// Deleting a whole slot is cheap, but would lose too much history if the slot is large, as after a burst of
+// writes. Such a slot is cut instead: the versions that were replaced up to some revision are deleted, and the
+// newer ones stay.
 
 // isLarge reports whether a slot of n bytes is too large to delete whole, given the limit most.
 func isLarge(n, most int64) bool { return n > most/4 }
 
-// afterCut is the size that a cut aims for. It is well below the limit, because a cut rewrites all that
-// stays.
+// afterCut returns the target size after a cut. It is well below the limit so that cuts are rare, because a cut
+// rewrites all remaining versions of the slot.
 func afterCut(most int64) int64 { return most - most/4 }
 
-// cut is a slot of which only a part stays.
+// cut describes the partial deletion of a slot.
 type cut struct {
 	slot slot
 	// class is the class of the versions, or -1 for all.
 	class int
-	// keep is about the size on disk that stays.
+	// keep is the approximate number of bytes to keep on disk.
 	keep int64
 }
 
-// bounds are the engine's bounds of the versions.
+// bounds returns the engine's key ranges of the versions that the cut covers.
 func (c *cut) bounds(a *Store) (all []engine.Range) {
 	for at, p := range a.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
@@ -48,7 +49,8 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions of a slot. ok is false if it cannot.
+// cut deletes the oldest versions of a slot. ok is false if the slot cannot be cut, for example for lack of
+// disk space.
 func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
@@ -102,7 +104,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that versions replaced up to rev may be missing. rev was made no later than until.
+// noteCut records that versions replaced up to rev may be missing. until is an upper bound on the time of rev.
 func (a *Store) noteCut(c *cut, rev int64, until time.Time) error {
 	return a.do(func() error {
 		a.writing.Lock()
@@ -152,16 +154,16 @@ func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) 
 	return errors.Join(err, deleteAll())
 }
 
-// replacedRow is a version of a slot.
+// replacedRow is a stored version and the revision that replaced it.
 type replacedRow struct {
-	key  []byte // the engine's
+	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
 	// by is the revision that replaced the version, or a later one. For a tombstone it is its own revision.
 	by int64
 }
 
-// user returns the user's key.
+// user returns the user key.
 func (r *replacedRow) user() ([]byte, error) {
 	prefix, _, _, err := engine.SplitVersion(r.key)
 	if err != nil || len(prefix) < slotPrefixLen {
@@ -170,7 +172,7 @@ func (r *replacedRow) user() ([]byte, error) {
 	return prefix[slotPrefixLen:], nil
 }
 
-// sameUser reports whether both are versions of the same key.
+// sameUser reports whether r and other are versions of the same user key.
 func (r *replacedRow) sameUser(other *replacedRow) bool {
 	key, err := r.user()
 	before, otherErr := other.user()
@@ -180,7 +182,7 @@ func (r *replacedRow) sameUser(other *replacedRow) bool {
 // rowsPerRead is how many rows are read at once.
 const rowsPerRead = 1 << 12
 
-// replaced calls fn for the versions in a range, of a single slot.
+// replaced calls fn for each version in a key range, which must lie within one slot.
 func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
 	var last replacedRow // the last row of the previous batch
 	for next := in.Lower; len(next) > 0; {
@@ -192,7 +194,7 @@ func (a *Store) replaced(ctx context.Context, in engine.Range, fn func(*replaced
 		if err != nil {
 			return err
 		}
-		// The state is read outside of do, which may never return.
+		// Read the state outside of a.do, whose function may outlive the call.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -238,7 +240,7 @@ func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err 
 	return rows, nil, it.Error()
 }
 
-// findReplacing sets by for rows. last is the row before them.
+// findReplacing sets the by field of each row. last is the row that precedes rows[0].
 func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
@@ -257,8 +259,8 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.by = last.rev.Main
 		default:
-			// The replacing version is in the state or in a later slot. In the second case the state has a
-			// newer one.
+			// The replacing version is in the state or in a later slot. In the latter case the state has an
+			// even newer version, whose revision serves as an upper bound.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		last, before = row, key
@@ -310,12 +312,13 @@ func (a *Store) madeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes counts the bytes that revisions have replaced. It merges neighbouring revisions if there are many.
+// sizes is a histogram of bytes by replacing revision. It widens its buckets when there are more than
+// mostSizes.
 type sizes struct {
 	of map[int64]int64 // by revision >> shift
 	// later counts the bytes whose replacing revision is unknown, and all counts all bytes.
 	later, all int64
-	// last is the last revision that is known.
+	// last is the greatest known replacing revision.
 	last  int64
 	shift int
 }
@@ -340,8 +343,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// upTo returns the revision up to which the given part of all bytes was replaced. It returns 0 if the known
-// revisions do not reach that part, or if nothing would be left.
+// upTo returns the revision by which the given fraction of all bytes had been replaced. It returns 0 if the
+// known revisions do not add up to that fraction, or if no bytes would remain.
 func (s *sizes) upTo(part float64) int64 {
 	sum, needed := int64(0), int64(part*float64(s.all))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

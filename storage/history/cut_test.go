@@ -29,7 +29,7 @@ func (c *endsLater) Err() error {
 	return nil
 }
 
-// current returns the versions that a reader of the history finds current at a time, by key.
+// current returns the value of each key at the given time, according to the history and the state.
 func (m *member) current(at time.Time) map[string]string {
 	m.t.Helper()
 	made := map[int64]time.Time{}
@@ -53,8 +53,8 @@ func (m *member) current(at time.Time) map[string]string {
 	return now
 }
 
-// TestCutEndsEarly stops a member between dropping a tombstone and dropping the version that it deleted. That
-// version must not reappear.
+// TestCutEndsEarly interrupts a cut between a tombstone and the version that it deleted. The deleted version
+// must not reappear.
 func TestCutEndsEarly(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)
@@ -117,8 +117,8 @@ func TestCutEndsEarly(t *testing.T) {
 	right()
 }
 
-// storm replaces versions of random digits, with times from two alternating clocks, and passes them to the
-// history.
+// storm overwrites a few keys n times with random digits, and scrubs the old versions into the history. The
+// time jumps back every 40 writes.
 func (m *member) storm(n int) {
 	m.t.Helper()
 	for i := range n {
@@ -158,7 +158,8 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.left, TotalBytes: 1 << 40}, nil
 }
 
-// TestNoCut: a slot that cannot be cut is dropped whole, because its remainder does not fit or it cannot be read.
+// TestNoCut: a slot is deleted whole if it cannot be cut, because the disk is too full or the slot is
+// unreadable.
 func TestNoCut(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {

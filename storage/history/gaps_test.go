@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkCovered checks that the history has every version that a covered change has replaced. It returns the number
-// of other versions that are missing.
+// checkCovered checks that the history has every version that a covered change has replaced. It returns the
+// number of missing versions outside the coverage.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
 	there := m.read(all, time.Time{}, always, true)
@@ -57,7 +57,7 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails loses a part of a long revision. The later parts must not hide the loss.
+// TestPartFails loses one part of a long revision. The later parts must not mark the revision as covered.
 func TestPartFails(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -100,7 +100,7 @@ func TestClocksDiffer(t *testing.T) {
 		h.write(time.Minute, "/registry/pods/a", "/registry/pods/b")
 		h.write(8*time.Minute, "/registry/pods/b")
 		h.write(2*time.Minute, "/registry/pods/a")
-		h.time = h.time.Add(-90 * time.Second) // It is not a new slot here.
+		h.time = h.time.Add(-90 * time.Second) // The member's clock is still in the previous slot.
 		h.compact(h.rev)
 		m.apply()
 		m.scrub(1000, nil)

@@ -22,16 +22,16 @@ type keeper struct {
 	group mvcc.GroupID
 	store *mvcc.Store
 
-	// The scrub deletes the versions that the changes in (from, to] have replaced. covered are the changes
-	// that earlier scrubs have kept.
+	// The scrub deletes the versions that the changes in (from, to] have replaced. covered holds the revisions
+	// whose replaced versions earlier scrubs have already kept.
 	from, to int64
 	covered  []Interval
-	// err is the reason why this scrub keeps nothing more.
+	// err is the first error of this scrub. Once it is set, no more versions are kept.
 	err error
 	// missing is the last revision whose replaced versions may be deleted without a copy here.
 	missing int64
-	// slot is the slot of the current versions, next the lowest slot of later ones, and now the slot in
-	// which the scrub began.
+	// slot is the slot of the current batch, and next is the lowest slot that a later batch may use. now is the
+	// slot in which the scrub began.
 	slot, next, now slot
 	run             runWriter
 	piece           int
@@ -40,7 +40,7 @@ type keeper struct {
 // Begin implements mvcc.Keeper.
 func (k *keeper) Begin(from, to int64) {
 	a := k.a
-	if k.run.a != nil { // The batch was too large, and is repeated.
+	if k.run.a != nil { // The previous round was too large, and is being retried.
 		_ = k.run.close()
 		a.drop(&k.run.run)
 	}
@@ -55,13 +55,13 @@ func (k *keeper) Begin(from, to int64) {
 // maxScrubBytes bounds the bytes that a scrub passes at once.
 const maxScrubBytes = 256 << 20
 
-// Most implements mvcc.Keeper. The history can be trimmed between two batches.
+// Most implements mvcc.Keeper. The limit lets the history be trimmed between two rounds.
 func (k *keeper) Most() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
-// momentsPerRead is how many times are read at once.
+// momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. A batch ends with its slot, because a slot is sorted by key.
+// BatchEnd implements mvcc.Keeper. A batch never spans two slots, because each slot is sorted by key.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -89,12 +89,12 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 	return last
 }
 
-// slotOf returns the slot of a moment, but never one in the future.
+// slotOf returns the slot of a moment, or the current slot if the moment is in the future.
 func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.now) }
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// A scrub is repeated after a crash.
+	// Skip covered revisions, which a scrub passes again after a crash.
 	return k.err == nil && k.a.classes.keeps(k.a.classes.near(key, &k.piece), key) && !contains(k.covered, by)
 }
 
@@ -127,7 +127,7 @@ func (k *keeper) Kept(to int64) {
 	}
 	k.missing = max(k.missing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// A member of an earlier version is in the cluster, or was until now.
+		// The cluster has, or recently had, a member of an older version, so no times were recorded.
 		a.cfg.Logger.Info("the history keeps nothing of this compaction: the members do not note times yet",
 			"group", k.group, "up_to_revision", to)
 	} else {

@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Limits bound the history. It reaches back for Retention, unless that takes more than MaxBytes on disk.
-// Nothing is kept if either is 0.
+// Limits bound the history by age (Retention) and by size on disk (MaxBytes). Nothing is kept if either is 0.
 type Limits struct {
 	Retention time.Duration
 	MaxBytes  int64
@@ -21,23 +20,23 @@ type Limits struct {
 
 func (l Limits) keeps() bool { return l.Retention > 0 && l.MaxBytes > 0 }
 
-// Other is the resource of all keys that belong to no Kubernetes resource.
+// Other is the resource name for all keys that belong to no Kubernetes resource.
 const Other = route.OtherName
 
-// class is a set of keys with limits of its own.
+// class is a set of keys that share the same limits.
 type class struct {
 	// name is the resource's path below --etcd-prefix, or "" for the keys with the common limits.
 	name string
 	Limits
 }
 
-// piece is a range of keys of one class. It ends where the next begins.
+// piece is a range of keys of one class. It ends at the start of the next piece.
 type piece struct {
 	start string
 	class int
 }
 
-// classes holds all limits. It does not change.
+// classes maps keys to their limits. It is immutable.
 type classes struct {
 	prefix route.Prefix
 	all    []class
@@ -46,7 +45,8 @@ type classes struct {
 	pieces []piece
 }
 
-// most returns the limit of the size on disk. If the common limit is 0, it is the sum of the others.
+// most returns the limit on the total size on disk: the common limit or, if that is 0, the sum of the
+// per-resource limits.
 func (c *classes) most() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n
@@ -59,7 +59,7 @@ func (c *classes) most() (n int64) {
 	return n
 }
 
-// compactor is the key by which kube-apiservers agree on compactions. Its versions are of no use.
+// compactor is the key that kube-apiservers use to coordinate compactions. The history does not keep it.
 const compactor = "compact_rev_key"
 
 func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *classes {
@@ -78,7 +78,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// If one class begins where another ends, the beginning counts.
+	// If one class begins where another ends, keep the piece of the class that begins.
 	for i := 0; i+1 < len(c.pieces); {
 		if c.pieces[i].start != c.pieces[i+1].start {
 			i++

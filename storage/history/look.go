@@ -34,7 +34,7 @@ type Verified struct {
 	Versions, Bytes int64
 	// Disk is the size of the versions on disk.
 	Disk uint64
-	// Oldest is when the oldest slot begins; the zero time if there are no versions.
+	// Oldest is the start of the oldest slot, or the zero time if there are no versions.
 	Oldest time.Time
 }
 
@@ -84,7 +84,7 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 	return v, err
 }
 
-// verifyTables reports unknown tables, and intervals that touch.
+// verifyTables reports unknown tables, and coverage intervals that overlap or are adjacent.
 func (a *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := a.db.NewIter(nil)
 	if err != nil {

@@ -11,11 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Latest is later than everything.
+// Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// Since returns the time from which the limits have kept all versions of the keys in span, or the zero time
-// if they have deleted none. ok is false if some keys in the span have no history.
+// Since returns the time since which the limits have not deleted any version of the keys in span, or the zero
+// time if they have never deleted one. ok is false if some keys in span have no history.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
@@ -40,7 +40,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(a.forgotten[c.name], c.Limits)
 	}
-	// A resource may have had limits of its own before.
+	// Include resources that used to have their own limits.
 	for name, t := range a.forgotten {
 		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
 			later(t, a.cfg.Limits)
@@ -49,7 +49,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	return since, ok
 }
 
-// Horizon returns the time before which changes of a key are not kept, or Latest if none are.
+// Horizon returns the time before which changes of a key are not kept, or Latest if the key has no history.
 func (a *Store) Horizon(key []byte) time.Time {
 	c := a.classes.all[a.classes.pieces[a.classes.pieceOf(key)].class]
 	if !c.keeps() {
@@ -78,19 +78,19 @@ func (a *Store) ShortestRetention() time.Duration {
 // ErrNextSlot can be returned by Read's callback to skip the rest of a slot.
 var ErrNextSlot = errors.New("history: go on with the next slot")
 
-// Read calls fn for the versions of the keys in span that were replaced between two times, and for a few
-// from before and after. The order is by slot, then by key, then from the newest to the oldest. A version
-// may be passed twice. fn must not keep its argument.
+// Read calls fn for the versions of the keys in span that were replaced between from and to. It reads whole
+// slots, so it may also pass versions just outside that period. The order is by slot, then by key, then newest
+// first. A version may be passed twice. fn must not retain its argument.
 func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how far a read looks before its first time. A sequencer whose clock is behind puts versions
+// slack is how far before its start time ReadSince begins, because a sequencer with a slow clock puts versions
 // into earlier slots.
 const slack = time.Hour + slotSpan
 
-// ReadSince is Read for the replaced versions that were current at since or made later. It may pass some
-// older ones. The zero time is the beginning.
+// ReadSince is like Read for all replaced versions that were current at or after since. It may also pass some
+// older versions. If since is the zero time, it reads the whole history.
 func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)
@@ -146,7 +146,7 @@ func (r *reader) slot(s slot) error {
 	r.seek = s.versionsKey(r.seek[:0], r.span.Key)
 	var ok bool
 	if r.span.Single() {
-		ok = r.it.SeekPrefixGE(r.seek) // It skips tables that cannot have the key.
+		ok = r.it.SeekPrefixGE(r.seek) // The bloom filters skip tables that do not have the key.
 	} else {
 		ok = r.it.SeekGE(r.seek)
 	}

@@ -37,12 +37,13 @@ func (s slot) table(dst []byte, table byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, table), uint32(s))
 }
 
-// bounds are the engine's bounds of the slot's versions.
+// bounds returns the engine's bounds of the slot's versions.
 func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey sorts before every version of key in the slot, and after every smaller key.
+// versionsKey returns an engine key that sorts before all versions of key in the slot, and after all smaller
+// keys.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

@@ -24,7 +24,7 @@ type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class and resource are those of the last version, and used is that resource's usage.
+	// class and resource belong to the last version added, and used is the usage of that resource.
 	class, piece int
 	resource     []byte
 	used         *Usage
@@ -96,7 +96,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 // drop removes the tables of a run that is not ingested.
 func (a *Store) drop(r *run) {
 	for _, path := range r.paths {
-		_ = a.cfg.FS.Remove(path) // Otherwise Open removes it.
+		_ = a.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config of a Store.
+// Config configures a Store.
 type Config struct {
 	// Dir is the history's directory. Open creates it if needed.
 	Dir string
@@ -24,8 +24,8 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits are the common limits. Resources has those of single resources, by their paths below Prefix
-	// (route.PathOf).
+	// Limits are the common limits. Resources overrides them for single resources, keyed by the resource's path
+	// below Prefix (route.PathOf).
 	Limits    Limits
 	Resources map[string]Limits
 	Clock     clock.Clock
@@ -66,35 +66,35 @@ type Store struct {
 
 	fuse *engine.Fuse
 
-	// stores are the groups' stores. They have the times of changes, and the newer versions.
+	// stores are the groups' MVCC stores, which hold the times of revisions and the newer versions.
 	stores []*mvcc.Store
 	// grown means that versions were added since the last check of the size.
 	grown atomic.Bool
 
-	trimming sync.Mutex // held by Trim; all others may be taken after it
+	trimming sync.Mutex // held by Trim; writing and mu may be taken while it is held
 	// writing serialises writes. Only mu may be taken after it.
 	writing sync.Mutex
 	mu      sync.Mutex // guards the fields below; nothing is taken after it
-	// covered are the changes whose replaced versions are all kept.
+	// covered holds the revisions whose replaced versions are all kept.
 	covered intervals
 	// forgotten has, for each current or former class, the time up to which its versions may be missing
 	// (trim.go).
 	forgotten map[string]time.Time
-	// present are the slots that may have versions, in order. It is replaced, never changed.
+	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
 
-	// Versions and Bytes count additions since the start. Lost counts the scrubs whose versions could not be
-	// kept, and Slots the deleted slots.
+	// Versions and Bytes count the versions and bytes added since Open. Lost counts the scrubs whose versions
+	// could not be kept, and Slots counts the deleted slots.
 	Versions, Bytes, Lost, Slots atomic.Int64
-	// tables numbers the written tables.
+	// tables is the number of the last table file written.
 	tables atomic.Int64
 }
 
-// ErrFailed means that the history cannot be used until the member restarts.
+// ErrFailed means that the history's database has failed. It stays unusable until the member restarts.
 var ErrFailed = errors.New("history: unavailable until the member restarts")
 
-// Open opens a history, or creates an empty one. It renames a damaged one to its name with ".damaged", and
-// starts again.
+// Open opens a history, or creates an empty one. If the history is damaged, Open appends ".damaged" to the name
+// of its directory and creates a new one.
 func Open(cfg Config) (*Store, error) {
 	cfg.complete()
 	a, err := open(cfg)
@@ -120,7 +120,7 @@ func newStore(cfg Config) *Store {
 	}
 }
 
-// load reads the rows that stay in memory.
+// load reads the metadata that the Store caches in memory.
 func (a *Store) load() (err error) {
 	if a.covered, err = readIntervals(a.db); err == nil {
 		err = a.readForgotten()
@@ -159,7 +159,7 @@ func open(cfg Config) (*Store, error) {
 	return a, nil
 }
 
-// incoming is where tables are written before they are ingested.
+// incoming returns the directory in which tables are written before they are ingested.
 func (a *Store) incoming() string { return a.cfg.FS.PathJoin(a.cfg.Dir, "incoming") }
 
 // Err returns the failure of the database, or nil.
@@ -211,8 +211,8 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history is too large. Scrubs call it between their steps, so
-// the history stays near its limit however fast they are.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. Scrubs call it between their
+// steps, so that even fast scrubs cannot take the history far beyond the limit.
 func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return

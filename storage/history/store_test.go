@@ -30,7 +30,7 @@ type version struct {
 	at    time.Time
 	key   string
 	value string
-	// gone is when it was replaced.
+	// gone is the time at which the version was replaced.
 	gone time.Time
 }
 
@@ -40,7 +40,7 @@ func (v *version) String() string {
 	return fmt.Sprintf("%d.%d %s %s", v.rev.Main, v.rev.Sub, v.key, v.value)
 }
 
-// timeline is a log of one group, and all versions that it makes.
+// timeline is the log of one group, together with all versions that the log creates.
 type timeline struct {
 	log  [][]byte
 	all  []*version
@@ -58,7 +58,7 @@ func newTimeline(seed uint64) *timeline {
 	return &timeline{now: map[string]*version{}, rev: 1, time: time.Unix(1_800_000_000, 0), rng: rand.New(rand.NewPCG(seed, 7))}
 }
 
-// write adds a revision that changes these keys, after a while.
+// write advances the time, and adds a revision that changes the given keys.
 func (h *timeline) write(after time.Duration, keys ...string) {
 	h.writeValue(after, func() string { return strings.Repeat("x", h.rng.IntN(300)) }, keys...)
 }
@@ -240,8 +240,8 @@ func prefix(p string) mvcc.Span {
 	return mvcc.Span{Key: []byte(p), End: append([]byte(p[:len(p)-1]), p[len(p)-1]+1)}
 }
 
-// TestWhole crashes members during scrubs, and compacts them at different times. Each must have every freed
-// version once.
+// TestWhole crashes members during scrubs, which run at different times on each member. Each member must end up
+// with every freed version exactly once.
 func TestWhole(t *testing.T) {
 	seeds := uint64(40)
 	if testing.Short() {
@@ -287,7 +287,7 @@ func TestWhole(t *testing.T) {
 			}
 			for _, m := range members {
 				m.scrub(1000, nil)
-				// The history alone has the versions that were replaced before the last crash.
+				// After one more crash, scrubbed versions can come only from the history.
 				m.crash(m.crashed())
 				m.scrub(1000, nil)
 				is := func(prefix string) func(*version) bool {
@@ -346,7 +346,7 @@ func newRetaining(t *testing.T) *retaining {
 	})}
 }
 
-// live simulates some hours.
+// live simulates the given number of hours of writes and compactions.
 func (m *retaining) live(hours int) {
 	m.t.Helper()
 	h := m.h
@@ -364,14 +364,14 @@ func (m *retaining) live(hours int) {
 	m.scrub(1000, nil)
 }
 
-// whole checks that the history is complete for each moment that it claims.
+// whole checks that the history of a key is complete from the time that Since returns.
 func (m *member) whole(key string) (since time.Time, got []string) {
 	m.t.Helper()
 	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))
 	require.True(m.t, ok)
 	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, always, true)
 	for _, v := range m.h.want(func(v *version) bool {
-		// The next version shows that a key was deleted long ago.
+		// An old tombstone may be missing, because the next version implies the deletion.
 		return v.key == key && (v.gone.IsZero() || v.gone.After(since)) && (v.value != deleted || v.at.After(since))
 	}) {
 		require.Contains(m.t, got, v)
@@ -396,7 +396,7 @@ func (m *retaining) have(key string, ago time.Duration) {
 	}
 }
 
-// kept is how long its keys are kept.
+// kept maps the keys that live writes to their retention.
 var kept = map[string]time.Duration{
 	"/registry/pods/a": 2 * time.Hour, "/registry/secrets/a": 3 * day, "/registry/nodes/a": day,
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
@@ -409,8 +409,8 @@ func (m *retaining) check() {
 	}
 }
 
-// TestRetentionKilled kills a member before each file operation of a trim. The history must be complete for the
-// time that it claims, and the next trim must delete the rest.
+// TestRetentionKilled kills a member before each file operation of a trim. The history must be complete from
+// the time that Since returns, and the next trim must delete the rest.
 func TestRetentionKilled(t *testing.T) {
 	m := newRetaining(t)
 	m.live(8)
@@ -488,7 +488,7 @@ func TestRetention(t *testing.T) {
 	require.False(t, since.IsZero(), "what was forgotten by other limits is")
 }
 
-// TestMaxBytes checks that the oldest versions go when the history is too large.
+// TestMaxBytes checks that the oldest versions are deleted when the history is too large.
 func TestMaxBytes(t *testing.T) {
 	h := newTimeline(2)
 	const most, mostPods = 100 << 10, 40 << 10
@@ -544,8 +544,8 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm replaces more within one slot than the common limit, or that of a resource, allows. The newest
-// versions that fit must stay, and the history must know since when it is complete.
+// TestStorm writes more within one slot than the common limit, or a resource's limit, allows. The newest
+// versions that fit must stay, and Since must report from when the history is complete.
 func TestStorm(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
@@ -681,8 +681,8 @@ func TestFailure(t *testing.T) {
 	}
 }
 
-// TestTimeless checks that the history keeps nothing beside members of earlier versions, without a failure, and
-// resumes when they are gone.
+// TestTimeless checks that the history keeps nothing, and counts no loss, while revisions have no times. It
+// must start to keep versions once times are recorded.
 func TestTimeless(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)

@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row has the time up to which versions of a class may be missing. It is 0 if none are, and Latest
-// while the class is not kept. A resource keeps its row when it loses its own limits, in case it gets some
-// again.
+// A 'd' row holds the time up to which versions of a class may be missing. The time is 0 if no version is
+// missing, and Latest while the class has no history. A resource keeps its row when its own limits are removed,
+// in case they are set again.
 
 // retentionMargin keeps a slot slightly past its retention, because the times of revisions are exact only
 // to a second, and the clocks of sequencers differ.
@@ -42,14 +42,14 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits records the gaps that earlier limits have left.
+// changeLimits updates the 'd' rows for the configured limits, which may differ from those of the last run.
 func (a *Store) changeLimits() error {
 	now := a.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // It had the common limits.
+			t = a.forgotten[""] // The class used the common limits until now.
 		}
 		if !does {
 			t = Latest
@@ -107,15 +107,15 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes slots. It stops at a slot that must be cut, and returns it. With wholly it deletes that slot
-// instead.
+// trim deletes whole slots. It stops at the first slot that must be cut, and returns the cut. If wholly is set,
+// it deletes that slot instead.
 func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
 	now := a.cfg.Clock.Now()
-	// until has, for each class, the first slot that stays.
+	// until holds, for each class, the first slot to keep.
 	until := make([]slot, len(a.classes.all))
 	for i, c := range a.classes.all {
 		until[i] = slots[len(slots)-1] + 1 // nothing stays
@@ -140,7 +140,7 @@ func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	return a.trimAll(ctx, slots, until, wholly)
 }
 
-// lookForSlots drops the deleted slots from present.
+// lookForSlots refreshes a.present from the database.
 func (a *Store) lookForSlots() error {
 	slots, err := a.slots()
 	if err != nil {
@@ -168,8 +168,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances until so that a class takes at most most bytes. It returns the slot that must be cut, if
-// any.
+// shorten advances until[class] so that the class fits its size limit, most. If a slot must be cut for that, it
+// returns the cut.
 func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut, error) {
 	left := most
 	for i := len(slots) - 1; i >= 0 && slots[i] >= until[class]; i-- {
@@ -197,7 +197,7 @@ func (a *Store) shorten(slots []slot, until []slot, class int, most int64) (*cut
 	return nil, nil
 }
 
-// pieceBounds are the engine's bounds of a slot's versions of the keys of a piece.
+// pieceBounds returns the engine's bounds of a piece within a slot.
 func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(a.classes.pieces[piece].start))
 	if piece+1 < len(a.classes.pieces) {
@@ -207,7 +207,7 @@ func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes the slots before until, for each class.
+// forget deletes each class's versions in the slots before until[class].
 func (a *Store) forget(ctx context.Context, slots, until []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -253,8 +253,8 @@ func (a *Store) excise(ctx context.Context, s slot, until []slot, lower, upper [
 	return err
 }
 
-// note records that versions from before until may be missing, for the classes that goes selects. It deletes
-// their usage in the slot up to a revision.
+// note records that versions older than until may be missing from the classes for which goes returns true. It
+// also deletes their usage rows in slot s, up to revision rev.
 // REQUIRES: writing is held.
 func (a *Store) note(s slot, until time.Time, goes func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
@@ -316,8 +316,8 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, goes func(class int) bo
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll deletes the oldest slots of all classes until the history fits its limit. It returns the slot that
-// must be cut, if any. With wholly it deletes that slot instead.
+// trimAll deletes the oldest slots of all classes until the history fits its limit. It stops at the first slot
+// that must be cut, and returns the cut. If wholly is set, it deletes that slot instead.
 func (a *Store) trimAll(ctx context.Context, slots, until []slot, wholly bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {

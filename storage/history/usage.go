@@ -55,7 +55,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds the counts of an existing row. After a snapshot a scrub may reach the same revision again.
+// addWritten adds the counts in the row at key, if it exists, to u. The row may exist because a scrub can reach
+// the same revision again after a snapshot.
 func (a *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := a.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -69,8 +70,8 @@ func (a *Store) addWritten(key []byte, u *Usage) error {
 	return errors.Join(err, closer.Close())
 }
 
-// Usage returns the usage of each resource, by its path below the prefix, and the total size on disk. The
-// resource "" has the keys of no Kubernetes resource.
+// Usage returns the usage of each resource, keyed by its path below the prefix, and the total size on disk. The
+// entry "" covers the keys that belong to no Kubernetes resource.
 func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
 	err = a.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
@@ -87,8 +88,8 @@ func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, e
 	return all, disk, nil
 }
 
-// UsageOverTime calls fn with the usage of each resource, for the versions that were replaced within Step
-// from begin. It may call fn several times for the same resource and time.
+// UsageOverTime calls fn for each resource and period, with the usage of the versions that were replaced in
+// [begin, begin+Step). It may call fn several times for the same resource and period.
 func (a *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
 	return a.do(func() error {
 		return each(a.db, tableUsage, func(key, row []byte) error {

@@ -18,8 +18,8 @@ type Adoption struct {
 	//
 	// Invariant: At <= Revision, Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a row of a table of records. An empty row name stands for the
-	// table's version. If Keep is nil, none is kept.
+	// Keep reports whether to keep a row of a table of records. An empty row name stands for the table's
+	// version. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -116,9 +116,9 @@ func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("rows up to revision %d may be gone, and the backup is of %d", s.Scrubbed(), ad.At)
 	}
-	// A compaction that was decided after the backup's revision does not count.
+	// Ignore a compaction that was decided after the backup's revision.
 	s.DeferCompactions()
-	// Rows that came from another replica while the checkpoint was made may lack tombstones.
+	// If a raft snapshot was ingested while the checkpoint was taken, its rows may lack tombstones.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)
@@ -128,7 +128,7 @@ func (ad *adopter) group(s *Store) error {
 	}
 	applied := Applied{Revision: ad.Revision, Written: s.applied.Written}
 	lower, upper := s.group.revsKey(nil, Revision{Main: ad.At + 1}), s.group.revsKey(nil, Revision{Main: maxRevision})
-	// each reads one view, so commits during it do no harm.
+	// s.each iterates over a fixed view, so fn may commit batches.
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
@@ -169,8 +169,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the 'a' rows that were kept only for d: those of keys that are not attached to its
-// lease at the backup's revision.
+// detach deletes the 'a' rows that only d still needed: the rows of keys that are not attached to d's lease at
+// the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// This follows the deletions, so the surviving version keeps its 'a' row in whatever order the
-	// others are dropped.
+	// Attach the surviving version after the deletions above, so that it keeps its 'a' row regardless of the
+	// order in which the newer versions are dropped.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -255,7 +255,7 @@ func (ad *adopter) leases(g GroupID) error {
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
 				return err
 			}
-			// Commit, so that the other groups find it.
+			// Commit, so that hasLease finds the lease when the other groups are processed.
 			if err := ad.commit(); err != nil {
 				return err
 			}

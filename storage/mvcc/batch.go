@@ -16,15 +16,15 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows receives the rows of keys. It is pb, or a separate batch for a long entry (long.go).
-	// written counts the bytes of that entry that are already committed.
+	// rows receives the rows of keys. It is pb, or a separate batch for a long entry (long.go). written is the
+	// number of bytes of the long entry that are already committed.
 	rows    *engine.Batch
 	long    bool
 	written int
 	out     Outcome
 	next    Applied
-	// main is the revision of the changes being added, and sub the lowest sub-revision allowed for
-	// the next.
+	// main is the revision of the changes being added, and sub is the lowest sub-revision that the next change
+	// may have.
 	main, sub int64
 	// time is the time of the next revision, or 0 if the entry has none.
 	time int64
@@ -35,7 +35,7 @@ type Batch struct {
 
 	// bulk are the BulkDeletes of the batch.
 	bulk bulkDeletes
-	// kept holds the 'a' rows of detached keys that a BulkDelete may still need. Commit decides.
+	// kept holds the 'a' rows of detached keys. Commit deletes them unless a BulkDelete still needs them.
 	kept map[string]struct{}
 	// staged holds the pieces of an incomplete entry (staged.go).
 	staged [][]byte
@@ -86,7 +86,7 @@ func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	return &e.kv
 }
 
-// Outcome holds the decoded effects of an applied batch, for its observers.
+// Outcome holds the decoded effects of an applied batch.
 type Outcome struct {
 	// Events are the changes of keys in revision order, without PrevKv. Their bytes alias the
 	// entries that they came from. Subs are their sub-revisions.
@@ -100,14 +100,14 @@ type Outcome struct {
 	Records []string
 	// Compacted is the revision of the batch's last compaction, 0 for none.
 	Compacted int64
-	// Revision is the store's revision with the batch.
+	// Revision is the store's revision after the batch.
 	Revision int64
 }
 
 // LeaseChange is a grant, revocation or checkpoint of a lease, or a group joining or leaving it.
 type LeaseChange struct {
 	ID int64
-	// TTL is that of a grant, in seconds.
+	// TTL is the granted TTL, in seconds.
 	TTL int64
 	// Remaining is the remaining time in a checkpoint, in seconds.
 	Remaining int64
@@ -119,7 +119,7 @@ type LeaseChange struct {
 // LeaseChangeKind is the type of a LeaseChange.
 type LeaseChangeKind int8
 
-// The kinds.
+// The kinds of LeaseChange.
 const (
 	LeaseGranted LeaseChangeKind = iota
 	LeaseRevoked
@@ -128,7 +128,7 @@ const (
 	LeaseLeft
 )
 
-// NewBatch begins a batch that follows everything applied.
+// NewBatch returns an empty batch that continues from the last applied entry.
 func (s *Store) NewBatch() *Batch {
 	pb := s.db.NewBatch()
 	return &Batch{store: s, pb: pb, rows: pb, next: s.applied, staged: s.staged, scratch: &s.scratch}
@@ -342,7 +342,7 @@ func (b *Batch) Place() (epoch, number, completed uint64) {
 // SetPlace sets the group's epoch and the number of its last entry.
 func (b *Batch) SetPlace(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
 
-// SetCompleted notes that the group has completed a decision.
+// SetCompleted records that the group has completed the decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
 // SetDecision replaces the decision that Store.Decision returns.
@@ -428,7 +428,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes, or rows that one may still need.
+// commitBulk commits a batch that has BulkDeletes, or 'a' rows that a BulkDelete may still need.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.committing.Lock()
@@ -451,8 +451,8 @@ func (b *Batch) commitBulk() error {
 	return nil
 }
 
-// commitRows commits a batch of the applying goroutine. Only that goroutine adds BulkDeletes, so if
-// none is pending, WriteTombstones cannot run concurrently and no lock is needed.
+// commitRows commits a batch for the applying goroutine. It takes the lock only if a BulkDelete is pending:
+// otherwise WriteTombstones has nothing to write, and only the calling goroutine can add a BulkDelete.
 func (s *Store) commitRows(rows *engine.Batch) error {
 	if len(s.pending()) > 0 {
 		s.committing.Lock()

@@ -19,7 +19,7 @@ const (
 	// being filled and one being consumed.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
-	// firstBatchRows is the number of rows that the first batch tries.
+	// firstBatchRows is the initial value of batcher.rows.
 	firstBatchRows = 1 << 10
 )
 
@@ -30,7 +30,8 @@ type batch struct {
 	data []byte
 }
 
-// batchRow is a revision in the store with the given index. Its key is data[key:rec], and its 'k' row data[rec:end].
+// batchRow is one revision in a batch. store is an index into walk.stores. The key is data[key:rec], and the
+// 'k' row is data[rec:end].
 type batchRow struct {
 	rev           Revision
 	store         int
@@ -40,13 +41,13 @@ type batchRow struct {
 // batcher reads batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
-	// ahead[next:] holds the revisions that are read from the index and not yet in a batch. Their key and rec are
-	// offsets into keys.
+	// ahead[next:] holds the revisions that have been read from the index but are not yet in a batch. Their key
+	// and rec fields are offsets into keys.
 	ahead []batchRow
 	next  int
 	keys  []byte
 	ended bool
-	// rows is the number of rows that the next batch tries. It adapts to their size.
+	// rows is the target number of rows for the next batch. It adapts to the size of the rows.
 	rows  int
 	order []int
 	seek  []byte
@@ -54,7 +55,7 @@ type batcher struct {
 
 func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} }
 
-// read fills b with the next revisions. At the end b is empty.
+// read fills b with the next revisions. It leaves b empty when none remain.
 func (r *batcher) read(b *batch) error {
 	if r.next == len(r.ahead) && !r.ended {
 		if err := r.look(); err != nil {
@@ -78,7 +79,7 @@ func (r *batcher) read(b *batch) error {
 	return nil
 }
 
-// look reads ahead in the index.
+// look refills r.ahead from the revision index.
 func (r *batcher) look() error {
 	r.ahead, r.next, r.keys = r.ahead[:0], 0, r.keys[:0]
 	for len(r.ahead) < r.rows {
@@ -136,7 +137,7 @@ func (r *batcher) fetch(b *batch, rows []batchRow) (fits bool, err error) {
 	return true, nil
 }
 
-// row returns a 'k' row, valid until data moves.
+// row returns a 'k' row. The result is valid until the iterator moves.
 func (r *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
 	r.seek = r.w.stores[at.store].store.group.dataKey(r.seek[:0], key, at.rev)
 	if !data.SeekGE(r.seek) || string(data.Key()) != string(r.seek) {
@@ -169,12 +170,12 @@ func (b *batch) each(fn func(*Version) error) error {
 
 // eachVersion calls fn for each revision of a walk, with its row. It reads the next batch concurrently.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // Its Err may report an end before its Done does.
+	caller := ctx // caller.Err may become non-nil before the derived context is canceled.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *batch, 2), make(chan *batch)
 	for range cap(free) {
-		// Allocate at once, to avoid copying on growth. Unused pages are never touched.
+		// Allocate the full capacity, to avoid copying on growth. Unused pages are never touched.
 		free <- &batch{data: make([]byte, 0, maxBatchBytes)}
 	}
 	var failed error // set before full is closed

@@ -56,7 +56,7 @@ func benchmarkApply(b *testing.B, keys, puts int) {
 		_, err := batch.Commit()
 		require.NoError(b, err)
 	}
-	for range 50_000 / 500 { // as full as a memtable is on average
+	for range 50_000 / 500 { // Fill the memtable to its average level.
 		apply(500)
 	}
 	runtime.LockOSThread()

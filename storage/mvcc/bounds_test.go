@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The memory for paged lists is bounded: the oldest entry is dropped.
+// The cache of counts for paged lists is bounded, and evicts its oldest entry.
 func TestCountsAreForgotten(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1"})
@@ -33,7 +33,7 @@ func TestCountsAreForgotten(t *testing.T) {
 	}
 }
 
-// A cancelled read costs no more than a few rows.
+// A cancelled read stops early.
 func TestWalksEndWithTheirContext(t *testing.T) {
 	s := newScript(t)
 	var puts []string

@@ -66,8 +66,8 @@ func (d *BulkDelete) check() error {
 // bulkDelete is a pending BulkDelete, which still lacks tombstones.
 type bulkDelete struct {
 	BulkDelete
-	// written and writtenBytes are Keys and KeyBytes for the tombstones written so far, and at is the last key
-	// processed. Writing them requires both Store.scrubbing and Store.committing; reading requires either.
+	// written and writtenBytes are the number and the total key length of the tombstones written so far. at is
+	// the last key processed. Writers hold both Store.scrubbing and Store.committing; readers hold either.
 	written, writtenBytes int64
 	at                    []byte
 }
@@ -75,8 +75,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key from revision mod. lease
-// returns that version's lease, if it is needed.
+// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written
+// at revision mod. It calls lease only if it needs the lease of that version.
 func (l bulkDeletes) deletes(key []byte, mod, upTo int64, lease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false
@@ -103,7 +103,8 @@ func (l bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
 	return l.next(key, h, upTo) != 0
 }
 
-// next returns the revision, at most upTo, of the BulkDelete that deletes a version, or 0.
+// next returns the revision of the first BulkDelete that deletes the given version, or 0 if there is none up to
+// revision upTo.
 func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	for _, d := range l {
 		if d.Rev.Main > upTo {
@@ -172,14 +173,14 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.replaced.Load() == replaced {
 			return it, pending, err
 		}
-		// The rows may now be another replica's, with fewer tombstones.
+		// An ingest has replaced the rows, and the new rows may have fewer tombstones. Try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}
 	}
 }
 
-// awaitBulk adds the BulkDeletes of rows that are about to be ingested. They may already be known.
+// awaitBulk adds the BulkDeletes of an upcoming ingest to the pending list, without duplicates.
 func (s *Store) awaitBulk(more bulkDeletes) {
 	s.noteBulk(more...)
 	l := append(slices.Clone(s.pending()), more...)
@@ -198,7 +199,7 @@ func (s *Store) setPending(l bulkDeletes) {
 	s.missing.Store(n)
 }
 
-// LastBulk returns an upper bound of the revisions of all BulkDeletes that the store has had.
+// LastBulk returns an upper bound on the revisions of the store's BulkDeletes, pending or finished.
 func (s *Store) LastBulk() int64 { return s.lastBulk.Load() }
 
 // noteBulk raises lastBulk. Only Open and the applying goroutine call it.

@@ -17,15 +17,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// twins are two stores with the same keys. One gets each deleted key. The other gets bulk deletes, and
-// writes the tombstones when the test lets it.
+// twins are two stores with the same keys. The store named gets one delete effect per key. The store bulk gets
+// bulk deletes, and writes their tombstones only when the test asks for them.
 type twins struct {
 	t           *testing.T
 	rng         *rand.Rand
 	fs          *engine.MemFS
 	db          *engine.DB
 	named, bulk *mvcc.Store
-	// log has the second store's entries, because a crash loses the unflushed ones.
+	// log holds the entries of the bulk store, to replay the unflushed ones after a crash.
 	log  [][]byte
 	keys map[string]mvcc.Head
 	main int64
@@ -64,7 +64,7 @@ func (tw *twins) apply(s *mvcc.Store, index uint64, effects []byte) {
 	require.NoError(tw.t, err)
 }
 
-// crash drops the second store's unflushed data.
+// crash reopens the bulk store without its unflushed data.
 func (tw *twins) crash() {
 	if tw.rng.IntN(2) == 0 {
 		require.NoError(tw.t, tw.db.Flush())
@@ -75,8 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore replaces the second store's rows by earlier ones, which may have fewer tombstones, as a snapshot
-// of a slower replica does. No reader may notice.
+// restore replaces the bulk store's rows with an earlier export that may have fewer tombstones, like a snapshot
+// from a slower replica. Reads must return the same results throughout.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -86,7 +86,7 @@ func (tw *twins) restore(check func()) {
 
 func (tw *twins) key() string { return fmt.Sprintf("k%02d", tw.rng.IntN(30)) }
 
-// change puts some keys, or deletes those of a range or a lease, and puts another one.
+// change either puts some keys, or deletes the keys of a range or a lease and sometimes puts one more key.
 func (tw *twins) change() {
 	named, bulk := mvcc.NewEffects(nil), mvcc.NewEffects(nil)
 	both := func(fn func(*mvcc.Effects)) { fn(named); fn(bulk) }
@@ -153,7 +153,7 @@ func (tw *twins) compact() {
 	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
 }
 
-// all returns everything that can be read from a store at a revision and between two.
+// all returns the results of every kind of read at revision to, and the changes in [from, to].
 func (tw *twins) all(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
@@ -240,8 +240,8 @@ func TestBulkDeletes(t *testing.T) {
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps: a step visits no more rows than its limit, however many keys of a lease
-// were deleted before and left their rows.
+// TestTombstonesAreWrittenInSteps checks that a step visits no more rows than its limit, even if earlier
+// deletes have left many stale 'a' rows of the lease.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -274,8 +274,8 @@ func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	require.EqualValues(t, keys, rows.Tombstones)
 }
 
-// TestTombstonesBesideChanges: tombstones are written while keys are put, moved to other leases and
-// deleted, and leave nothing behind.
+// TestTombstonesBesideChanges writes tombstones while keys are put, moved to other leases and deleted. No stale
+// rows may remain.
 func TestTombstonesBesideChanges(t *testing.T) {
 	for seed := range uint64(5) {
 		tw := newTwins(t, seed)
@@ -303,7 +303,7 @@ func TestTombstonesBesideChanges(t *testing.T) {
 	}
 }
 
-// verified returns the rows of a store, which are in order.
+// verified returns the row counts of a store, and fails the test if Verify finds damage.
 func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	t.Helper()
 	rows, err := s.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
@@ -311,9 +311,9 @@ func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupAmidTombstones: a backup's source has everything up to its revision, and some tombstones of
-// later bulk deletes. The restored state has none of the latter. It has all deletions up to its revision,
-// even those whose tombstones were not written yet.
+// TestBackupAmidTombstones adopts a checkpoint that has some tombstones of bulk deletes after the backup's
+// revision. The restored state must not have those tombstones. It must have all deletions up to its revision,
+// even if their tombstones were not written yet.
 func TestBackupAmidTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
@@ -323,7 +323,7 @@ func TestBackupAmidTombstones(t *testing.T) {
 		}
 		at := tw.main
 		want := tw.all(tw.named, 1, at, "k07")
-		// Before the later ones come, when some have, or not at all.
+		// Finish the deletes up to at before the later changes (0), after them (1), or never (2).
 		when := seed % 3
 		if when == 0 {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
@@ -423,7 +423,7 @@ func TestReadsAmidAnIngest(t *testing.T) {
 			keys := map[string]struct{}{}
 			ok, err := tw.bulk.ChangedSince(t.Context(), mvcc.Span{}, 2, 100, keys)
 			if !ok {
-				return 0, err // it has to look at all keys
+				return 0, err // The caller would have to scan all keys.
 			}
 			return len(keys) - 3, err
 		},
@@ -442,14 +442,14 @@ func TestReadsAmidAnIngest(t *testing.T) {
 			require.NoError(t, err)
 			require.Zero(t, found)
 			require.True(t, came)
-			if name != "versions" { // which needs them
+			if name != "versions" { // Versions writes the missing tombstones.
 				require.EqualValues(t, 3, tw.bulk.MissingTombstones())
 			}
 		})
 	}
 }
 
-// whenAsked is a context that calls a function when it is asked for its error.
+// whenAsked is a context that calls fn on each call of Err.
 type whenAsked struct {
 	context.Context
 	fn func()
@@ -460,8 +460,8 @@ func (c whenAsked) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest: one store ingests rows that lack tombstones while a backup waits for the tombstones of the next
-// store. The backup still has them all.
+// TestViewAmidAnIngest makes one store ingest rows that lack tombstones while NewView is writing the tombstones
+// of the next store. The view must still have all tombstones.
 func TestViewAmidAnIngest(t *testing.T) {
 	const keys = 1100 // enough for the walk to check the context
 	tw := newTwins(t, 1)
@@ -510,8 +510,8 @@ func TestViewAmidAnIngest(t *testing.T) {
 	require.Zero(t, live)
 }
 
-// TestVersionsInLacksTombstones: a copy with missing tombstones is not reported as if nothing had been
-// deleted.
+// TestVersionsInLacksTombstones checks that VersionsIn fails if tombstones are missing, instead of omitting the
+// deletions.
 func TestVersionsInLacksTombstones(t *testing.T) {
 	tw := newTwins(t, 1)
 	e := mvcc.NewEffects(nil)

@@ -19,9 +19,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestReadersBesideWritersAndScrubs reads at random revisions while a writer applies and compacts and a
-// scrub deletes. Each read returns the written data, or is refused because its revision was compacted. A
-// walk of changes from one revision leads to the other.
+// TestReadersBesideWritersAndScrubs reads at random revisions during concurrent writes, compactions and scrubs.
+// Each read must return the written data, or fail because its revision was compacted. Applying the changes
+// between two revisions to the first state must yield the second.
 func TestReadersBesideWritersAndScrubs(t *testing.T) {
 	s := newScript(t)
 	r := &readers{store: s.store}
@@ -59,7 +59,7 @@ func TestReadersBesideWritersAndScrubs(t *testing.T) {
 	live := map[string]bool{}
 	for range 3000 {
 		head := s.store.Revision()
-		// The next state is noted before it can be read.
+		// Record the expected state before readers can see it.
 		line := randomTxn(rng, live)
 		r.noteNext(t, head+1, line)
 		require.NotContains(t, s.apply([]string{line}), "error")
@@ -82,7 +82,7 @@ func TestReadersBesideWritersAndScrubs(t *testing.T) {
 	s.checkLayout(t)
 }
 
-// readers know the expected contents at each revision.
+// readers runs reads, and compares their results with the expected state at each revision.
 type readers struct {
 	store  *mvcc.Store
 	states sync.Map // int64 -> string
@@ -142,7 +142,7 @@ func (r *readers) at(rev int64) (map[string]string, error) {
 	return kvs, errors.Join(sc.Err(), sc.Close())
 }
 
-// refused reports whether err is right for a read at rev.
+// refused reports whether err is a justified ErrCompacted for a read at rev.
 func (r *readers) refused(err error, rev int64) bool {
 	return errors.Is(err, mvcc.ErrCompacted) && rev < r.store.Compacted()
 }
@@ -206,8 +206,8 @@ func (r *readers) walkChanges(rng *rand.Rand) error {
 	return nil
 }
 
-// hashTwice compares two hashes with the same compaction: only a scrub can have
-// come between them.
+// hashTwice checks that two hashes at the same revision and compacted revision are equal, even if a scrub ran
+// between them.
 func (r *readers) hashTwice(rng *rand.Rand) error {
 	rev := r.revision(rng)
 	var hashes [2]uint32

@@ -7,7 +7,7 @@ import "sync"
 // with key k caches the count of [k+"\x00", end) at that revision: its own count minus the keys
 // that it returned.
 
-// countsSize limits the cached counts. A list whose count is evicted has to count once more.
+// countsSize is the maximum number of cached counts. If a list's count is evicted, its next page counts again.
 const countsSize = 1024
 
 type countKey struct {
@@ -32,7 +32,7 @@ func spanCountKey(span Span, rev int64) countKey {
 	return k
 }
 
-// Known returns the number of keys of span at rev if it was noted.
+// Known returns the cached number of keys in span at rev, if there is one.
 func (c *Counts) Known(span Span, rev int64) (int64, bool) {
 	k := spanCountKey(span, rev)
 	c.mu.Lock()
@@ -62,8 +62,8 @@ func (c *Counts) Note(span Span, rev, n int64) {
 	c.next = (c.next + 1) % countsSize
 }
 
-// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It
-// returns false for a compacted revision, so that the count fails.
+// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It returns false
+// for a compacted revision, so that the caller scans and gets ErrCompacted.
 func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		return 0, false
@@ -71,6 +71,5 @@ func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
 	return s.counts.Known(span, rev)
 }
 
-// NoteCount remembers the number of keys of span at rev. rev must be a
-// revision that readers may see.
+// NoteCount caches the number of keys in span at rev. REQUIRES: rev is visible to readers.
 func (s *Store) NoteCount(span Span, rev, n int64) { s.counts.Note(span, rev, n) }

@@ -5,12 +5,12 @@ import (
 	"slices"
 )
 
-// Delta is a view of the versions in a range of revisions, for an incremental backup. Unlike a View
-// it does not wait for a flush. It must be closed, and is for one goroutine.
+// Delta is a view of the versions in a range of revisions, for an incremental backup. Unlike a View it does not
+// wait for a flush. It must be closed, and is not safe for concurrent use.
 type Delta struct{ w *walk }
 
-// OpenDelta fixes a view of the versions with a main revision in [from, to]. ok is false if a
-// bulk delete in the range lacks tombstones: call FinishDeletes and try again.
+// OpenDelta pins a view of the versions with a main revision in [from, to]. ok is false if a bulk delete in the
+// range lacks tombstones: call FinishDeletes and try again.
 //
 // NB: the caller must read the compacted revision afterwards. Versions below it may be missing.
 func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {

@@ -1,8 +1,8 @@
 // Package mvcc keeps one group's state in Pebble: every version of every key since the last
 // compaction (see [7] in gateway/doc.go).
 //
-// It applies committed effects, reads at any revision that is not compacted, and deletes in the
-// background what a compaction frees. storage/evaluate decides whether a request changes the
+// It applies committed effects, serves reads at any revision that is not compacted, and deletes compacted
+// versions in the background, which is called scrubbing. storage/evaluate decides whether a request changes the
 // state, and at which revision.
 //
 // # Layout
@@ -37,12 +37,12 @@
 //     has opened its view.
 //  4. A tombstone at exactly the compacted revision is kept until the next
 //     compaction, so that a watch from there delivers the deletion, as in etcd.
-//  5. An 'a' row exists exactly if the newest version of its key names the lease, or did so before
-//     a bulk delete.
+//  5. An 'a' row exists if and only if the newest version of its key is attached to the lease, or was attached
+//     until a pending bulk delete removed the key.
 //
 // Reads may run concurrently with each other and with a Batch. One goroutine applies batches, and
 // one runs Scrub. Any goroutine may call WriteTombstones.
 //
-// A replica that is far behind receives another's rows. export.go sends them, and ingest.go
+// A replica that is far behind receives the rows of another replica. export.go sends them, and ingest.go
 // replaces the state with them.
 package mvcc

@@ -115,7 +115,7 @@ func (e *Effects) LeaseRevoke(id int64) {
 	e.num(id)
 }
 
-// LeaseCheckpoint records what remains of a lease's TTL.
+// LeaseCheckpoint records the remaining TTL of a lease.
 func (e *Effects) LeaseCheckpoint(id, remaining int64) {
 	e.kind(effectCheckpoint)
 	e.num(id)
@@ -128,14 +128,14 @@ func (e *Effects) Compact(main int64) {
 	e.num(main)
 }
 
-// LeaseJoin notes that a group other than core may attach keys to a lease.
+// LeaseJoin records that g, a group other than core, may attach keys to a lease.
 func (e *Effects) LeaseJoin(id int64, g GroupID) {
 	e.kind(effectJoin)
 	e.num(id)
 	e.num(int64(g))
 }
 
-// LeaseLeave removes the note of LeaseJoin.
+// LeaseLeave undoes LeaseJoin.
 func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.kind(effectLeave)
 	e.num(id)

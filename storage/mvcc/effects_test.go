@@ -31,7 +31,7 @@ func everyEffect() []byte {
 func TestEffectsCutShort(t *testing.T) {
 	s := newScript(t)
 	whole := everyEffect()
-	cuts := map[int]bool{} // where an effect ends
+	cuts := map[int]bool{} // offsets at which an effect ends
 	for n := range whole {
 		b := s.store.NewBatch()
 		if err := b.Add(1, 1, whole[:n]); err == nil {
@@ -106,8 +106,8 @@ func TestEffectsRefused(t *testing.T) {
 	})
 }
 
-// FuzzAdd gives entries of any bytes to a store. They are refused or applied, and the store can then be
-// read and reopened.
+// FuzzAdd adds arbitrary bytes to a store as an entry. The store must refuse or apply the entry, and must be
+// readable afterwards, also after reopening.
 func FuzzAdd(f *testing.F) {
 	whole := everyEffect()
 	f.Add(whole)
@@ -115,13 +115,13 @@ func FuzzAdd(f *testing.F) {
 		f.Add(whole[:n])
 	}
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01})
-	f.Add([]byte{1, 2, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f})             // a length too great
-	f.Add([]byte{1, 2, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01, 1, 1}) // a negative one
+	f.Add([]byte{1, 2, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f})             // a length beyond the input
+	f.Add([]byte{1, 2, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01, 1, 1}) // a negative length
 
 	var s *script
 	n := 0
 	f.Fuzz(func(t *testing.T, data []byte) {
-		// A group is a store of its own in a database.
+		// Each input gets a new group, so that inputs can share a database.
 		if n%1000 == 0 {
 			if s != nil {
 				require.NoError(t, s.db.Close())

@@ -19,11 +19,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// etcdVariable holds the path of the etcd that hashes are compared with.
+// etcdVariable is the environment variable with the path of the etcd binary to compare hashes with.
 const etcdVariable = "PEBBLEDASH_ETCD"
 
-// TestHashesAreEtcdsAtRandom runs random histories with compactions against the
-// store, which is scrubbed now and then, and an etcd.
+// TestHashesAreEtcdsAtRandom runs the same random writes and compactions against the store and etcd, and
+// compares their hashes. The store is scrubbed at random points.
 func TestHashesAreEtcdsAtRandom(t *testing.T) {
 	for i := range 3 {
 		seed := seeds.First() + uint64(i)
@@ -188,7 +188,7 @@ func (s *etcdScript) special(ctx context.Context, args []string) error {
 	return err
 }
 
-// hash answers as the script's read does.
+// hash returns etcd's hash in the format of the script's read command.
 func (s *etcdScript) hash(ctx context.Context, rev int64) string {
 	res, err := s.client.HashKV(ctx, s.client.Endpoints()[0], rev)
 	if err != nil {

@@ -38,7 +38,7 @@ func (g GroupID) span() (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, 0)), engine.AppendPrefix(g.table(nil, 0xff))
 }
 
-// chunkSums are the checksums of a stream of chunks.
+// chunkSums computes the running checksum of a stream of chunks.
 type chunkSums struct {
 	table *crc32.Table
 	sum   uint32
@@ -99,7 +99,7 @@ func (e *Export) readMeta(g GroupID) error {
 	return err
 }
 
-// get returns a copy of a row in the view, nil if it is not there.
+// get returns a copy of a row in the view, or nil if the row does not exist.
 func (e *Export) get(key []byte) ([]byte, error) {
 	if !e.it.SeekGE(key) || !bytes.Equal(e.it.Key(), key) {
 		return nil, e.it.Error()

@@ -35,12 +35,13 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// The views are older than this check, so they lack nothing above at.
+	// The views were opened before this check, so they contain every version that is readable from revision at
+	// on.
 	if at = compactedIn(stores, compacted); rev < at {
 		return 0, 0, ErrCompacted
 	}
-	// Below the compacted revision etcd hashes only the versions that are live at rev. If nothing
-	// is live at rev, it takes those that are live at the compacted revision.
+	// Below the compacted revision etcd hashes only the versions that are live at rev. If no key exists at rev,
+	// it hashes the versions that are live at the compacted revision.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

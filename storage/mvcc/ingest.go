@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// ingestPrefix begins the names of the directories of ingests.
+// ingestPrefix is the name prefix of the temporary directory of an Ingest.
 const ingestPrefix = "ingest-"
 
 // maxTableBytes is the approximate maximum size of a table that an Ingest writes.
@@ -25,20 +25,19 @@ const maxTableBytes = 64 << 20
 //
 // # The order of Commit
 //
-//  1. Scrub is blocked. A step would act on rows that no longer exist, and record less progress
-//     than the new rows have.
-//  2. Reads below the scrubbed revision of the new rows are refused. So a read that sees the new
-//     rows is refused if it must be. A read that sees the old rows may be refused early, but only
-//     for a compaction that is already decided. The pending BulkDeletes of the new rows are
-//     announced too, because the old rows may have tombstones that the new ones lack (Store.view).
+//  1. Scrub is blocked. Otherwise a step of it could act on rows that no longer exist, and overwrite the
+//     scrubbed revision of the new rows with a lower one.
+//  2. Reads below the scrubbed revision of the new rows are refused, so no read misses a scrubbed version. A
+//     read that still sees the old rows may be refused early, but only for a compaction that is already
+//     decided. The pending BulkDeletes of the new rows are published too, because the old rows may have
+//     tombstones that the new rows lack (Store.view).
 //  3. The new rows replace the old ones, atomically and durably.
-//  4. The member's closed revision is written again. It still holds, because the new state has
-//     everything that the old one had. A crash may lose this write, like any batch, together with
-//     all later ones.
+//  4. The member's closed revision is written again. It is still valid, because the new state has all changes
+//     of the old state. A crash may lose this write, like any batch, together with all later batches.
 //  5. The store reloads its state in memory, and publishes its revision last.
 //
-// After a crash no stored closed revision claims more than the state has. It covers only batches
-// committed before its own. If it survived, its memtable was flushed, and so were all older ones.
+// After a crash the stored closed revision is never ahead of the state. It covers only batches that were
+// committed before it, and memtables are flushed in order, so if it survived, those batches survived too.
 // Ingested rows were durable before it was written.
 type Ingest struct {
 	db    *engine.DB
@@ -213,8 +212,8 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// mark records the snapshot's index and term in the metaRestored row. Tables are written in key order, so
-// it must be called before the first received row that sorts after that one.
+// mark records the snapshot's index and term in the metaRestored row. Tables are written in key order, so mark
+// must be called before writing any row that sorts after metaRestored.
 func (in *Ingest) mark() error {
 	if in.applied.Index == 0 {
 		return errors.New("the row of the applied index is missing")
@@ -322,8 +321,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	return s.reload()
 }
 
-// Drop removes what the ingest has written, except what Commit has put into the
-// database. It may be called again, and after Commit.
+// Drop removes the temporary files of the ingest. Committed rows are not affected. It may be called more than
+// once, and after Commit.
 func (in *Ingest) Drop() {
 	if in.table != nil {
 		_ = in.closeTable()
@@ -381,7 +380,7 @@ func (s *Store) Restored() (index, term uint64, err error) {
 
 // checkKey returns an error unless key is a valid key of one of the group's tables.
 func (g GroupID) checkKey(key []byte) error {
-	// The shortest has the group, a table and 0x00.
+	// The shortest valid key consists of the group, the table and 0x00.
 	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
 		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}

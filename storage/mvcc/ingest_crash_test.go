@@ -18,9 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestPowerLostAroundIngests lets a member apply several groups at once, ingest some of them from a member
-// that is ahead, and lose power at random moments. Afterwards each group must match its log up to its
-// applied index. No ingest may be lost, and no closed revision may exceed the data of any group.
+// TestPowerLostAroundIngests applies several groups concurrently, ingests snapshots from a member that is
+// ahead, and loses power at random moments. After each crash every group must match its log up to its applied
+// index. No ingest may be lost, and the closed revision must not be ahead of any group.
 func TestPowerLostAroundIngests(t *testing.T) {
 	var seen crashesSeen
 	for seed := range uint64(6) {
@@ -56,7 +56,7 @@ type ingestCrash struct {
 	mem *engine.MemFS
 	db  *engine.DB
 	fs  engine.FS
-	// applied and durable are the indexes up to which each group was reported applied and ingested.
+	// applied is each group's applied index, and durable is the index of its last ingest.
 	applied, durable [crashGroups]atomic.Uint64
 	committing       atomic.Int32
 	linking          sync.RWMutex // see linkFS; a leaf lock
@@ -66,7 +66,8 @@ type ingestCrash struct {
 	crashes []crash
 }
 
-// linkFS keeps Link and CrashClone apart. MemFS.Link takes twice the lock that CrashClone waits for.
+// linkFS keeps Link and CrashClone from running concurrently. They could deadlock, because MemFS.Link takes a
+// read lock twice while CrashClone waits for the write lock.
 type linkFS struct {
 	engine.FS
 	linking *sync.RWMutex
@@ -97,7 +98,7 @@ func newIngestCrash(t *testing.T, seed uint64) *ingestCrash {
 		e.Put(0, fmt.Appendf(nil, "key%d", rev%97), mvcc.Head{Mod: rev, Create: rev, Version: 1}, 0, []byte(value))
 		c.logs[g] = append(c.logs[g], crashEntry{rev, e.Bytes(), value})
 	}
-	// A crash may come before any operation on a file.
+	// Simulate crashes before random write operations.
 	c.fs = engine.WrapFaulty(linkFS{c.mem, &c.linking}, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			c.maybeCrash()
@@ -166,8 +167,7 @@ func (c *ingestCrash) run(seen *crashesSeen) {
 	}
 }
 
-// runGroup applies a group's log to its end. Now and then the member that is
-// ahead sends its rows.
+// runGroup applies a group's whole log. At random points it ingests a snapshot from the member that is ahead.
 func (c *ingestCrash) runGroup(g int, ahead *engine.DB) error {
 	rng := rand.New(rand.NewPCG(c.seed, 1+uint64(g)))
 	id := mvcc.GroupID(g + 1)
@@ -215,7 +215,7 @@ func (c *ingestCrash) apply(s *mvcc.Store, g int, rng *rand.Rand, member bool) e
 	}
 	closed := c.closedAt(func(g int) uint64 { return c.applied[g].Load() })
 	if !member {
-		// The other member is ahead of this one, and knows it.
+		// The source's closed revision is too high for the receiver, so it must not be exported.
 		closed = crashEntries
 	}
 	if rng.IntN(3) == 0 {
@@ -242,7 +242,7 @@ func (c *ingestCrash) ingest(s, source *mvcc.Store, id mvcc.GroupID) error {
 	for {
 		chunk, err := e.Next()
 		if err != nil {
-			break // the end, or Finish will miss it
+			break // If this is not io.EOF, Commit fails.
 		}
 		if err := in.Add(chunk); err != nil {
 			return err

@@ -48,7 +48,7 @@ func dump(t *testing.T, db *engine.DB, g mvcc.GroupID) (rows []rawRow) {
 	return rows
 }
 
-// sameRows fails with the first row that is not as wanted.
+// sameRows fails the test at the first row that differs.
 func sameRows(t *testing.T, want, got []rawRow) {
 	t.Helper()
 	for i := range min(len(want), len(got)) {
@@ -80,7 +80,7 @@ func chunks(t *testing.T, s *mvcc.Store, maxBytes int) (out [][]byte) {
 	return out
 }
 
-// ingest puts chunks in place of the state of a store.
+// ingest replaces the state of a store with the given chunks.
 func ingest(t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.GroupID, tableBytes uint64, chunks [][]byte) {
 	t.Helper()
 	ingestAnd(t, db, fs, s, g, tableBytes, chunks, nil)
@@ -111,7 +111,7 @@ func ingestAnd(
 	require.Empty(t, left)
 }
 
-// fill applies entries at random, of every kind, and scrubs a bit.
+// fill applies random entries of every kind, and occasionally runs a partial scrub.
 func fill(t *testing.T, s *mvcc.Store, rng *rand.Rand, entries int) {
 	t.Helper()
 	heads := map[string]mvcc.Head{}
@@ -193,8 +193,8 @@ func openMem(t *testing.T) (*engine.DB, *engine.MemFS) {
 	return db, fs
 }
 
-// TestExportAndIngest sends random stores to others that are not empty. The rows are replaced byte
-// for byte, and other groups are untouched.
+// TestExportAndIngest exports random stores and ingests them into stores that already have data. The rows must
+// be replaced byte for byte, and other groups must be untouched.
 func TestExportAndIngest(t *testing.T) {
 	tables := map[byte]bool{}
 	for seed := range uint64(8) {
@@ -252,8 +252,8 @@ func TestExportAndIngest(t *testing.T) {
 				hash, _, _, err := openStore(t, to, g).HashKV(t.Context(), 0)
 				require.NoError(t, err)
 				require.Equal(t, wantHash, hash)
-				// Both continue alike. They share no history here, so the old compacted revision
-				// may be the higher one.
+				// Both stores must behave the same from here on. They share no history, so the receiver's old
+				// compacted revision may be higher; reopening resets it.
 				if s.Compacted() > source.Compacted() {
 					s = openStore(t, to, g)
 				}
@@ -352,7 +352,7 @@ func TestIteratorsOutliveIngest(t *testing.T) {
 	s.checkLayout(t)
 }
 
-// seal makes a chunk of content, as it would follow others.
+// sealer appends the running checksum to the contents of successive chunks.
 type sealer struct{ sum uint32 }
 
 func (s *sealer) seal(content []byte) []byte {
@@ -360,7 +360,7 @@ func (s *sealer) seal(content []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(content), s.sum)
 }
 
-// rowsChunk makes the content of a chunk of rows.
+// rowsChunk encodes rows as a chunk, without the checksum.
 func rowsChunk(rows ...rawRow) []byte {
 	out := []byte{1}
 	for _, r := range rows {
@@ -405,10 +405,10 @@ func TestChunksAreAsAgreed(t *testing.T) {
 	}
 	require.Equal(t, want, chunks(t, s.store, 1<<20))
 
-	// The fewest rows per chunk.
+	// A tiny limit gives one row per chunk.
 	small := chunks(t, s.store, 1)
 	require.Len(t, small, 7)
-	// As many as fit.
+	// A larger limit gives as many rows per chunk as fit.
 	for _, c := range chunks(t, s.store, 150) {
 		require.LessOrEqual(t, len(c), 150)
 	}
@@ -549,7 +549,7 @@ func TestIngestNoticesDamage(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1"})
 	want := dump(t, s.db, 1)
-	// refused gives chunks, of which only the last is bad.
+	// refused adds the chunks to a new ingest, and checks that only the last one is rejected.
 	refused := func(chunks ...[]byte) {
 		t.Helper()
 		in, err := mvcc.NewIngest(s.db, s.fs, "ingest", 1)
@@ -669,7 +669,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 	}
 }
 
-// TestScrubBesideAnIngest: a running scrub does not continue with its state from the old rows.
+// TestScrubBesideAnIngest: a running scrub discards the work that it prepared for the old rows.
 func TestScrubBesideAnIngest(t *testing.T) {
 	s, from := newScript(t), newScript(t)
 	var lines []string
@@ -726,8 +726,8 @@ func TestOldIngestsAreRemoved(t *testing.T) {
 	ins[2].Drop()
 }
 
-// TestIngestFailsWithItsDisk fails each file operation once. The state is then either the old or
-// the new one.
+// TestIngestFailsWithItsDisk fails each file operation of an ingest in turn. The store must end up with either
+// the old rows or the new rows.
 func TestIngestFailsWithItsDisk(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 25)
@@ -779,8 +779,7 @@ func TestIngestFailsWithItsDisk(t *testing.T) {
 	require.Greater(t, failed, 20)
 }
 
-// TestBigIngest sends 200 MB from one database on disk to another, and measures the memory, which must not
-// grow with the group.
+// TestBigIngest sends 200 MB from one on-disk database to another, and checks that memory use stays bounded.
 func TestBigIngest(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes 400 MB to the disk")

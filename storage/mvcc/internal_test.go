@@ -1,6 +1,6 @@
 package mvcc
 
-// SetTableBytes has an ingest write tables of about n bytes.
+// SetTableBytes makes the ingest write tables of about n bytes.
 func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
 // WhenReplaced makes Commit call fn when the new rows are readable but the store has not loaded
@@ -16,9 +16,8 @@ func (s *Store) Scrubbing() bool {
 	return true
 }
 
-// WhenListed makes each later read call fn after it has listed the missing tombstones and before it
-// takes its view.
+// WhenListed makes each later read call fn between loading the pending BulkDeletes and opening its view.
 func (s *Store) WhenListed(fn func()) { s.listed = fn }
 
-// IsCut reports whether Scrub has done a part of a revision.
+// IsCut reports whether the scrubbed revision is only partly scrubbed.
 func (s *Store) IsCut() bool { return s.cut.Load() }

@@ -12,21 +12,21 @@ import (
 //
 // A version may be passed twice if a crash or a snapshot precedes its deletion.
 type Keeper interface {
-	// Begin announces the versions that changes in the revisions (from, to] have replaced. If the
-	// previous Begin was not followed by Kept, its versions are passed again, now or later.
+	// Begin starts a round, which passes the versions that were replaced in the revisions (from, to]. If the
+	// previous round did not end with Kept, its versions are passed again, in this round or a later one.
 	Begin(from, to int64)
-	// Most returns the approximate limit on the bytes between Begin and Kept.
+	// Most returns the approximate maximum number of bytes to pass between Begin and Kept.
 	Most() int64
 	// BatchEnd returns the last revision of the batch of changes that starts at rev. The versions
 	// that a batch replaced are passed in key order, newest first within a key.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to keep a version of key. by is the lowest compaction that frees it:
-	// the revision that replaced it or, for a tombstone, the next revision.
+	// Wants reports whether to keep a version of key. by is the lowest compacted revision that frees the
+	// version: the revision that replaced it or, for a tombstone, the revision after its own.
 	Wants(key []byte, by int64) bool
 	// Keep receives a version as its key and its 'k' row. Both are valid only during the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// Kept reports that all versions up to revision to have been passed. They may be deleted once
-	// it returns, so it must make them durable or give them up.
+	// Kept signals that all versions up to revision to have been passed. The scrub may delete them once Kept
+	// returns, so Kept must make them durable or accept their loss.
 	Kept(to int64)
 }
 

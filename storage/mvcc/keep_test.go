@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keeper records the versions that it gets, as text, by revision. A crash loses those that it has not kept
-// yet.
+// keeper is an mvcc.Keeper that records versions as text, by revision. Versions stay in pending until Kept is
+// called.
 type keeper struct {
 	t       *testing.T
 	kept    map[mvcc.Revision]string
@@ -23,13 +23,14 @@ type keeper struct {
 	from    int64
 	to      int64
 
-	// most is the limit of one batch. bytes and versions count the input since Begin, and again how often
-	// it was too much.
+	// most is the byte limit of a round. bytes and versions count the input since Begin. again counts the
+	// rounds that were retried.
 	most, bytes     int64
 	versions, again int
 
 	rng *rand.Rand
-	// together is where a part ends, last and lastRev the version that came last in it.
+	// together is the last revision of the current batch. last and lastRev identify the last version received
+	// in it.
 	together int64
 	last     []byte
 	lastRev  mvcc.Revision
@@ -70,7 +71,7 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	require.NoError(k.t, err)
 	k.versions++
 	k.bytes += int64(len(key) + len(record))
-	// A single change may replace more; there are two of them at least.
+	// The smallest round has two changes, and may exceed the limit.
 	require.True(k.t, k.bytes <= k.most || k.versions <= 4, "%d bytes in %d versions", k.bytes, k.versions)
 	k.pending[rev] = fmt.Sprintf("%s deleted=%t v%d %s", v.Key, v.Tombstone, v.Head.Version, v.Value)
 	if k.last != nil {

@@ -32,10 +32,10 @@ const (
 	revsPrefixLen  = tablePrefixLen + 12
 )
 
-// GroupID names a group in keys. Part of the file format.
+// GroupID identifies a group in engine keys. Part of the file format.
 type GroupID uint16
 
-// CoreGroup owns every key that no route names.
+// CoreGroup owns every key that no route matches.
 const CoreGroup GroupID = 1
 
 // GroupSet is a set of groups: bit 1<<id is set for the group of that id.
@@ -78,7 +78,7 @@ func (g GroupID) bounds(table byte) (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, table)), engine.AppendPrefix(g.table(nil, table+1))
 }
 
-// dataPrefix sorts before every version of key and after every smaller key.
+// dataPrefix returns an engine key that sorts before all versions of key and after all smaller keys.
 func (g GroupID) dataPrefix(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(g.table(dst, tableData), key...))
 }
@@ -165,8 +165,7 @@ func splitAttachKey(row []byte) (id int64, key []byte) {
 	return int64(binary.BigEndian.Uint64(row)), row[8:]
 }
 
-// attachBounds returns the engine's bounds for the keys of one lease. The id
-// is followed by 0x00 at least (an empty key), so the next id bounds it.
+// attachBounds returns the engine's bounds for the 'a' rows of one lease.
 func (g GroupID) attachBounds(id int64) (lower, upper []byte) {
 	lower = engine.AppendPrefix(binary.BigEndian.AppendUint64(g.table(nil, tableAttach), uint64(id)))
 	if uint64(id) == math.MaxUint64 {

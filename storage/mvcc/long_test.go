@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// longEntry has 300 keys with leases changed and deleted, at two revisions.
+// longEntry returns an entry that moves 300 keys to another lease, and deletes all but one in the next
+// revision.
 func longEntry() []byte {
 	e := mvcc.NewEffects(nil)
 	e.LeaseGrant(8, 60)
@@ -41,8 +42,8 @@ func beforeLongEntry(t *testing.T, s *mvcc.Store) {
 	require.NoError(t, err)
 }
 
-// TestLongEntry: an entry that is written by several batches has the same result as with one batch, also
-// if the member stops after any of them and applies it again.
+// TestLongEntry: writing an entry in several batches gives the same rows as writing it in one, even if the
+// member stops halfway and applies the entry again.
 func TestLongEntry(t *testing.T) {
 	apply := func(s *mvcc.Store) {
 		b := s.NewBatch()
@@ -90,8 +91,7 @@ func TestLongEntry(t *testing.T) {
 	require.Equal(t, 3, unfinished)
 }
 
-// TestAdoptUnfinished: a backup of a member that was in the middle of a long entry has
-// nothing of it.
+// TestAdoptUnfinished: Adopt drops all rows of a partly written long entry.
 func TestAdoptUnfinished(t *testing.T) {
 	adopt := func(db *engine.DB) []rawRow {
 		a := mvcc.Adoption{At: 2, Revision: 2}
@@ -113,7 +113,7 @@ func TestAdoptUnfinished(t *testing.T) {
 	sameRows(t, want, adopt(db))
 }
 
-// TestStaged: pieces are there, in order, until they are forgotten, and after a restart.
+// TestStaged: staged pieces keep their order and survive a restart, until Unstage drops them.
 func TestStaged(t *testing.T) {
 	db, _ := openMem(t)
 	s := openStore(t, db, mvcc.CoreGroup)

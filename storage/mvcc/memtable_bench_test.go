@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// BenchmarkMemTables puts 10,000 keys again and again: it measures the cost of each memtable size in CPU,
-// and in bytes that flushes and LSM compactions write.
+// BenchmarkMemTables overwrites 10,000 keys repeatedly. For each memtable size it measures the CPU time, and
+// the bytes that flushes and LSM compactions write.
 func BenchmarkMemTables(b *testing.B) {
 	const keys, batchPuts = 10_000, 32
 	for _, size := range []int{256, 1 << 10, 16 << 10} {

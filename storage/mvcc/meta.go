@@ -78,7 +78,7 @@ func decodeApplied(b []byte) (Applied, error) {
 	}, nil
 }
 
-// readMeta returns a copy of a row, or nil if it is not there.
+// readMeta returns a copy of a row of the 'm' table, or nil if the row does not exist.
 func (s *Store) readMeta(name string) ([]byte, error) {
 	v, closer, err := s.db.Get(s.group.metaKey(name))
 	if errors.Is(err, engine.ErrNotFound) {

@@ -13,7 +13,7 @@ import (
 // They have no revision. Each table has a version, which counts its changes and is stored in the
 // row with the empty key.
 
-// RecordWrite is one row of a change of a table.
+// RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {
 	// Key is not empty.
 	Key string
@@ -26,7 +26,7 @@ func (g GroupID) recordKey(dst []byte, table, key string) []byte {
 	return engine.AppendPrefix(append(append(dst, 0), key...))
 }
 
-// RecordsVersion returns how often a table was changed.
+// RecordsVersion returns the version of a table, which is the number of its changes.
 func (s *Store) RecordsVersion(table string) (int64, error) {
 	row, closer, err := s.db.Get(s.group.recordKey(nil, table, ""))
 	if errors.Is(err, engine.ErrNotFound) {
@@ -64,8 +64,7 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 	return version, rows, err
 }
 
-// Records changes a table: its version becomes version. The rows are written in
-// order.
+// Records applies writes to a table, in order, and sets the table's version.
 func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 	e.kind(effectRecords)
 	e.bytes([]byte(table))
@@ -105,7 +104,7 @@ func (b *Batch) addRecords(r *effectReader) error {
 	return b.pb.Set(b.keyBuf, binary.BigEndian.AppendUint64(nil, uint64(version)), nil)
 }
 
-// Records is Store.Records in the view.
+// Records is like Store.Records, but reads from the view.
 func (v *View) Records(table string) (version int64, rows map[string][]byte, err error) {
 	first := CoreGroup.recordKey(nil, table, "")
 	prefix := first[:len(first)-1]

@@ -9,16 +9,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay applies later changes to a state that Adopt has prepared, and whose logs have not begun.
-// After Finish the state must be adopted again, at its new revision. A Replay is for one goroutine.
+// Replay applies later changes to a state that Adopt has prepared, before the raft logs are created. After
+// Finish the state must be adopted again, at its new revision. A Replay is not safe for concurrent use.
 type Replay struct {
-	// rows batches the writes. Its field written holds the bytes that no group has counted yet.
+	// rows batches the writes. rows.written holds the bytes not yet added to each group's Applied.Written.
 	rows      *Restore
 	revision  int64
 	compacted int64
 }
 
-// NewReplay begins a replay on groups that are at revision. of returns the owner of a key.
+// NewReplay begins a replay on groups that are at the given revision. The function of maps a key to its group.
 func NewReplay(db *engine.DB, groups []GroupID, of func(key []byte) GroupID, revision int64) *Replay {
 	r := &Replay{rows: NewRestore(db, groups, of), revision: revision}
 	r.rows.last = Revision{Main: revision, Sub: maxSub}
@@ -34,7 +34,7 @@ func (r *Replay) Version(v *Version) error {
 	if v.Head.Lease == 0 {
 		return nil
 	}
-	// Finish removes the rows of keys that have left their leases since.
+	// If a later version detaches the key, Finish removes this row.
 	return r.rows.set(r.rows.of(v.Key).attachKey(nil, v.Head.Lease, v.Key), nil)
 }
 
@@ -43,8 +43,8 @@ func (r *Replay) Moment(m Moment) error {
 	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
 }
 
-// Retain deletes every version that next does not return. next returns revisions in ascending
-// order, and false after the last.
+// Retain deletes all versions except those whose revisions next returns. next must return the revisions in
+// ascending order, and false after the last one.
 func (r *Replay) Retain(ctx context.Context, next func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {
@@ -88,8 +88,8 @@ func (r *Replay) delete(key []byte) error {
 // replayScrubRows is how many rows Compact deletes in one batch.
 const replayScrubRows = 1000
 
-// Compact deletes the versions that a compaction at rev frees. So a long replay needs no more
-// space than the original store did.
+// Compact deletes the versions that a compaction at rev frees, so that a long replay needs no more space than
+// the original store did.
 // REQUIRES: all changes up to rev have been added.
 func (r *Replay) Compact(ctx context.Context, rev int64) error {
 	if rev <= r.compacted {
@@ -167,8 +167,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish detaches keys from the leases that they have left. It adds those of the later leases that
-// keys are attached to, and that are missing.
+// Finish deletes the stale 'a' rows of keys that were detached or deleted. If a key is attached to a lease that
+// is missing from the state but listed in later, Finish adds that lease.
 func (r *Replay) Finish(ctx context.Context, later []Lease) error {
 	stores, err := r.stores()
 	if err != nil {
@@ -206,5 +206,5 @@ func (r *Replay) Finish(ctx context.Context, later []Lease) error {
 	return r.rows.commit()
 }
 
-// Drop ends the replay, finished or not.
+// Drop releases the replay's resources, whether or not it has finished.
 func (r *Replay) Drop() { r.rows.Drop() }

@@ -10,8 +10,8 @@ import (
 // restoreBatchBytes is the approximate size of one batch of a Restore.
 const restoreBatchBytes = 1 << 20
 
-// Restore fills the empty states of groups with the rows of a backup, for a member whose logs have
-// not begun. It is not safe for concurrent use.
+// Restore fills the empty states of groups with the rows of a backup, before the raft logs are created. It is
+// not safe for concurrent use.
 //
 // Call Version for each version in revision order, Lease for each lease, and then Finish.
 type Restore struct {
@@ -178,5 +178,5 @@ func (r *Restore) attach(g GroupID) error {
 	return nil
 }
 
-// Drop ends a restore, finished or not.
+// Drop releases the restore's resources, whether or not it has finished.
 func (r *Restore) Drop() { _ = r.batch.Close() }

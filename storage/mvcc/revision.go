@@ -5,8 +5,7 @@ import (
 	"errors"
 )
 
-// Revision is the place of a change: Main counts transactions, Sub the changes
-// within one.
+// Revision identifies a change. Main counts transactions, and Sub counts the changes within a transaction.
 type Revision struct{ Main, Sub int64 }
 
 // Compare returns -1, 0 or +1 as r is before, equal to or after other.
@@ -14,7 +13,7 @@ func (r Revision) Compare(other Revision) int {
 	return cmp.Or(cmp.Compare(r.Main, other.Main), cmp.Compare(r.Sub, other.Sub))
 }
 
-// FirstRevision is the revision of an empty store; its first write is the next.
+// FirstRevision is the revision of an empty store. The first write gets FirstRevision+1.
 const FirstRevision = 1
 
 var (

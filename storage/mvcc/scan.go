@@ -26,7 +26,7 @@ type Cursor interface {
 	Key() []byte
 	// KV returns the current key and value; keysOnly leaves the value out.
 	KV(keysOnly bool) (*mvccpb.KeyValue, error)
-	// Look is like KV without a copy. kv is valid until the next move.
+	// Look is like KV, but fills kv without copying. kv is valid until the cursor moves.
 	Look(kv *mvccpb.KeyValue, keysOnly bool) error
 	// MaxSize returns an upper bound of the current KeyValue's protobuf size, without reading the
 	// value.
@@ -187,9 +187,9 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves from a key's newest version to its version at the scan's revision, or on to the next
-// key if it has none. live reports whether that version exists and is not deleted. moved is false
-// at the end.
+// settle moves from a key's newest version to its version at the scan's revision, or on to the next key if
+// there is no such version. live reports whether the key exists at that revision. moved is false at the end of
+// the segment and after an error.
 func (sc *Scanner) settle() (live, moved bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -264,8 +264,8 @@ func (sc *Scanner) Look(kv *mvccpb.KeyValue, keysOnly bool) error {
 	return nil
 }
 
-// MaxSize implements Cursor. A record encodes the same numbers as a KeyValue in the same bytes,
-// except for the tags and the mod revision.
+// MaxSize implements Cursor. A 'k' row encodes its numbers as varints, like a KeyValue, which adds only the
+// tags, the lengths, the key and the mod revision.
 func (sc *Scanner) MaxSize() int {
 	const tags = 6
 	value := sc.it.LazyValue()

@@ -85,7 +85,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	//	@REVISION                   first in the line: the revision, if it is not
 	//	                            to be the next one
 	//
-	// With times=N that is done so often, and only the end is printed.
+	// With times=N the lines are applied N times, and only the last result is printed.
 	case "apply":
 		times := 1
 		d.MaybeScanArgs(t, "times", &times)
@@ -115,12 +115,12 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return strings.Join(out, "\n")
 
-	// rows prints the versions of every key that are stored, newest first.
+	// rows prints the stored versions of every key, newest first.
 	case "rows":
 		return s.rows(t)
 
-	// scrub [rows=N] [steps=N] deletes the versions that compactions have freed, rows (1000) at a time,
-	// until it is done or has made the given number of steps.
+	// scrub [rows=N] [steps=N] deletes the versions that compactions have freed, in steps of the given number
+	// of rows (default 1000). It stops when it is done, or after the given number of steps.
 	case "scrub":
 		rows, steps := 1000, -1
 		d.MaybeScanArgs(t, "rows", &rows)
@@ -154,8 +154,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return fmt.Sprintf("applied to entry %d, then replayed to %d", first, len(s.log))
 
-	// adopt at=REVISION [revision=N] [compacted=N] makes the store that of a
-	// new member, as it was at a revision.
+	// adopt at=REVISION [revision=N] [compacted=N] turns the store into the initial state of a new member, as
+	// of the given revision.
 	case "adopt":
 		var a mvcc.Adoption
 		d.ScanArgs(t, "at", &a.At)
@@ -183,8 +183,7 @@ func lines(input string) []string {
 	return slices.DeleteFunc(strings.Split(input, "\n"), func(l string) bool { return strings.TrimSpace(l) == "" })
 }
 
-// words splits a line at its spaces; a word that begins with a quote is a Go
-// string, and x*3 is xxx.
+// words splits a line at spaces. A quoted word is a Go string literal, and x*3 expands to xxx.
 func words(line string) ([]string, error) {
 	var out []string
 	for line = strings.TrimSpace(line); line != ""; line = strings.TrimSpace(line) {
@@ -213,7 +212,7 @@ func words(line string) ([]string, error) {
 	return out, nil
 }
 
-// numbered takes the word that begins with prefix out of args.
+// numbered removes the word that begins with prefix from args, and returns the number that follows the prefix.
 func numbered(args []string, prefix string, otherwise int64) ([]string, int64, error) {
 	i := slices.IndexFunc(args, func(a string) bool { return strings.HasPrefix(a, prefix) })
 	if i < 0 {
@@ -223,8 +222,8 @@ func numbered(args []string, prefix string, otherwise int64) ([]string, int64, e
 	return slices.Delete(slices.Clone(args), i, i+1), n, err
 }
 
-// entry encodes the effects of one line. heads are the versions that lines of
-// the same batch before it have made, and last its greatest revision.
+// entry encodes the lines of one batch. heads holds the versions that earlier lines have written, and last is
+// the greatest revision so far.
 type entry struct {
 	s     *script
 	heads map[string]mvcc.Head
@@ -584,8 +583,7 @@ func (s *script) rows(t *testing.T) string {
 	return b.String()
 }
 
-// checkLayout checks that the rows are consistent: the second and the fifth invariant of the package, and
-// that versions lie in order.
+// checkLayout checks invariants 2 and 5 of doc.go, the order of versions, and the byte count.
 func (s *script) checkLayout(tb testing.TB) {
 	tb.Helper()
 	indexed := map[row]bool{}

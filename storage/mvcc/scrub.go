@@ -11,11 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// ScrubPending reports whether a compaction has left something to delete.
+// ScrubPending reports whether Scrub has work left from a compaction.
 func (s *Store) ScrubPending() bool { return s.Scrubbed() < s.compacted.Load() || s.cut.Load() }
 
-// HasScrubbed reports whether Scrub has deleted all that a compaction at rev frees, as far as that compaction is in
-// effect.
+// HasScrubbed reports whether Scrub has finished revision rev, or has no work left.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.cut.Load() {
@@ -30,9 +29,10 @@ func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 // Scrub deletes the versions that compactions have freed. It walks the changes between the last compaction and this
 // one, and deletes the version that each replaced. So its cost grows with the number of changes, not of keys.
 //
-// A round finds the replaced versions of many changes, and deletes them in steps of about stepRows rows. Between steps
-// Scrub calls pause, which may block, and which stops the scrub by returning false. The next Scrub resumes there. Scrub
-// also stops before a pending BulkDelete (FinishDeletes). Only one goroutine may scrub.
+// A round finds the replaced versions of many changes, and deletes them in steps of about stepRows rows.
+// Between steps Scrub calls pause, which may block. If pause returns false, Scrub returns, and the next call
+// resumes the work. Scrub also stops before a pending BulkDelete (see FinishDeletes). Only one goroutine may
+// scrub.
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }
@@ -102,15 +102,15 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. Each step leaves the state of a compaction at its last revision, so
-// a store that is opened then can be read from that revision on (doc.go, invariant 4).
+// scrubRound scrubs a range of revisions in steps. After each step the state equals that of a compaction at the
+// step's last revision, so a reopened store can be read from that revision on (doc.go, invariant 4).
 type scrubRound struct {
 	store *Store
 	// keeper is nil if nothing is to be kept.
 	keeper Keeper
 	// from is the end of the previous round or compaction, and to the last revision of this round.
 	from, to int64
-	// done is the revision up to which the Keeper has everything once this round is prepared.
+	// done is the revision that is passed to Keeper.Kept at the end of prepare.
 	done int64
 	// changes holds the remaining changes, in revision order. Those at revision from are included again, because their
 	// tombstones were kept.
@@ -121,7 +121,7 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// bytes counts the bytes passed to the Keeper, and most is its limit.
+	// bytes is the number of bytes passed to the Keeper, and most is the limit on it.
 	bytes, most int64
 	// kept holds the tombstones of the last revision. They are deleted once a step passes it.
 	kept []*scrubChange
@@ -131,15 +131,15 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// older is the replaced version, and size its size. It is zero if there is none, or if it is a tombstone of this
-	// round, which is deleted as its own change.
+	// older is the revision of the replaced version, and size is the size of that version. older is zero if
+	// there is no such version, or if it is a tombstone that this round deletes as a separate change.
 	older Revision
 	size  int
 	// tombstone is set if the change is a deletion, whose row is deleted too.
 	tombstone bool
 }
 
-// prepare finds the versions that the next changes free, for about most changes.
+// prepare lists the next changes, about most of them, and finds the versions that they free.
 func (r *scrubRound) prepare(most int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -163,15 +163,15 @@ func (r *scrubRound) prepare(most int) (err error) {
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
 var errTooMuch = errors.New("mvcc: a round of a scrub is too large")
 
-// bounded calls fn, which lists and examines about most changes. It retries with fewer if the replaced versions exceed
-// the Keeper's limit.
+// bounded calls fn, which lists and examines about the given number of changes. If the replaced versions exceed
+// the Keeper's limit, bounded retries with a smaller number.
 func (r *scrubRound) bounded(most int, fn func(most int) error) error {
 	if r.keeper == nil {
 		return fn(most)
 	}
 	s, bytes := r.store, r.keeper.Most()
 	for n := most; ; {
-		// Assume that the next versions are as large as the last.
+		// Assume that the versions are as large as in the previous round.
 		if s.roundChanges > 0 {
 			n = min(most, s.roundChanges)
 		}
@@ -269,7 +269,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 			runtime.Gosched()
 		}
 		seek = r.store.group.dataKey(seek[:0], c.key, c.rev)
-		// The iterator is often there already, on the version that the previous change replaced.
+		// The previous lookup often leaves the iterator on this version, which saves the seek.
 		if !ok || !bytes.Equal(data.Key(), seek) {
 			if ok = data.SeekPrefixGE(seek); !ok || !bytes.Equal(data.Key(), seek) {
 				if err := data.Error(); err != nil {
@@ -278,7 +278,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 				continue // The state is damaged. A read of this revision reports it.
 			}
 		}
-		// A change that the same revision replaced is deleted with its replacement.
+		// If a revision changed a key several times, all but the last version are deleted as replaced versions.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -288,7 +288,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 				}
 			}
 		}
-		// At most one older version is not a change of this round. Earlier rounds deleted the rest.
+		// Earlier rounds left at most one version of the key that precedes the changes of this round.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: scrub: %w", err)
@@ -311,7 +311,7 @@ func (r *scrubRound) look(data *engine.Iterator, changes []scrubChange) error {
 	return nil
 }
 
-// keep passes the iterator's current version, which revision by frees, to the Keeper.
+// keep passes the iterator's current version to the Keeper. by is the revision that frees the version.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, by int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, by) {
@@ -375,7 +375,7 @@ func (r *scrubRound) step(stepRows int) error {
 	return nil
 }
 
-// drop deletes the kept tombstones of revisions below before.
+// drop deletes the tombstones in r.kept whose revision is less than before.
 func (r *scrubRound) drop(step *scrubStep, before int64) error {
 	for len(r.kept) > 0 && r.kept[0].rev.Main < before {
 		if err := r.delete(step, r.kept[0].key, r.kept[0].rev, 0); err != nil {

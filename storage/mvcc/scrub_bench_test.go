@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// cpu returns the time that the process has used of all processors.
+// cpu returns the CPU time that the process has used.
 func cpu(tb testing.TB) time.Duration {
 	tb.Helper()
 	var r syscall.Rusage
@@ -23,8 +23,7 @@ func cpu(tb testing.TB) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// BenchmarkScrub deletes the versions that a compaction has freed of 10,000 keys that have changed four
-// times on average.
+// BenchmarkScrub measures a scrub after 10,000 keys have changed four times each, on average.
 func BenchmarkScrub(b *testing.B) {
 	const keys, changes = 10_000, 40_000
 	for _, size := range []int{200, 1 << 10} {

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// If another process opens a partly scrubbed store before the compaction is effective, the store
-// looks compacted at the revision that Scrub has reached. A deletion at that revision is delivered.
+// If a partly scrubbed store is reopened before the compaction takes effect, the store appears compacted at the
+// revision that Scrub has reached. Changes must still deliver a deletion at that revision.
 func TestPartScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -39,8 +39,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// A step does not end inside a revision. The versions that the rest of it has replaced could be read at
-// the previous revision.
+// A step must not end inside a revision. Otherwise a read at the previous revision would miss the versions that
+// the step has already deleted.
 func TestStepEndsWithRevision(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3
@@ -81,7 +81,7 @@ func TestScrubOfManyKeys(t *testing.T) {
 				}
 				require.NotContains(t, s.apply([]string{strings.Join(line, ";")}), "error")
 			}
-			// reads returns all that may be read from a revision on.
+			// reads returns the results of all reads from the given revision on.
 			reads := func(from int64) (all []string) {
 				for _, rev := range []int64{from, s.store.Revision()} {
 					for i := range keys {
@@ -123,7 +123,7 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// Until the compaction is effective again, clients may be given this revision.
+					// Until the compaction takes effect again, clients may read at the scrubbed revision.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

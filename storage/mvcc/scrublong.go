@@ -7,10 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A revision may have deleted ten million keys, which is too many to scrub in one batch. Such a
-// revision is scrubbed in many steps. Each leaves a state that is valid for a compaction at that
-// revision, so the first step already records it as scrubbed. After a crash the rest is found
-// because a store's first scrub starts one revision early.
+// A revision may have deleted ten million keys, which is too many to scrub in one batch. Such a revision is
+// scrubbed in many steps. Each step leaves a state that is valid for a compaction at that revision, so the
+// first step already records the revision as scrubbed. To finish the work after a crash, the first scrub after
+// Open starts one revision early.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: scrubbing is held.
 func (s *Store) scrubFrom() int64 {
@@ -34,9 +34,9 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong deletes the versions that a compaction at from+1 frees and one at from does not. It
-// passes all of them to the Keeper first, so that the history has no gap meanwhile. It ends early
-// if the count of ingests no longer equals replaced.
+// scrubLong advances the scrub by one revision, from from to from+1. It passes all freed versions to the Keeper
+// before it deletes any, so that the history never has a gap. It returns early if s.replaced no longer equals
+// replaced.
 func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
@@ -69,7 +69,7 @@ func (s *Store) scrubLong(from, replaced int64, stepRows int, pause func() bool)
 	return true, nil
 }
 
-// part reads up to most changes from the index key first on, and finds the versions that they
+// part reads a limited number of changes, starting at the index key first, and finds the versions that they
 // replaced. It returns the next index key, or nil at the end.
 func (r *scrubRound) part(first []byte, most int) (next []byte, err error) {
 	s := r.store

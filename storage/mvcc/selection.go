@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Selection is the keys of a span. If Lease is not 0, it is only the keys of that lease.
+// Selection selects the keys in Span. If Lease is not 0, it selects only the keys attached to that lease.
 type Selection struct {
 	Span  Span
 	Lease int64
@@ -27,8 +27,8 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change updates n for a key whose version has changed from before to now. was and is report
-// whether the key existed.
+// Change updates n for a key whose version has changed from before to now. was and is report whether the key
+// existed before and after the change.
 func (n *Selected) Change(s Selection, key []byte, before Head, was bool, now Head, is bool) {
 	had, has := s.has(key, before, was), s.has(key, now, is)
 	switch {
@@ -142,8 +142,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince adds to keys the keys in span that may have changed after revision rev. It examines
-// at most most changes. ok is false if there were more, or if the changes are no longer known.
+// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to the set keys.
+// ok is false if the number of changes exceeds most, or if the changes cannot be listed.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
@@ -178,8 +178,8 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, most int
 	return true, it.Error()
 }
 
-// Reselect updates a result of Select to the newest applied revision, from the changes since. ok is
-// false if those are unknown or too many.
+// Reselect brings a result of Select up to the newest applied revision, using the changes since old.At. ok is
+// false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
 	n.At = s.head() // before reading the changes

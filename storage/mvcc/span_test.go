@@ -36,8 +36,7 @@ func TestSpan(t *testing.T) {
 	}
 }
 
-// A span of one key does not share the key's memory, and so cannot change when
-// the key is appended to.
+// A single-key span must not change when the caller appends to the key.
 func TestSpanOfOneKeyIsItsOwn(t *testing.T) {
 	key := append(make([]byte, 0, 10), 'a')
 	s := mvcc.SpanOf(key, nil)

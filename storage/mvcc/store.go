@@ -22,9 +22,9 @@ type Store struct {
 	revision atomic.Int64
 	// compacted is the compacted revision, 0 if there never was a compaction.
 	compacted atomic.Int64
-	// scrubbed is the revision up to which Scrub has run. cut is set while that revision is
-	// unfinished. resumed is set once any leftovers of an earlier process are scrubbed
-	// (scrublong.go); scrubbing guards it.
+	// scrubbed is the revision up to which Scrub has run. cut is set while that revision is only partly
+	// scrubbed. resumed is set once any work left by an earlier process is done (scrublong.go), and is guarded
+	// by scrubbing.
 	scrubbed atomic.Int64
 	cut      atomic.Bool
 	resumed  bool
@@ -38,7 +38,7 @@ type Store struct {
 	replaced atomic.Int64
 	// listed, if not nil, is called between the two steps of view. For tests.
 	listed func()
-	// keeper: see SetKeeper.
+	// keeper is set by SetKeeper.
 	keeper Keeper
 
 	// committing is held while the applying goroutine or WriteTombstones writes rows. No other lock
@@ -53,19 +53,19 @@ type Store struct {
 	// worked increases during long operations.
 	worked atomic.Int64
 
-	// applied belongs to the applying goroutine, as does decided, the revision of
-	// the last compaction in the log.
+	// applied is the applied position, and decided is the revision of the last compaction in the log. The
+	// applying goroutine owns both.
 	applied Applied
 	decided int64
-	// staged holds the pieces of an incomplete entry, and unfinished mirrors metaUnfinished. The
-	// applying goroutine owns both, and scratch.
+	// staged holds the pieces of an incomplete entry, and unfinished mirrors metaUnfinished. The applying
+	// goroutine owns scratch, staged and unfinished.
 	scratch     scratch
 	staged      [][]byte
 	stagedBytes atomic.Int64
 	unfinished  int64
-	// longBytes: see SetLongBytes.
+	// longBytes is set by SetLongBytes.
 	longBytes int
-	// deferred: see DeferCompactions.
+	// deferred is set by DeferCompactions.
 	deferred bool
 
 	// bytes is the result of Bytes: Applied.Written minus freed. freed is the total that scrubs
@@ -116,10 +116,9 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes compactions take effect when Compact is called, not when they are applied.
-// A store among several needs that, because the others may not have reached the revision yet. It
-// returns the revision of the last compaction in the log, and must be called before the store is
-// used.
+// DeferCompactions makes compactions take effect when Compact is called, not when they are applied. This is
+// needed with several groups, because the other groups may not have reached the revision yet. It returns the
+// revision of the last compaction in the log, and must be called before the store is used.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -189,10 +188,10 @@ func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	})
 }
 
-// Closed returns what Batch.SetClosed has stored, 0 if nothing.
+// Closed returns the revision that Batch.SetClosed last stored, or 0 if there is none.
 func (s *Store) Closed() (int64, error) { return s.readMetaRevision(metaClosed) }
 
-// DurableApplied returns how far the applied log would survive a crash now.
+// DurableApplied returns the applied position that is on disk, and would survive a crash.
 func (s *Store) DurableApplied() (Applied, error) {
 	key := s.group.metaKey(metaApplied)
 	_, upper := s.group.bounds(tableMeta)
@@ -253,7 +252,7 @@ func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 // Latest is like Get for the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
-// maxRevision stands for the newest applied state. It is never handed out.
+// maxRevision stands for the newest applied state. No change ever gets this revision.
 const maxRevision = 1<<63 - 1
 
 // point calls found with the version of key at rev, if the key existed. The value is valid only

@@ -11,14 +11,14 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To], and size their length.
 	sum  uint32
 	size int64
-	// whole is set if no key exists at To. The hash then also has rows below From that the
-	// compaction frees, so sum is the entire hash.
+	// whole is set if no key exists at To. In that case the hash also covers rows below From that the
+	// compaction frees, and sum is the entire hash.
 	whole bool
 }
 
-// NewHashTail reads the changes that a compaction at to is about to free. It returns nil if some
-// are already deleted, as after a restart during a scrub. REQUIRES: all changes up to to are
-// applied, and no scrub is running.
+// NewHashTail reads the changes that a compaction at revision to is about to free. It returns nil if some of
+// them are already deleted, for example after a restart during a scrub. REQUIRES: all changes up to that
+// revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -82,9 +82,9 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compacted func()
 	return joinChecksums(h.sum, t.sum, t.size), nil
 }
 
-// joinChecksums returns the CRC-32C of the concatenation of two texts, the second of size bytes. A
-// CRC is the remainder of a polynomial division over GF(2). So the first is multiplied by x for
-// each following bit, and the second is added.
+// joinChecksums returns the CRC-32C of the concatenation of two byte strings, given their checksums and the
+// size of the second. A CRC is the remainder of a polynomial division over GF(2), so the result is
+// first*x^(8*size) + second.
 func joinChecksums(first, second uint32, size int64) uint32 {
 	const one, x8 = 1 << 31, 1 << 23 // the lowest power is the highest bit
 	shift, power := uint32(one), uint32(x8)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestJoinChecksums compares with the checksum of both texts at once.
+// TestJoinChecksums compares joinChecksums with the checksum of the concatenated input.
 func TestJoinChecksums(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 500 {

@@ -10,12 +10,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Revisions have times. About once a second in each group, the sequencer records when it made a
-// revision (storage/evaluate). The following revisions, up to the next recorded one, are from the
-// same second. The times are in the log, so all members agree on them, and an idle group writes
-// none. They come from the sequencer's clock, so they may go back when the sequencer changes.
+// About once a second in each group, the sequencer records the time of a revision (storage/evaluate). The
+// revisions between two recorded ones were created within a second of the first. The times are in the log, so
+// all members agree on them. An idle group records none. The times come from the sequencer's clock, so they may
+// go backwards when the sequencer changes.
 
-// Moment is a revision and when it was made.
+// Moment is a revision and the time of its creation.
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -39,7 +39,7 @@ func splitTime(key, row []byte) (Moment, error) {
 	}, nil
 }
 
-// times opens an iterator over the known times.
+// times opens an iterator over the recorded times.
 func (s *Store) times() (*engine.Iterator, error) {
 	lower, upper := s.group.bounds(tableTime)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -91,8 +91,7 @@ func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	return momentAt(it, it.SeekLT(s.group.timeKey(nil, rev+1)))
 }
 
-// MomentAfter returns the first revision that is known to have been made after t; ok is
-// false if there is none.
+// MomentAfter returns the first recorded moment after t. ok is false if there is none.
 func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -117,8 +116,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the recorded times before t, even of revisions that can still be read. It
-// keeps the last of them, which dates the following revisions.
+// ForgetTimes deletes the recorded times before t, even if their revisions can still be read. It keeps the last
+// such time, which also applies to the revisions that follow it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubbing.Lock()

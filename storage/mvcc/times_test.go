@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// timed applies revisions. at has the times of some of them, in seconds.
+// timed applies the revisions [from, to]. at maps some of them to their times, in seconds.
 func timed(t *testing.T, s *mvcc.Store, index uint64, at map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()
@@ -72,7 +72,7 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []mvcc.Moment{{Revision: 4, Time: time.Unix(10, 0)}}, all)
 
-	// The last forgotten time is kept, for the revisions after it.
+	// The last time before the cutoff is kept, because it applies to the revisions after it.
 	require.NoError(t, store.ForgetTimes(time.Unix(15, 0)))
 	require.Equal(t, [2]int64{4, 10}, of(5), "few are not worth it")
 	timed(t, store, 2, map[int64]int64{13: 8000, 14: 8001}, 13, 15)
@@ -85,7 +85,7 @@ func TestTimes(t *testing.T) {
 	_, err = store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 	require.NoError(t, err)
 
-	// A backup has no later times.
+	// Adopt drops the times after the backup's revision.
 	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.Adoption{At: 12, Revision: 20})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))

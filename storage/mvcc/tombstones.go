@@ -16,14 +16,15 @@ import (
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// For a range, scan reads the keys as of the previous revision. For a lease, attached reads its
-	// 'a' rows and data their versions. before holds the BulkDeletes of earlier revisions.
+	// If d deletes a range, scan reads the keys as of the revision before d. If d deletes a lease's keys,
+	// attached reads the 'a' rows and data reads the versions. before holds the BulkDeletes of earlier
+	// revisions.
 	scan           *Scanner
 	attached, data *engine.Iterator
 	before         bulkDeletes
 	begun          bool
-	// If all is set, next stops at every 'a' row of the lease, and sets other if d does not delete
-	// its key.
+	// If all is set, next stops at every 'a' row of the lease, and sets other if d does not delete the row's
+	// key.
 	all, other bool
 
 	key  []byte
@@ -31,8 +32,8 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d in the view of the iterator it. view holds the
-// BulkDeletes that are pending there.
+// bulkKeys returns an iterator over the keys of d. It reads from the same view as the given iterator. view
+// holds the BulkDeletes that are pending in that view.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, view bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), view)
 }
@@ -163,7 +164,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: the lock excludes ingests and Scrub, and with them all other removals from the list.
+	// NB: the lock excludes ingests, Scrub and other calls, so nothing else can remove a pending BulkDelete.
 	s.scrubbing.Lock()
 	defer s.scrubbing.Unlock()
 	if len(s.pending()) == 0 {
@@ -180,8 +181,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	if d.Lease != 0 {
-		// NB: scan under committing. A batch that detaches a key keeps its 'a' row only if the
-		// BulkDelete has not passed it (needs).
+		// NB: scan while holding committing. A batch that detaches a key keeps the 'a' row only if the
+		// BulkDelete has not passed that key yet (bulkDeletes.needs).
 		keys, all, err = s.lackTombstones(ctx, d, n)
 	}
 	if err != nil {
@@ -203,16 +204,16 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	return len(later) > 0, err
 }
 
-// bulkKey is a key and the lease that it was attached to, if any. other is set if it has an 'a' row
-// of the BulkDelete's lease, but is not deleted by it.
+// bulkKey is a key and the lease that it was attached to, if any. other is set if the key has an 'a' row for
+// the BulkDelete's lease, but the BulkDelete does not delete the key.
 type bulkKey struct {
 	key   []byte
 	lease int64
 	other bool
 }
 
-// lackTombstones returns the next n keys of d, the first pending BulkDelete. all is set if no
-// others remain. REQUIRES: scrubbing is held.
+// lackTombstones returns the next n keys of d, which must be the first pending BulkDelete. all reports whether
+// they are its last keys. REQUIRES: scrubbing is held.
 func (s *Store) lackTombstones(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -289,7 +290,7 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 		if err != nil {
 			return err
 		}
-		// A version older than d is the deleted one, whose tombstone is in b.
+		// A live version older than d is the one that d deletes; its tombstone is still in b.
 		if live && h.Lease == k.lease && h.Mod >= d.Rev.Main {
 			continue
 		}
@@ -300,8 +301,8 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// TombstonesAtOnce is the recommended n for WriteTombstones. It blocks the applying goroutine for a
-// few milliseconds.
+// TombstonesAtOnce is the recommended n for WriteTombstones. Writing that many tombstones blocks the applying
+// goroutine for a few milliseconds.
 const TombstonesAtOnce = 256
 
 // FinishDeletes writes all missing tombstones up to revision rev.

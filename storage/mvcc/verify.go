@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Rows holds the counts that Verify has found.
+// Rows holds the row counts that Verify returns.
 type Rows struct {
 	// Keys counts the live keys, Versions all stored versions, and Tombstones the deletions among
 	// them.
@@ -34,13 +34,12 @@ type verifier struct {
 	steps  int
 	// compacted is the revision of core's last compaction.
 	compacted int64
-	// paired counts the versions whose 'r' row was found, and joined the newest versions whose 'a'
-	// row was.
+	// paired counts the versions whose 'r' row was found. joined counts the keys whose 'a' row was found.
 	paired, joined int64
 	keyBuf         []byte
 
-	// key is the user key whose versions are being checked, newest first. newer is the previous
-	// one.
+	// key is the user key whose versions are being checked, newest first. newer is the version that was checked
+	// last.
 	key   []byte
 	newer version
 }
@@ -63,7 +62,7 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 		return Rows{}, errUnfinished
 	}
 	v := &verifier{Store: s, ctx: ctx, owns: owns, report: report}
-	if core, err := Open(s.db, CoreGroup); err == nil { // Its own Verify reports a damaged core.
+	if core, err := Open(s.db, CoreGroup); err == nil { // If core is damaged, Verify on core's store reports it.
 		v.compacted = core.Decided()
 	}
 	revs, attached := int64(0), int64(0)
@@ -73,8 +72,7 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// An 'r' row's key identifies its 'k' row, so there is a stray one only if there are
-			// more than were paired.
+			// Each 'r' row matches at most one 'k' row, so stray 'r' rows exist only if the counts differ.
 			if revs == v.paired {
 				return nil
 			}
@@ -122,7 +120,7 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// known reports unknown tables.
+// known reports rows outside the known tables as damage.
 func (v *verifier) known() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -192,13 +190,13 @@ func (v *verifier) dataRow(key, row []byte) error {
 	return v.pair(user, rev)
 }
 
-// possible reports whether the head is valid by itself.
+// possible reports whether the numbers in the version's head are consistent with each other.
 func (v *version) possible() bool {
 	return v.Create > 0 && v.Version > 0 && v.Create <= v.Mod &&
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
 }
 
-// chain checks that a version is the direct predecessor of the next newer one.
+// chain checks that older is the direct predecessor of v.newer.
 func (v *verifier) chain(older version) {
 	newer := v.newer
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
@@ -209,7 +207,8 @@ func (v *verifier) chain(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older one only waits for Scrub. A migration may have skipped the versions in between.
+		// The older version is compacted and awaits Scrub. A migration may have skipped the versions in
+		// between.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -238,7 +237,7 @@ func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	return true, closer.Close()
 }
 
-// pair looks for the 'r' row of a version.
+// pair checks that a version has its 'r' row.
 func (v *verifier) pair(user []byte, rev Revision) error {
 	v.keyBuf = v.group.revsKey(v.keyBuf[:0], rev)
 	found, err := v.has(v.keyBuf, func(row []byte) {
@@ -254,7 +253,7 @@ func (v *verifier) pair(user []byte, rev Revision) error {
 	return err
 }
 
-// attachment looks for the 'a' row of a key whose newest version names a lease.
+// attachment checks that a key with a lease has its 'a' row.
 func (v *verifier) attachment(user []byte, lease int64) error {
 	if lease == 0 {
 		return nil
@@ -270,7 +269,7 @@ func (v *verifier) attachment(user []byte, lease int64) error {
 	return err
 }
 
-// revsRow looks for the 'k' row of an 'r' row.
+// revsRow checks that an 'r' row has its 'k' row.
 func (v *verifier) revsRow(key, user []byte) error {
 	rev, err := splitRevsKey(key)
 	if err != nil {
@@ -289,7 +288,7 @@ func (v *verifier) revsRow(key, user []byte) error {
 	return err
 }
 
-// attachRow looks for the newest version of an attached key.
+// attachRow checks that an 'a' row matches the newest version of its key.
 func (v *verifier) attachRow(key, _ []byte) error {
 	if len(key) < tablePrefixLen+9 {
 		v.damage("bad row of an attached key: %x", key)
@@ -306,7 +305,7 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// small checks the small tables.
+// small checks the remaining tables: members, joins, meta, staged pieces, times, leases and records.
 func (v *verifier) small() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {

@@ -28,8 +28,8 @@ func (s *Store) Versions(
 // ErrNoTombstones means that a BulkDelete still lacks tombstones.
 var ErrNoTombstones = errors.New("mvcc: tombstones are missing")
 
-// VersionsIn calls fn for every version in span in db, which is the store's database or a copy. If
-// tombstones up to revision upTo are missing there, it returns ErrNoTombstones without calling fn.
+// VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or
+// a copy. If db lacks tombstones up to revision upTo, it returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -90,8 +90,8 @@ func (s *Store) Skim(ctx context.Context, span Span, next func(key []byte) (from
 	})
 }
 
-// eachRow positions an iterator on the first version in span, and calls step, which moves it, until
-// step returns false.
+// eachRow positions an iterator on the first version in span, and calls step until step returns false. step
+// must advance the iterator.
 func (s *Store) eachRow(ctx context.Context, rows rowsOf, span Span, step func(*engine.Iterator) (more bool, err error)) (err error) {
 	if span.Empty() {
 		return nil

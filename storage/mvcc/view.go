@@ -16,15 +16,15 @@ type View struct {
 	walk walk
 	// core iterates over the first store.
 	core *engine.Iterator
-	// Revision is the view's revision, Compacted its compacted revision, and Scrubbed the revision
-	// up to which freed rows are deleted. The last two may be 0.
+	// Revision is the view's revision, and Compacted is its compacted revision. Scrubbed is the revision up to
+	// which freed rows are deleted. Compacted and Scrubbed may be 0.
 	//
 	// Invariant: Scrubbed <= Compacted <= Revision.
 	Revision, Compacted, Scrubbed int64
 	applied                       Applied
 }
 
-// Version is a row of a View. Key and Value are valid until the next.
+// Version is one stored version of a key. Key and Value are valid only until the next version is read.
 type Version struct {
 	Rev        Revision
 	Key, Value []byte
@@ -71,7 +71,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if ReplacedIn(stores) == replaced {
 			return its, nil
 		}
-		// The rows may now be another replica's, with fewer tombstones.
+		// An ingest has replaced the rows, and the new rows may have fewer tombstones. Try again.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: view: %w", err)
@@ -97,7 +97,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() in
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view is older than these values, so it lacks nothing above them.
+		// The view was opened before these values were read, so it is complete from their maximum on.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compacted()); v.Compacted > v.Revision {
@@ -111,7 +111,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compacted func() in
 	return err
 }
 
-// viewRow returns a copy of a row, nil if it is not there.
+// viewRow returns a copy of a row, or nil if the row does not exist.
 func viewRow(it *engine.Iterator, key []byte) ([]byte, error) {
 	if !it.SeekGE(key) || !bytes.Equal(it.Key(), key) {
 		return nil, it.Error()
@@ -199,8 +199,7 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest b
 	return nil
 }
 
-// Leases calls fn for every lease, in the order of their ids. Leases have no revision:
-// these may be newer than Revision.
+// Leases calls fn for every lease, in ID order. Leases have no revision, so they may be newer than v.Revision.
 func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
 	return v.each(tableLease, func(key, row []byte) error {
 		ttl, remaining, err := splitLease(row)
@@ -211,7 +210,7 @@ func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
 	})
 }
 
-// Members is Store.Members in the view.
+// Members is like Store.Members, but reads from the view.
 func (v *View) Members(fn func(id uint64, row []byte)) error {
 	return v.each(tableMember, func(key, row []byte) error {
 		if len(key) < tablePrefixLen+8 {

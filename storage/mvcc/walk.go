@@ -16,8 +16,8 @@ import (
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// at is the store that holds the current revision rev, or nil before the first. key is that
-	// revision's key, valid until the next move.
+	// rev is the current revision, and at is the store that holds it, or nil before the first move. key is the
+	// user key that rev changed, and is valid until the next move.
 	at  *storeWalk
 	rev Revision
 	key []byte
@@ -45,8 +45,8 @@ type storeWalk struct {
 	sub  int64
 }
 
-// newWalk begins a walk over the main revisions [from, to]. Its view of a store is complete if that
-// store's compacted revision is not above from afterwards. It may omit bulk-deleted keys outside
+// newWalk begins a walk over the main revisions [from, to]. To be sure that no change is missing, the caller
+// must check afterwards that no store is compacted above from. The walk may omit bulk-deleted keys outside
 // span.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
@@ -100,7 +100,7 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 // next moves to the next revision. It returns false at the end, or after setting err.
 func (w *walk) next() bool {
 	if w.steps++; w.steps%stepsPerCheck == 0 {
-		runtime.Gosched() // A walk this long is not urgent.
+		runtime.Gosched() // Long walks are not urgent, so let other goroutines run.
 		if w.err = w.ctx.Err(); w.err != nil {
 			return false
 		}

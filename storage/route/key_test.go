@@ -38,7 +38,7 @@ func TestResourcePath(t *testing.T) {
 			continue
 		}
 		require.Equal(t, c.name, table.ResourceName(string(path)), c.key)
-		// The names that an operator writes lead to the same keys.
+		// PathOf maps the resource's name back to the same path.
 		below, err := PathOf(c.name)
 		require.NoError(t, err)
 		require.Equal(t, c.path, "/registry/"+below+"/")

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Number is a number for one resource, as in --watch-cache-sizes=pods#5000.
+// Number is a numeric setting for one resource, as in --watch-cache-sizes=pods#5000.
 type Number struct {
 	// Resource is the name as written: resource, or group/resource.
 	Resource string

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The defaults of the flags; the prefix is kube-apiserver's.
+// The defaults of the flags. DefaultEtcdPrefix equals kube-apiserver's default.
 const (
 	DefaultResourceGroups = "events#events;leases#leases;pods#pods"
 	DefaultEtcdPrefix     = "/registry"

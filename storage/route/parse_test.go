@@ -18,7 +18,7 @@ func TestParse(t *testing.T) {
 		{"", "/registry", "core=1"},
 		{" ", "/x", "core=1"},
 		{"pods#core", "/registry", "core=1"},
-		// Groups are in the order of their names, keys in that of bytes.
+		// Groups are sorted by name, and keys bytewise.
 		{
 			"pods#b; leases#core; nodes#a ; events#b;pods#b", "/registry",
 			"etcd-prefix=/registry core=1 a=2:/registry/minions,/registry/minions/" +
@@ -34,7 +34,7 @@ func TestParse(t *testing.T) {
 			"etcd-prefix=/registry core=1 a=2:/registry/pods,/registry/pods.example.com/pods,/registry/pods.example.com/pods/," +
 				"/registry/pods/,/registry/podtemplates,/registry/podtemplates/",
 		},
-		// The prefix, as kube-apiserver reads it.
+		// The prefix is normalized as in kube-apiserver.
 		{"pods#a", "registry", "etcd-prefix=/registry core=1 a=2:/registry/pods,/registry/pods/"},
 		{"pods#a", "//x//y/", "etcd-prefix=/x/y core=1 a=2:/x/y/pods,/x/y/pods/"},
 		{"pods#a", "../x/./Y", "etcd-prefix=/x/Y core=1 a=2:/x/Y/pods,/x/Y/pods/"},
@@ -60,8 +60,8 @@ func TestParse(t *testing.T) {
 	require.False(t, table.Equal(CoreOnly()))
 }
 
-// TestPaths has every resource of Kubernetes 1.37, from its own test of where
-// they are in etcd (test/integration/etcd/data.go), and what else can be written.
+// TestPaths checks the path of every resource of Kubernetes 1.37, as listed in its
+// test/integration/etcd/data.go, and the other ways to name a resource.
 func TestPaths(t *testing.T) {
 	builtin := map[string]string{
 		"": "configmaps podtemplates pods resourcequotas limitranges namespaces persistentvolumes events " +
@@ -194,8 +194,7 @@ func TestDecode(t *testing.T) {
 		require.Equal(t, "core=1", table.String())
 		require.Empty(t, table.EtcdPrefix())
 	}
-	// Numbers may be missing, a key be without its prefix, and a group be called
-	// as a field is.
+	// Group numbers may have gaps, a route may cover a single key, and a group may have the name of a field.
 	table, err := Decode("etcd-prefix=/ core=1 etcd-prefix=3:/a,/b z=9:/registry/pods/,/registry/podt")
 	require.NoError(t, err)
 	require.Equal(t, []Group{{1, "core"}, {3, "etcd-prefix"}, {9, "z"}}, table.Groups())

@@ -77,6 +77,6 @@ func PathOf(resource string) (string, error) {
 	}
 }
 
-// Heartbeats returns the resources whose history is of little value, because they are liveness
-// signals or expire soon.
+// Heartbeats returns the resources whose history is of little value, because their objects are liveness signals
+// or expire soon.
 func Heartbeats() []string { return []string{"events", "leases", "masterleases", "peerserverleases"} }

@@ -39,14 +39,14 @@ type Table struct {
 	owners  []mvcc.GroupID
 }
 
-// routed is a group with its keys. A name that ends in / stands for all keys that
-// begin with it, any other for the key itself.
+// routed is a group with its keys. A name that ends in a slash stands for all keys with that prefix. Any other
+// name stands for a single key.
 type routed struct {
 	Group
 	names []string
 }
 
-// claim is one name of a routed group, as a span.
+// claim is the span of keys that one name of a routed group covers.
 type claim struct {
 	start, end, name string
 	group            Group
@@ -112,7 +112,7 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 // Groups returns the groups in the order of their numbers, core first.
 func (t *Table) Groups() []Group { return slices.Clone(t.groups) }
 
-// Lookup returns the group of that name.
+// Lookup returns the group with the given name.
 func (t *Table) Lookup(name string) (Group, bool) {
 	for _, g := range t.groups {
 		if g.Name == name {
@@ -176,7 +176,7 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the end of the part of span at borders[i], and whether the span continues after it.
+// cut returns the end of the part of span that owners[i] owns, and reports whether the span continues after it.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

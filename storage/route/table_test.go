@@ -97,7 +97,7 @@ func TestSegments(t *testing.T) {
 		{"/registry/pods/default/", "/registry/pods/default0", `pods ["/registry/pods/default/","/registry/pods/default0")`},
 		{"/registry/pods0", "/registry/pods1", `core ["/registry/pods0","/registry/pods1")`},
 		{"/registry/minions/", "/registry/minions0", `core ["/registry/minions/","/registry/minions0")`},
-		// Without the slash the span has the bare key and its neighbours in it.
+		// Without the slash, the span includes the bare key and its neighbours.
 		{
 			"/registry/pods", "/registry/podt",
 			`pods ["/registry/pods","/registry/pods\x00"); core ["/registry/pods\x00","/registry/pods/"); ` +
@@ -107,7 +107,7 @@ func TestSegments(t *testing.T) {
 			"/registry/pods-x", "/registry/pods/b",
 			`core ["/registry/pods-x","/registry/pods/"); pods ["/registry/pods/","/registry/pods/b")`,
 		},
-		// Borders of groups that do not touch.
+		// A span across two groups, with keys of core between them.
 		{
 			"/registry/events/z", "/registry/leases/a",
 			`events ["/registry/events/z","/registry/events0"); core ["/registry/events0","/registry/leases"); ` +
@@ -131,7 +131,7 @@ func TestSegments(t *testing.T) {
 				`core ["/registry/pods\x00","/registry/pods/"); pods ["/registry/pods/","/registry/pods0"); ` +
 				`core ["/registry/pods0",)`,
 		},
-		// Nothing.
+		// Empty spans.
 		{"/registry/pods/b", "/registry/pods/a", ""},
 		{"/registry/pods/", "/registry/pods/", ""},
 		{"b", "\x00\x00", ""},
@@ -141,7 +141,7 @@ func TestSegments(t *testing.T) {
 		require.Equal(t, c.want, show(table, segments), "[%q,%q)", c.key, c.end)
 		require.Equal(t, ownersOf(segments), table.Touches(span), "[%q,%q)", c.key, c.end)
 
-		// They are appended, and core alone is never cut.
+		// Segments appends to dst, and a table without routes never splits a span.
 		both := CoreOnly().Segments(span, segments[:len(segments):len(segments)])
 		if span.Empty() {
 			require.Empty(t, both)
@@ -178,8 +178,8 @@ func ownersOf(segments []Segment) (owners mvcc.GroupSet) {
 	return owners
 }
 
-// Segments are a partition of the span, each the longest that its owner has; and
-// they agree with Of, and both with what a route is said to own.
+// Segments must partition the span into maximal parts with one owner each. They must agree with Of, and Of must
+// agree with the table's text.
 func TestSegmentsAndOf(t *testing.T) {
 	const seed = 7
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -236,7 +236,7 @@ func slowOf(table *Table, key []byte) mvcc.GroupID {
 	return core
 }
 
-// randomKey returns one that is often near a border.
+// randomKey returns a random key, often one near the border of a route.
 func randomKey(rng *rand.Rand) []byte {
 	var key []byte
 	for _, pieces := range [][]string{

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxTextBytes bounds a table's text; the data directory's VERSION has to hold it.
+// maxTextBytes bounds a table's text, which must fit into the data directory's VERSION file.
 const maxTextBytes = 32 << 10
 
 // The text of a table is one line of space-separated fields:

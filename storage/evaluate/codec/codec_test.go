@@ -42,7 +42,7 @@ func TestResultsRoundTrip(t *testing.T) {
 	}
 }
 
-// kinds has one op of each kind, in which nothing is set.
+// kinds returns the zero value of each kind of op.
 func kinds() []evaluate.Op {
 	return []evaluate.Op{
 		&evaluate.Range{}, &evaluate.Put{}, &evaluate.DeleteRange{}, &evaluate.Txn{}, &evaluate.Compact{},
@@ -101,8 +101,8 @@ func TestEveryFieldOfAResultIsEncoded(t *testing.T) {
 	})
 }
 
-// eachField calls f with new values of typ, a struct, in each of which one field is
-// set. A field that holds structs is set once for each field of theirs.
+// eachField calls f once for each field of the struct type typ, with a new value in which only that field is
+// set. It recurses into fields that hold structs.
 func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Value)) {
 	t.Helper()
 	for i := range typ.NumField() {
@@ -119,8 +119,7 @@ func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Val
 	}
 }
 
-// values returns values of typ that are not its zero; owner is the struct that it
-// stands in.
+// values returns non-zero values of typ. owner is the struct type that contains the field.
 func values(t *testing.T, typ, owner reflect.Type) map[string]reflect.Value {
 	t.Helper()
 	v := reflect.New(typ).Elem()
@@ -180,7 +179,8 @@ func TestEmptyIsNil(t *testing.T) {
 	require.Equal(t, evaluate.Result{}, r)
 }
 
-// TestDecodedBytesAreTheInputs also checks that no byte string can grow into the next.
+// TestDecodedBytesAreTheInputs checks that decoded byte strings alias the input, and that appending to one does
+// not overwrite the next.
 func TestDecodedBytesAreTheInputs(t *testing.T) {
 	b := codec.AppendOp(nil, &evaluate.Put{Key: []byte("key"), Value: []byte("value")})
 	op, err := codec.DecodeOp(b)
@@ -247,8 +247,8 @@ func TestUnknownIsRefused(t *testing.T) {
 	require.Panics(t, func() { codec.AppendOp(nil, nil) })
 }
 
-// TestAnnouncedCountsAllocateLittle announces counts that the length of the input allows but its
-// content does not.
+// TestAnnouncedCountsAllocateLittle decodes huge list lengths that are followed by junk. The decoder must not
+// allocate memory for the announced length.
 func TestAnnouncedCountsAllocateLittle(t *testing.T) {
 	const size = 16 << 20
 	junk := bytes.Repeat([]byte{0xff}, size)

@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// ErrMalformed means that the input is not an encoding that this version knows.
+// ErrMalformed means that the input is invalid, or uses an unknown version of the format.
 var ErrMalformed = errors.New("malformed")
 
-// The minimum encoded sizes of list elements. They limit the count of a list.
+// The minimum encoded sizes of list elements. decoder.count uses them to reject impossible list lengths.
 const (
 	minRemaining      = 2
 	minGrant          = 2
@@ -58,7 +58,7 @@ type decoder struct {
 	err error
 }
 
-// newDecoder returns a decoder that has read the version.
+// newDecoder returns a decoder for b, and checks the version byte.
 func newDecoder(b []byte) *decoder {
 	d := &decoder{b: b}
 	if v := d.byte(); d.err == nil && v != version {
@@ -82,7 +82,7 @@ func (d *decoder) finish() error {
 	return d.err
 }
 
-// peek returns the next byte, which is not consumed, and 0 at the end.
+// peek returns the next byte without consuming it, or 0 at the end of the input.
 func (d *decoder) peek() byte {
 	if len(d.b) == 0 {
 		return 0
@@ -100,7 +100,7 @@ func (d *decoder) byte() byte {
 	return v
 }
 
-// flags reads flags of which only those in known may be set.
+// flags reads a byte of flags, and fails if a bit outside known is set.
 func (d *decoder) flags(known byte) byte {
 	v := d.byte()
 	if v&^known != 0 {
@@ -142,7 +142,7 @@ func (d *decoder) bytes() []byte {
 	return s
 }
 
-// count reads the length of a list whose elements take at least least bytes each.
+// count reads the length of a list. least is the minimum encoded size of an element.
 func (d *decoder) count(least int) int {
 	n := d.uint()
 	if n > uint64(len(d.b)/least) {

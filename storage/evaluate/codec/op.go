@@ -279,7 +279,7 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 	return op
 }
 
-// branch decodes a branch of a transaction. Not every kind of op is allowed there.
+// branch decodes a branch of a transaction, which may contain only ranges, puts, deletes and transactions.
 func (d *decoder) branch(depth int) []evaluate.Op {
 	var ops []evaluate.Op
 	n := d.count(minBranchOp)

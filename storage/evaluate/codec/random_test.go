@@ -10,8 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maker makes random ops and results. Byte strings and lists that are empty are
-// nil, as they are decoded.
+// maker generates random ops and results. Empty byte strings and lists are nil, to match the decoder's output.
 type maker struct{ *rand.Rand }
 
 func newMaker(seed uint64) maker { return maker{rand.New(rand.NewPCG(seed, 0))} }

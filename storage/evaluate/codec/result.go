@@ -31,7 +31,7 @@ func AppendResult(dst []byte, r *evaluate.Result) []byte {
 func DecodeResult(b []byte) (evaluate.Result, error) {
 	d := newDecoder(b)
 	var r evaluate.Result
-	// The ops in the deepest transaction have results of their own.
+	// Allow one more level for the results of the ops in the deepest transaction.
 	d.result(&r, MaxTxnDepth+1)
 	if err := d.finish(); err != nil {
 		return evaluate.Result{}, fmt.Errorf("codec: decoding a result: %w", err)
@@ -124,7 +124,7 @@ func (d *decoder) kvs() []*mvccpb.KeyValue {
 		return nil
 	}
 	list := make([]*mvccpb.KeyValue, 0, min(n, maxAhead))
-	// Allocate in blocks, to save allocations without trusting the count.
+	// Allocate in blocks, which saves allocations and does not trust n.
 	var block []mvccpb.KeyValue
 	for left := n; left > 0 && d.err == nil; left-- {
 		if len(block) == 0 {
