@@ -1,5 +1,5 @@
 // Package storage contains the packages behind the gateway, and no code of its own. Each package's doc
-// says what it does. Together they promise to clients of any member:
+// describes its task. Together they give these guarantees to the clients of any member:
 //
 //  1. Every change has a revision. Revisions are unique for each request that changes keys, and
 //     increase, over all groups. Unless a member fails, each is the previous one plus one. A store that

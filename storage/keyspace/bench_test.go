@@ -34,8 +34,8 @@ func BenchmarkGet(b *testing.B) {
 	}
 }
 
-// BenchmarkList100 reads a page of 100: from one group's store, from the Space,
-// and over the border of two groups.
+// BenchmarkList100 reads a page of 100 keys: from one group's store, from the Space, and across the boundary of
+// two groups.
 func BenchmarkList100(b *testing.B) {
 	space, stores := filled(b, 2500)
 	for _, side := range []struct {

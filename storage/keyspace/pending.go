@@ -2,18 +2,18 @@ package keyspace
 
 import "slices"
 
-// Pending is a queue of compactions that are decided and not in effect yet. Each waits until everything up to
-// its revision is here. Waiting for the newest alone would not do: if they come fast, it is always too new.
-// A Pending must not be used concurrently.
+// Pending is a queue of compactions that are decided but not yet in effect. Each waits until this member has
+// applied everything up to its revision. Keeping only the newest is not enough: with frequent compactions a
+// lagging member would never reach it. A Pending must not be used concurrently.
 type Pending struct {
 	// Decided is the greatest revision that was added.
 	Decided int64
-	// revisions are increasing.
+	// revisions is sorted in ascending order.
 	revisions []int64
 }
 
-// Add adds a compaction, unless one at the same or a later revision was added. If the queue already has most entries,
-// it replaces the newest.
+// Add adds a compaction, unless one at the same or a later revision was added. The parameter most bounds the
+// length of the queue. If the queue is full, rev replaces the newest entry.
 func (p *Pending) Add(rev int64, most int) {
 	if rev <= p.Decided {
 		return

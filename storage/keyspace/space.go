@@ -28,7 +28,7 @@ const maxGroups = 64
 // Space is the key space of all groups.
 type Space struct {
 	Router
-	// stores is indexed by group ID. all lists the same stores in that order.
+	// stores is indexed by group ID. all lists the same stores in the order of their IDs.
 	stores [maxGroups]*mvcc.Store
 	all    []*mvcc.Store
 
@@ -37,8 +37,8 @@ type Space struct {
 	counts    mvcc.Counts
 }
 
-// New makes the Space of the groups' stores. Every group that the router knows must have one. The
-// compacted revision starts as the greatest of the stores'.
+// New returns the Space of the groups' stores. Every group of the router must have a store. The initial compacted
+// revision is the greatest of any store.
 func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	s := &Space{Router: router}
 	for _, g := range slices.Sorted(maps.Keys(stores)) {
@@ -93,8 +93,9 @@ func (s *Space) SetCompacted(rev int64) {
 	}
 }
 
-// RaiseFloor refuses reads below rev and raises Compacted, without requiring that every group has
-// its changes up to rev. It precedes a snapshot that may lack older versions.
+// RaiseFloor raises Compacted to rev, so that reads below rev are refused. Unlike SetCompacted, it does not
+// require that every group has its changes up to rev. It is called before a snapshot that may lack older versions
+// is applied.
 func (s *Space) RaiseFloor(rev int64) {
 	for {
 		before := s.compacted.Load()
@@ -161,8 +162,8 @@ func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, 
 	return s.scan(ctx, span, mvcc.Latest)
 }
 
-// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It
-// returns false for a compacted revision, so that the count fails.
+// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It returns false for
+// a compacted revision, so that the caller counts again and gets mvcc.ErrCompacted.
 func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		return 0, false
@@ -178,7 +179,7 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
+// AttachedKeys returns the keys of a lease, in order. If the parameter most is not 0, it limits their number.
 func (s *Space) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {
@@ -214,8 +215,8 @@ func (s *Space) Changes(
 	return mvcc.Changes(ctx, stores, span, from, to, fn)
 }
 
-// OpenChanges pins a view of all changes of a main revision. It returns mvcc.ErrCompacted if that
-// is compacted.
+// OpenChanges pins a view of all changes of a main revision. It returns mvcc.ErrCompacted if the revision is
+// compacted.
 func (s *Space) OpenChanges(rev int64) (*mvcc.ChangesView, error) {
 	v, err := mvcc.OpenChanges(s.all, rev, rev)
 	if err != nil {
@@ -228,8 +229,8 @@ func (s *Space) OpenChanges(rev int64) (*mvcc.ChangesView, error) {
 	return v, nil
 }
 
-// HashKV returns a checksum over the versions at or below rev, as mvcc.Store's,
-// and the compacted revision that it was made with.
+// HashKV returns a checksum of the versions at or below rev, like mvcc.Store.HashKV, and the compacted revision
+// that was used to compute it.
 func (s *Space) HashKV(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	return mvcc.HashKV(ctx, s.all, rev, s.Compacted())
 }

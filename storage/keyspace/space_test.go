@@ -30,7 +30,7 @@ var seedFlag = flag.Uint64("seed", 0, "replay the history of this seed; 0 is new
 
 var all = mvcc.Span{}
 
-// keys are on both sides of the borders between groups.
+// keys returns keys on both sides of the boundaries between groups.
 func keys() (keys [][]byte) {
 	for _, k := range []string{
 		"\x00", "/registry/events", "/registry/events/", "/registry/events/a", "/registry/events0", "/registry/leases/a",
@@ -42,7 +42,7 @@ func keys() (keys [][]byte) {
 	return keys
 }
 
-// pair is the same rows twice: in one store, and in a Space of four groups.
+// pair holds the same rows twice: in a single store, and in a Space of four groups.
 type pair struct {
 	t     *testing.T
 	rng   *rand.Rand
@@ -55,7 +55,7 @@ type pair struct {
 	table  *route.Table
 	stores map[mvcc.GroupID]*mvcc.Store
 	space  *keyspace.Space
-	// leases are those of the keys.
+	// leases maps each key to its lease.
 	leases map[string]int64
 }
 
@@ -116,7 +116,7 @@ func (p *pair) commit(b *mvcc.Batch, e []byte) *mvcc.Outcome {
 	return &out
 }
 
-// step does a random request to both.
+// step applies a random request to both sides.
 func (p *pair) step() {
 	op := p.gen.Next(p.model)
 	if sim.Writes(op) {
@@ -133,8 +133,7 @@ func (p *pair) step() {
 	}
 }
 
-// write changes the one store, and each group as the part of its keys was
-// changed.
+// write applies op to the single store, and then applies each resulting change to the group that owns its key.
 func (p *pair) write(op evaluate.Op) {
 	p.eval.Begin(nil)
 	_, _ = p.eval.Do(p.t.Context(), op)
@@ -179,7 +178,7 @@ type reader interface {
 	Changes(ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error) error
 }
 
-// compare asks both sides the same, and returns what.
+// compare runs a random query on both sides, requires equal results, and returns a description of the query.
 func (p *pair) compare() string {
 	var what string
 	var ask func(r reader) string
@@ -213,7 +212,7 @@ func (p *pair) compare() string {
 			return fmt.Sprintf("%q %v", keys, err)
 		}
 	default:
-		// Pages, so that counts are noted and known.
+		// Read in pages, to exercise the cached counts.
 		rg := p.gen.Range(p.model)
 		rg.Limit, rg.SortTarget, rg.SortOrder = 1+p.rng.Int64N(3), 0, 0
 		rg.MinMod, rg.MaxMod, rg.MinCreate, rg.MaxCreate = 0, 0, 0, 0
@@ -253,8 +252,8 @@ func (p *pair) changes(r reader, span mvcc.Span, from, to int64) string {
 		events = append(events, e)
 		return nil
 	})
-	// Of several changes of a key at the compacted revision those before the last
-	// are there until they are deleted.
+	// If a key has changed several times at the compacted revision, the earlier changes remain visible until they
+	// are scrubbed. Ignore them.
 	c := p.one.Compacted()
 	for i := 0; i < len(events); i++ {
 		same := func(e *mvccpb.Event) bool {
@@ -322,8 +321,8 @@ func TestSpaceIsOneStore(t *testing.T) {
 	}
 }
 
-// filled has n keys of each group, written in turns from revision 2 on, so that
-// key i of the order of writing has revision i+2.
+// filled returns a Space with n keys in each group. The groups are written in turn, and the i-th key written has
+// revision i+2.
 func filled(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store) {
 	tb.Helper()
 	space, table, stores := newSpace(tb)
@@ -382,7 +381,7 @@ func TestReadsEnd(t *testing.T) {
 	require.EqualValues(t, 3, count)
 }
 
-// clearOut deletes every key of filled(n), compacts, and deletes what is compacted.
+// clearOut deletes every key of filled(n), compacts, and scrubs the compacted versions.
 func clearOut(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupID]*mvcc.Store) {
 	t.Helper()
 	deleted := int64(4*n + 2)
@@ -408,8 +407,8 @@ func clearOut(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupI
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
 
-// A scan keeps what it has seen of every group when it began, whatever is
-// compacted and deleted meanwhile. One that is closed early leaves nothing open.
+// A scan keeps its initial view of every group, even if the rows are compacted and scrubbed meanwhile. A scan that
+// is closed early releases all its resources.
 func TestScanKeepsItsView(t *testing.T) {
 	space, stores := filled(t, 10)
 	sc, err := space.Scan(t.Context(), all, 21)
@@ -432,7 +431,7 @@ func TestScanKeepsItsView(t *testing.T) {
 	require.NoError(t, sc.Close())
 }
 
-// As do changes.
+// Changes keeps its initial view of every group, even if the rows are compacted and scrubbed meanwhile.
 func TestChangesKeepTheirView(t *testing.T) {
 	space, stores := filled(t, 10)
 	next := int64(2)
@@ -552,7 +551,7 @@ func TestCompactionIsOne(t *testing.T) {
 	sc, err := space.Scan(t.Context(), all, revisions)
 	require.NoError(t, err)
 	require.NoError(t, sc.Close())
-	// Where there is nothing, too.
+	// A scan of an empty span is refused, too.
 	_, err = space.Scan(t.Context(), mvcc.Span{Key: []byte("z"), End: []byte("a")}, revisions-1)
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }

@@ -1,5 +1,5 @@
 // Package lease keeps a member's view of the cluster's leases: which exist, their time to live,
-// and, on the member that tracks time, when each one ends. All of it is in memory. storage/mvcc
+// and, on the member that tracks time, when each one expires. All of it is in memory. storage/mvcc
 // stores the durable part of a lease (ID, TTL, last checkpoint) and the attached keys.
 //
 // storage/member makes two kinds of calls:

@@ -31,10 +31,10 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// As in etcd, a promotion plans for 750 of the 1000 revocations per second. The rest is left
-	// for ordinary expiries.
+	// As in etcd, Promote schedules at most 750 expiries per second, of the 1000 that can be revoked. The rest is
+	// left for ordinary expiries.
 	defaultMaxExpiriesPerSecond = 750
-	// maxCheckpointsPerSecond spreads the checkpoints that a promotion plans.
+	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000
 	// Checkpoint times are rounded up to checkpointGrain, so that leases of nearly the same age
 	// share a log entry.
@@ -48,10 +48,10 @@ const forever = time.Duration(math.MaxInt64)
 type Config struct {
 	// Clock defaults to the system clock.
 	Clock clock.Clock
-	// CheckpointInterval is the time between two checkpoints of a lease. Leases
-	// with no more than this left need none.
+	// CheckpointInterval is the time between two checkpoints of a lease. A lease that expires within this interval
+	// needs no checkpoint.
 	CheckpointInterval time.Duration
-	// RetryInterval is when a failed revocation or checkpoint is due again.
+	// RetryInterval is the delay before a failed revocation or checkpoint is retried.
 	RetryInterval time.Duration
 	// MaxExpiriesPerSecond bounds how many leases a promotion lets expire within
 	// any one second.
@@ -67,8 +67,8 @@ func MinTTL(tick time.Duration, electionTicks int) int64 {
 	return int64(math.Ceil((time.Duration(3*electionTicks/2) * tick).Seconds()))
 }
 
-// GrantTTL returns the TTL to grant for a requested ttl, which is at least least, or
-// ErrTTLTooLarge.
+// GrantTTL returns the TTL to grant for a request: the greater of ttl and least. It returns ErrTTLTooLarge if ttl
+// exceeds MaxTTL.
 func GrantTTL(ttl, least int64) (int64, error) {
 	if ttl > MaxTTL {
 		return 0, ErrTTLTooLarge
@@ -82,7 +82,7 @@ type Lessor struct {
 	base    time.Time // the origin of the durations below
 	cfg     Config
 	metrics metrics
-	// wake tells Wait that an earlier deadline exists. It has a buffer of one.
+	// wake notifies Wait of an earlier deadline. It has a buffer of one.
 	wake chan struct{}
 
 	// mu guards the fields below and every lease. Only the clock's lock may be taken while it is
@@ -92,14 +92,14 @@ type Lessor struct {
 	// paused is set while no lease may expire.
 	paused bool
 	leases map[int64]*lease
-	// queues holds the planned expiries and checkpoints. They are empty except on the primary.
+	// queues holds the scheduled expiries and checkpoints. They are empty except on the primary.
 	queues [numQueues]queue
 	// revoking counts the leases that Expired has returned.
 	revoking int
 	// waiting has a channel for each lease that renewals wait for. It is closed when the lease's
 	// revocation or checkpoint completes.
 	waiting map[int64]chan struct{}
-	// armed is the deadline that Wait sleeps for.
+	// armed is the deadline until which Wait sleeps.
 	armed time.Duration
 }
 
@@ -115,7 +115,7 @@ type lease struct {
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	due [numQueues]time.Duration
 	pos [numQueues]int32
-	// Invariant: revoking implies primary and no place in byCheckpoint.
+	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
 	// checkpointing is set from DueCheckpoints until CheckpointDone.
 	checkpointing bool
@@ -131,7 +131,7 @@ func (l *lease) left() int64 {
 	return l.ttl
 }
 
-// New returns a Lessor without leases that is not primary.
+// New returns a Lessor that has no leases and is not the primary.
 func New(cfg Config) *Lessor {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real{}
@@ -197,8 +197,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed applies a checkpoint from the log; 0 resets an earlier one. It does not change when
-// the lease expires here, only on the next primary.
+// Checkpointed applies a checkpoint from the log; 0 resets an earlier one. A checkpoint affects
+// the lease's expiry only on the next primary.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -284,7 +284,7 @@ func (le *Lessor) Demote() {
 	le.primary = false
 }
 
-// Exists reports whether there is a lease of that ID.
+// Exists reports whether a lease with the given ID exists.
 func (le *Lessor) Exists(id int64) bool {
 	_, ok := le.TTL(id)
 	return ok
@@ -300,8 +300,8 @@ func (le *Lessor) TTL(id int64) (ttl int64, ok bool) {
 	return 0, false
 }
 
-// TimeToLive returns a lease's granted TTL and its remaining whole seconds. Those are 0 if it has
-// expired and its revocation is not applied yet.
+// TimeToLive returns a lease's granted TTL and its remaining time in whole seconds. The remaining time is 0 if the
+// lease has expired and its revocation is not applied yet.
 func (le *Lessor) TimeToLive(id int64) (granted, remaining int64, err error) {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
@@ -326,8 +326,8 @@ func (le *Lessor) Len() int {
 	return len(le.leases)
 }
 
-// Leases returns all IDs: on the primary in the order in which they will
-// expire, as etcd does, elsewhere by ID.
+// Leases returns the IDs of all leases. On the primary they are sorted by expiry, as in etcd, and on other members
+// by ID.
 func (le *Lessor) Leases() []int64 {
 	le.mu.RLock()
 	all := le.entriesLocked(func(l *lease) time.Duration { return l.due[byExpiry] })
@@ -366,7 +366,7 @@ func sortEntries(all []entry) {
 
 func (le *Lessor) now() time.Duration { return le.clock.Since(le.base) }
 
-// stopLocked discards the primary's plans and wakes all waiting renewals.
+// stopLocked discards all scheduled expiries and checkpoints, and wakes all waiting renewals.
 func (le *Lessor) stopLocked() {
 	for _, l := range le.leases {
 		for q := range numQueues {
@@ -393,7 +393,7 @@ func (le *Lessor) dropLocked(l *lease) {
 	le.settleLocked(l.id)
 }
 
-// expireAtLocked plans the lease's expiry.
+// expireAtLocked schedules the lease's expiry.
 func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 	le.queues[byExpiry].set(l, at)
 	le.kickLocked()
@@ -429,7 +429,7 @@ func seconds(n int64) time.Duration {
 	return time.Duration(max(n, 0)) * time.Second
 }
 
-// ceilSeconds rounds up; adding first could overflow.
+// ceilSeconds rounds d up to whole seconds. It divides first, because adding to d could overflow.
 func ceilSeconds(d time.Duration) int64 {
 	n := int64(d / time.Second)
 	if d%time.Second > 0 {
@@ -438,7 +438,7 @@ func ceilSeconds(d time.Duration) int64 {
 	return n
 }
 
-// after returns the sum of t and ds, or forever on overflow. REQUIRES: none is negative.
+// after returns the sum of t and ds, or forever on overflow. REQUIRES: no argument is negative.
 func after(t time.Duration, ds ...time.Duration) time.Duration {
 	for _, d := range ds {
 		if t > forever-d {

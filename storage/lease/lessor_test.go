@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// nextDeadline returns the time that is left until Expired or DueCheckpoints
-// has work, 0 if it has some now; false if nothing is planned.
+// nextDeadline returns the time until Expired or DueCheckpoints has work, or 0 if work is due now. It returns
+// false if nothing is scheduled.
 func (le *Lessor) nextDeadline() (time.Duration, bool) {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
@@ -44,7 +44,7 @@ func TestMinTTL(t *testing.T) {
 	}
 }
 
-// A renewal that comes too late learns what became of the lease.
+// A renewal of an expired lease waits for the outcome of the revocation.
 func TestRenewWaits(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -54,13 +54,13 @@ func TestRenewWaits(t *testing.T) {
 		{"revoked", func(le *Lessor, _ context.CancelFunc) { le.Revoked(1) }, ErrNotFound},
 		{"demoted", func(le *Lessor, _ context.CancelFunc) { le.Demote() }, ErrNotPrimary},
 		{"canceled", func(_ *Lessor, cancel context.CancelFunc) { cancel() }, context.Canceled},
-		// A failed revocation settles nothing, but the next one may.
+		// The renewal keeps waiting after a failed revocation, until the retry succeeds.
 		{"failed", func(le *Lessor, _ context.CancelFunc) {
 			le.RevokeFailed(1)
 			synctest.Wait()
 			le.Revoked(1)
 		}, ErrNotFound},
-		// The same member leads again, and counts anew.
+		// The same member is promoted again, which restarts the TTL.
 		{"promoted", func(le *Lessor, _ context.CancelFunc) { le.Promote(0) }, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -120,8 +120,7 @@ func TestRenewWaitsForCheckpoint(t *testing.T) {
 	})
 }
 
-// Wait sleeps until exactly the time at which something is due, whatever moves
-// that time meanwhile.
+// Wait sleeps until exactly the next deadline, even if the deadline changes meanwhile.
 func TestWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clk := clock.NewManual(time.Unix(0, 0))
@@ -149,7 +148,7 @@ func TestWait(t *testing.T) {
 		clk.Advance(1)
 		require.NoError(t, <-woken)
 
-		// Until that has been taken it does not sleep again.
+		// Wait returns at once until the expired lease has been taken.
 		wait()
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{1}, le.Expired(1))
@@ -163,7 +162,7 @@ func TestWait(t *testing.T) {
 		require.Equal(t, []int64{1}, le.Expired(1))
 		le.Revoked(1)
 
-		// Something earlier wakes it in time; what goes away lets it sleep on.
+		// An earlier deadline shortens the sleep, and revoking that lease extends it again.
 		wait()
 		le.Granted(2, 10)
 		asleep()
@@ -177,7 +176,7 @@ func TestWait(t *testing.T) {
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{2}, le.Expired(1))
 
-		// So does a renewal.
+		// A renewal extends the sleep, too.
 		le.Granted(4, 5)
 		wait()
 		clk.Advance(4 * time.Second)
@@ -224,7 +223,7 @@ func TestPromoteSpreads(t *testing.T) {
 	require.Len(t, handed, 2000)
 }
 
-// Times that don't fit are as good as forever.
+// Durations that overflow count as forever.
 func TestOverflow(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk, MaxExpiriesPerSecond: 1})

@@ -17,8 +17,8 @@ import (
 
 var seed = flag.Uint64("seed", 0, "seed of TestModel; 0 is a new one each time")
 
-// model is the Lessor without queues: it looks at every lease each time. It
-// knows the durable state of the log besides, which is what a new primary has.
+// model is a Lessor without queues, which scans all leases for each operation. It also tracks the durable state of
+// the log, from which a new primary starts.
 type model struct {
 	cfg     Config
 	now     time.Duration
@@ -29,11 +29,11 @@ type model struct {
 type modelLease struct {
 	ttl, remaining int64
 	expiry         time.Duration
-	lost           bool          // handed out
-	retry          time.Duration // when a lost one is handed out again; forever while it is out
-	checkpoint     time.Duration // when it is due; forever if it is not planned or handed out
+	lost           bool          // returned by Expired
+	retry          time.Duration // when Expired returns a lost lease again; forever while its revocation is pending
+	checkpoint     time.Duration // when the next checkpoint is due; forever if none is scheduled
 	out, unsettled bool
-	// promised is until when the last acknowledged renewal has to hold.
+	// promised is the earliest expiry that the last acknowledged renewal allows.
 	promised time.Duration
 }
 
@@ -60,7 +60,7 @@ func (m *model) grant(id, ttl, remaining int64) {
 	l.promised = m.now + time.Duration(l.left())*time.Second
 }
 
-// due returns when the lease is to be handed out.
+// due returns when Expired should return the lease.
 func (l *modelLease) due() time.Duration {
 	if l.lost {
 		return l.retry
@@ -174,10 +174,10 @@ func runModel(t *testing.T, seed uint64) bool {
 	}
 	le := New(cfg)
 	m := &model{cfg: cfg, leases: map[int64]*modelLease{}}
-	var batch []Remaining // on its way into the log
+	var batch []Remaining // the checkpoint in flight
 
-	// settle ends the checkpoint that is on its way. One that fails may be
-	// applied all the same, before anything that is proposed later.
+	// settle completes the checkpoint in flight. A failed checkpoint may still be applied, before any later
+	// proposal.
 	settle := func(failed, applied bool) {
 		if batch == nil {
 			return
@@ -262,7 +262,7 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.Nil(t, wait)
 				require.Equal(t, l.ttl, ttl)
 				require.Equal(t, l.remaining > 0 || l.unsettled, reset)
-				// Without the reset the client gets an error, and no promise.
+				// If the reset fails, the client gets an error, and the renewal guarantees nothing.
 				if reset && rng.IntN(3) == 0 {
 					break
 				}

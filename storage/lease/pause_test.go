@@ -35,7 +35,7 @@ func TestPause(t *testing.T) {
 	le.Pause(false, 2*time.Second)
 	clk.Advance(6 * time.Second)
 	require.Empty(t, le.Expired(10))
-	le.Pause(false, 2*time.Second) // again, which changes nothing
+	le.Pause(false, 2*time.Second) // A second call changes nothing.
 	clk.Advance(time.Second)
 	require.Equal(t, []int64{1}, le.Expired(10))
 }

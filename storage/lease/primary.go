@@ -50,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed here, but a checkpoint in flight would undo a reset that overtook it
-		// in the log.
+		// The lease is renewed in memory, but the reset must wait: if it overtook the checkpoint in flight, that
+		// checkpoint would undo it.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -73,7 +73,7 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 //		}
 //	}
 //
-// On a member that is not primary it only returns when the context ends.
+// On a member that is not the primary, Wait returns only when the context ends.
 func (le *Lessor) Wait(ctx context.Context) error {
 	for {
 		le.mu.Lock()
@@ -90,7 +90,7 @@ func (le *Lessor) Wait(ctx context.Context) error {
 	}
 }
 
-// sleep returns nil after d, or earlier if something has become due earlier.
+// sleep returns nil after d, or sooner if earlier work is scheduled.
 func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	timer := le.clock.NewTimer(d)
 	defer timer.Stop()
@@ -156,9 +156,9 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// Expired is about to return it. A renewal before that plans the next checkpoint.
+			// Expired is about to return the lease. A renewal before then schedules the next checkpoint.
 		case left >= l.left():
-			// It has been renewed, so a checkpoint would not shorten it.
+			// The lease has been renewed, so a checkpoint would not shorten it.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
@@ -178,7 +178,7 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	for _, r := range batch {
 		l := le.leases[r.ID]
 		if l == nil || !l.checkpointing {
-			continue // revoked, or of an earlier epoch
+			continue // The lease was revoked, or the batch is from an earlier epoch.
 		}
 		l.checkpointing = false
 		switch {
@@ -195,8 +195,8 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	}
 }
 
-// planCheckpointLocked plans a lease's next checkpoint, counted from now, if the lease lives long
-// enough to need one. It reports whether it did.
+// planCheckpointLocked schedules a lease's next checkpoint, counted from now, if the lease lives long enough to
+// need one. It reports whether a checkpoint was scheduled.
 func (le *Lessor) planCheckpointLocked(l *lease, now time.Duration) bool {
 	if l.due[byExpiry] == forever || l.due[byExpiry]-now <= le.cfg.CheckpointInterval {
 		return false
@@ -220,7 +220,7 @@ func (le *Lessor) nextLocked() time.Duration {
 	return min(expiry, checkpoint)
 }
 
-// kickLocked wakes Wait if something is due before its deadline.
+// kickLocked wakes Wait if work is due before Wait's timer would fire.
 func (le *Lessor) kickLocked() {
 	if next := le.nextLocked(); next < le.armed {
 		le.armed = next

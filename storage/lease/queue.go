@@ -9,10 +9,9 @@ const (
 	numQueues
 )
 
-// queue is a binary heap of leases, the one that is due first on top. Leases
-// that are due at the same time come in the order of their IDs, so that equal
-// histories make equal choices. (container/heap would cost an interface call
-// for each comparison, and renewals are frequent.)
+// queue is a min-heap of leases, ordered by due time. Ties are broken by ID, so that the order is deterministic.
+// It does not use container/heap, which costs an interface call for each comparison, because renewals are
+// frequent.
 type queue struct {
 	by    int
 	items []*lease
@@ -25,8 +24,7 @@ func (q *queue) less(a, b *lease) bool {
 	return a.id < b.id
 }
 
-// first returns the lease that is due first, and when; nil and forever if there
-// is none.
+// first returns the lease that is due first, and its due time. For an empty queue it returns nil and forever.
 func (q *queue) first() (*lease, time.Duration) {
 	if len(q.items) == 0 {
 		return nil, forever
@@ -65,7 +63,7 @@ func (q *queue) place(i int, l *lease) {
 	l.pos[q.by] = int32(i)
 }
 
-// fix moves the lease at i to where it belongs.
+// fix restores the heap order after the lease at index i has changed.
 func (q *queue) fix(i int) {
 	l := q.items[i]
 	for i > 0 {

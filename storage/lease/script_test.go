@@ -30,7 +30,7 @@ func TestScripts(t *testing.T) {
 type script struct {
 	clock  *clock.Manual
 	lessor *Lessor
-	// waits has what a renewal was told to wait for.
+	// waits holds the channel on which each lease's renewal waits.
 	waits map[int64]<-chan struct{}
 	// batch is the last result of DueCheckpoints.
 	batch []Remaining
@@ -90,7 +90,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.lessor.Reset()
 		return ""
 
-	// renew id=N tries once. "waits" stays to be asked for by settled.
+	// renew id=N makes one attempt to renew. If it prints "waits", use settled to check on it.
 	case "renew":
 		ttl, reset, wait, err := s.lessor.renew(id)
 		switch {
@@ -104,7 +104,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return fmt.Sprintf("ttl %d", ttl)
 
-	// settled id=N reports whether the renewal that waits may try again.
+	// settled id=N reports whether the waiting renewal may try again.
 	case "settled":
 		select {
 		case <-s.waits[id]:
@@ -113,15 +113,15 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 			return "no"
 		}
 
-	// expired [limit=N] hands out expired leases; failed id=N gives one back.
+	// expired [limit=N] calls Expired; failed id=N calls RevokeFailed.
 	case "expired":
 		return fmt.Sprint(s.lessor.Expired(limit))
 	case "failed":
 		s.lessor.RevokeFailed(id)
 		return ""
 
-	// due [limit=N] hands out checkpoints; done [failed] gives them back,
-	// applied or not.
+	// due [limit=N] calls DueCheckpoints; done [failed] applies the checkpoints unless failed is given, and calls
+	// CheckpointDone.
 	case "due":
 		s.batch = s.lessor.DueCheckpoints(limit)
 		return fmt.Sprint(s.batch)

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A single member leads again without a tick, even if its state has lost a membership change that is in its
-// log. Publishing its name and client URLs is such a change.
+// A single member becomes the leader again without a tick, even if a membership change is in its log but missing
+// from its state. Publishing its name and client URLs is such a change.
 func TestRestartAlone(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	open := func(clk clock.Clock) *member.Member {

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// asked answers a joining member once may is closed.
+// asked is a peer handler that answers a joining member once the channel may is closed.
 type asked struct {
 	peer.Handler // Only Call is used.
 	members      []Info
@@ -29,8 +29,8 @@ func (a asked) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, er
 	return json.Marshal(joinAnswer{Members: a.members})
 }
 
-// TestJoinPrefersInformedMember: the first member to answer has just started, and does not know the joining
-// one.
+// TestJoinPrefersInformedMember checks that askFirst skips the first answer if it comes from a member that has
+// just started and does not know the joining member yet.
 func TestJoinPrefersInformedMember(t *testing.T) {
 	serve := func(id uint64, may <-chan struct{}, members ...Info) string {
 		l, err := ports.Listen()

@@ -9,11 +9,12 @@ import (
 )
 
 const (
-	// auditName is the audit log's directory in the history's. Both are deleted together.
+	// auditName is the name of the audit log's directory. It is inside the history's directory, so the two are
+	// deleted together.
 	auditName = "audit"
-	// auditCatchUp is how long a member may be away and still get the audit events of that time.
+	// auditCatchUp is how long a member can be down and still fetch the audit events that it missed.
 	auditCatchUp = time.Hour
-	// auditShare divides the history's size limit to give that of the audit log.
+	// The audit log's size limit is that of the history divided by auditShare.
 	auditShare = 4
 )
 
@@ -54,7 +55,7 @@ func (m *Member) RemoveAuditLog() error { return m.cfg.FS.RemoveAll(m.auditDir()
 
 func (m *Member) auditDir() string { return m.cfg.FS.PathJoin(m.backend.dir.HistoryDir(), auditName) }
 
-// serveAudit answers a member that copies this one's audit events.
+// serveAudit returns this member's audit events after cursor, for another member to copy.
 func (kh *keyHistory) serveAudit(cursor []byte) ([]byte, error) {
 	log := kh.auditLog.Load()
 	if log == nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// backend has the member's data: the data directory, the logs, the state, and the replicas and the
-// revision line over them. Open sets the fields, and they do not change afterwards.
+// backend holds the member's data: the data directory, the logs, the state, the replicas and the revision line.
+// Open sets the fields, and they do not change afterwards.
 type backend struct {
 	*env
 
@@ -45,7 +45,7 @@ type replica struct {
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards are the replicas for which this one keeps its log while it leads.
+	// laggards are the other replicas for which this replica, as the leader, retains log entries.
 	laggards laggards
 	// taking counts the snapshots being received.
 	taking atomic.Int64
@@ -154,7 +154,7 @@ func (be *backend) bytes() (n int64) {
 	return n
 }
 
-// leads reports whether this member leads a group.
+// leads reports whether this member leads r's group.
 func (be *backend) leads(r *replica) bool { return r.Status().Leader == be.id.MemberID }
 
 // hasAllReplicas reports whether this member has a replica of every group.

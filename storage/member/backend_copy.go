@@ -12,7 +12,7 @@ import (
 const (
 	// copyCacheBytes is enough for a scan, which reads each block once.
 	copyCacheBytes = 4 << 20
-	// smallShare divides the block cache to give the size of a state that is scanned in place. Copying it
+	// A state that is smaller than the block cache divided by smallShare is scanned in place, because copying it
 	// would take longer than reading it.
 	smallShare = 16
 )
@@ -27,7 +27,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	}
 	db, remove, err := be.copyState()
 	if err != nil {
-		// The disk may be full. That is when an operator needs the scan most.
+		// The disk may be full, which is when an operator needs the scan most.
 		be.cfg.Logger.Warn("cannot copy the state; reading it through the block cache", "error", err)
 		defer be.cache.Hold()()
 		return fn(be.state)
@@ -60,7 +60,7 @@ func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	if dir == "" {
 		return nil, nil, err
 	}
-	// If this fails, the next start removes the files.
+	// If the removal fails, the next start removes the files.
 	remove = func() error { return be.cfg.FS.RemoveAll(dir) }
 	if err == nil {
 		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: be.cfg.FS, CacheBytes: copyCacheBytes, Fatal: be.fail})
@@ -71,8 +71,8 @@ func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	return db, remove, nil
 }
 
-// linkState flushes the state, and makes a directory of hard links to its tables. The directory may exist
-// after an error, too.
+// linkState flushes the state, and creates a directory of hard links to its tables. The directory may exist even
+// if linkState returns an error.
 func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err

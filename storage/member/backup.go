@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxCheckpoints bounds the open checkpoints, because each may keep obsolete files of the state.
+// maxCheckpoints bounds the number of open checkpoints, because each can keep obsolete state files on disk.
 const maxCheckpoints = 2
 
 // ErrTooManyBackups means that too many backups of this member are in progress.
@@ -55,15 +55,16 @@ type Checkpoint struct {
 	// Revision is the backup's revision. The files have every change up to it, and some later ones.
 	// Compacted is the compacted revision.
 	Revision, Compacted int64
-	// Mark identifies Revision, which was the newest at Time.
+	// Mark identifies Revision. Time is when Revision was the newest revision.
 	Mark backup.Mark
 	Time time.Time
 	// Files are sorted by name.
 	Files []CheckpointFile
 }
 
-// Checkpoint flushes the state and makes a hard link to each of its tables, for a backup. It includes every
-// write acknowledged before the call or, without a quorum, every revision that is closed here.
+// Checkpoint flushes the state and creates a hard link to each of its tables, for a backup. The checkpoint
+// includes every write acknowledged before the call. Without a quorum, it includes every revision that is closed
+// on this member.
 //
 // The groups apply their logs independently, and stopping them at one revision would delay writes. So
 // Checkpoint chooses a revision that all have applied. The files may also have later changes, which a
@@ -109,8 +110,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// The files are older than this reading, so they lack nothing above it. If a compaction has
-		// overtaken the revision, try again.
+		// Compacted is read after the files were linked, so they contain every version above it. If a compaction
+		// has overtaken the revision, try again.
 		c.Compacted = bk.backend.compactedFor()
 		named := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (named || tries >= maxBulkTries) {
@@ -122,8 +123,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. Older versions leave these in
-// a restored state, where they would delete later puts. mvcc.Adopt removes them.
+// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes. Older releases leave bulk deletes in
+// a restored state, where they would delete later puts. This release removes them in mvcc.Adopt.
 const maxBulkTries = 5
 
 // revision returns the revision for a backup, once it is applied here.
@@ -183,8 +184,8 @@ func (c *Checkpoint) Open(f CheckpointFile) (io.ReadCloser, error) {
 	return c.backups.cfg.FS.Open(c.backups.cfg.FS.PathJoin(c.dir, f.Name))
 }
 
-// Sum returns the SHA-256 of a file, and the number of bytes that it has read. It does not read a table
-// that it has summed for an earlier checkpoint of this process.
+// Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of tables are cached, so
+// a table of an earlier checkpoint is not read again.
 func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Size]byte, read int64, err error) {
 	s := c.backups
 	s.mu.Lock()

@@ -19,14 +19,14 @@ import (
 // ErrDiverged means that a mark is not part of this cluster's history, or too old to be confirmed.
 var ErrDiverged = errors.New("pebbledash: the cluster's history does not continue that of the backup")
 
-// lineage is the content of backup.Mark.Lineage. The cluster's ID and origin stay the same if a cluster
-// is restored twice from one backup, or rolled back. The last moment up to the revision does not, and
-// it outlives compactions. The JSON is part of the file format.
+// lineage is the content of backup.Mark.Lineage. The cluster ID and the origin do not distinguish two clusters
+// that were restored from one backup, or a cluster that was rolled back. Moment does, and it survives compactions.
+// The JSON is part of the file format.
 type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment is a revision, and the millisecond in which the sequencer made it.
+	// Moment is the last revision up to the mark that has a recorded time, and that time in Unix milliseconds.
 	Moment [2]int64 `json:"moment"`
 }
 
@@ -88,7 +88,7 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	return nil
 }
 
-// openDelta fixes a view of the revisions [from, to]. Versions below compacted may be missing in it.
+// openDelta opens a view of the revisions [from, to]. The view may lack versions below compacted.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {
@@ -110,9 +110,10 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.reading(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes the change set from a mark to a revision that has every write acknowledged before
-// the call. If a compaction has freed some of the changes, it writes a set with a gap if allowGap is
-// true, and otherwise returns mvcc.ErrCompacted. It returns that error and ErrDiverged before it writes.
+// WriteChanges writes the change set from the mark after up to a revision that includes every write acknowledged
+// before the call. If a compaction has freed some of the changes, it writes a set with a gap if allowGap is true,
+// and otherwise returns mvcc.ErrCompacted. Nothing has been written if the error is mvcc.ErrCompacted or
+// ErrDiverged.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		to, err := m.ReadIndex(ctx)

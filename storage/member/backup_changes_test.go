@@ -50,7 +50,7 @@ func addIncrement(t *testing.T, m *member.Member, r *backup.Repository) (*backup
 	return next, head.Gap
 }
 
-// addSegment adds the segment after a mark, and moves the mark.
+// addSegment adds a segment with the changes after mark, and advances mark.
 func addSegment(t *testing.T, m *member.Member, r *backup.Repository, mark *backup.Mark) error {
 	t.Helper()
 	changes, head, err := changesAfter(t, m, *mark, false)
@@ -83,8 +83,8 @@ func planAt(t *testing.T, r *backup.Repository, rev int64) (*backup.Plan, error)
 	return c.At(t.Context(), "", backup.Point{Revision: rev})
 }
 
-// TestRestoreMoments follows random requests with two writers of segments, and with backups of both
-// kinds. Each restored moment must equal what the member showed then.
+// TestRestoreMoments runs random requests while it writes two series of segments, and full and incremental
+// backups. Each restored revision must have the keys that the member had at that revision.
 func TestRestoreMoments(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -119,7 +119,7 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 	for range 600 {
 		op := gen.Next(model)
 		if g, ok := op.(*evaluate.LeaseGrant); ok {
-			g.TTL = 1000 // No lease ends meanwhile.
+			g.TTL = 1000 // No lease expires during the test.
 		}
 		if !sim.Writes(op) {
 			continue
@@ -172,7 +172,8 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
 
-// TestRestoreLeasesAndUsers checks the state that has no revisions, inside a segment and at its end.
+// TestRestoreLeasesAndUsers checks the restore of leases and users, which have no revisions, to a point inside a
+// segment and to its end.
 func TestRestoreLeasesAndUsers(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
@@ -216,8 +217,8 @@ func TestRestoreLeasesAndUsers(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestIncrementCarriesChanges: after a compaction an increment has the changed keys, and no others.
-// It also carries a bulk delete, whose tombstones are gone by then.
+// TestIncrementCarriesChanges checks that an increment after a compaction contains only the changed keys. It must
+// also carry a bulk delete whose tombstones the compaction has removed.
 func TestIncrementCarriesChanges(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
@@ -260,7 +261,8 @@ func TestIncrementCarriesChanges(t *testing.T) {
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
 
-// TestMarks: two clusters that were restored from one backup have the same ID, origin and revisions.
+// TestMarks checks that marks distinguish two clusters that were restored from one backup, although these have the
+// same ID, origin and revisions.
 func TestMarks(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)

@@ -73,7 +73,7 @@ func verifyBackups(t *testing.T, r *backup.Repository, ids ...string) (all []bac
 	return all
 }
 
-// fromBackup restores a backup of a repository on fs, and starts a member over it.
+// fromBackup restores a backup from the repository on fs, and starts a member on the result.
 func fromBackup(t *testing.T, manifest *backup.Manifest, fs engine.FS, bump int64) *member.Member {
 	t.Helper()
 	r := repositoryOn(t, fs)
@@ -81,7 +81,7 @@ func fromBackup(t *testing.T, manifest *backup.Manifest, fs engine.FS, bump int6
 	return fromPlan(t, r, manifest.Plan(), bump)
 }
 
-// fromPlan restores a moment, and starts a member over it.
+// fromPlan restores a plan, and starts a member on the result.
 func fromPlan(t *testing.T, r *backup.Repository, plan *backup.Plan, bump int64) *member.Member {
 	t.Helper()
 	routes, err := route.Decode(plan.Backup.Routes)
@@ -162,7 +162,7 @@ func TestBackupBesideWrites(t *testing.T) {
 	besideWrites(t, func(m *member.Member) *member.Member { return fromBackup(t, backUp(t, m, fs), fs, 0) })
 }
 
-// TestBackupBump raises the revision, and compacts the revisions that clients have seen.
+// TestBackupBump checks that a restore with a bump raises the revision, and compacts all earlier revisions.
 func TestBackupBump(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
@@ -201,7 +201,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	for _, f := range last.Files {
 		stored[f.SHA] = true
 	}
-	// Pebble may still be rewriting tables. When it has finished, almost nothing is new.
+	// Pebble may still be rewriting tables. Once it has finished, a backup adds almost nothing.
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for settled := false; !settled; {
@@ -268,7 +268,8 @@ func TestCheckpoints(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestBackupRefusesOtherRoutes: a checkpoint's rows are laid out by its routes.
+// TestBackupRefusesOtherRoutes checks that a backup cannot be restored with different routes, because the routes
+// determine the layout of its rows.
 func TestBackupRefusesOtherRoutes(t *testing.T) {
 	fs := engine.NewMem()
 	m := start(t, engine.NewMem(), nil)

@@ -33,7 +33,7 @@ func open(b *testing.B) *member.Member {
 	return m
 }
 
-// BenchmarkPut measures the storage's part of a put: everything but gRPC.
+// BenchmarkPut measures a put in the storage layer, without gRPC.
 func BenchmarkPut(b *testing.B) {
 	for _, clients := range []int{1, 64, 512} {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
@@ -50,7 +50,7 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// BenchmarkGet measures the storage's part of a linearizable get.
+// BenchmarkGet measures a linearizable get in the storage layer.
 func BenchmarkGet(b *testing.B) {
 	m := open(b)
 	const keys = 10_000
@@ -90,8 +90,8 @@ func each(b *testing.B, clients int, call func(client, i int) error) {
 	b.StopTimer()
 }
 
-// BenchmarkCluster puts through all three members, in batches as the gateway does. The members share the
-// process, so the CPU time is that of all.
+// BenchmarkCluster puts through all three members, in batches like the gateway. The members share the process, so
+// the reported CPU time is their sum.
 func BenchmarkCluster(b *testing.B) {
 	for name, groups := range map[string]string{"groups=1": "", "groups=4": route.DefaultResourceGroups} {
 		for _, clients := range []int{3, 512} {
@@ -127,7 +127,7 @@ func benchmarkCluster(b *testing.B, groups string, clients int) {
 	b.ReportMetric(float64(syncsOf(b, registry)-synced)/float64(b.N), "syncs/op")
 }
 
-// syncsOf returns how often all members together have synced their logs.
+// syncsOf returns the total number of log syncs of all members.
 func syncsOf(b *testing.B, registry *prometheus.Registry) (n uint64) {
 	b.Helper()
 	families, err := registry.Gather()
@@ -142,7 +142,7 @@ func syncsOf(b *testing.B, registry *prometheus.Registry) (n uint64) {
 	return n
 }
 
-// benchWriter sends each client's next request when the last one is answered.
+// benchWriter sends each client's next request when the previous one is answered.
 type benchWriter struct {
 	m       *member.Member
 	left    *atomic.Int64

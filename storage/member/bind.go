@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// bind opens the data directory and returns the member's identity. An existing directory has it. For a new
-// one it comes from the flags, or from the cluster that the member joins. As in etcd, later starts ignore
-// the bootstrap flags, except that the routes must be the same.
+// bind opens the data directory and returns the member's identity. An existing directory stores the identity. For
+// a new directory it comes from the flags, or from the cluster that the member joins. As in etcd, later starts
+// ignore the bootstrap flags, except that the routes must be the same.
 func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger, Formats: cfg.Formats})
 	if err != nil {
@@ -77,12 +77,12 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// newTimeout bounds the check whether a new cluster exists already. It is short, as in etcd, because
-// members that start at the same time accept the connection and cannot answer yet.
+// newTimeout bounds the check for an existing cluster at a first start. It is short, as in etcd, because members
+// that start at the same time accept the connection but cannot answer yet.
 const newTimeout = time.Second
 
-// checkNew returns an error if the cluster exists and has other routes, or if this member has served in it
-// before. The member would have forgotten its votes and the writes that it acknowledged.
+// checkNew returns an error if the cluster already runs with different routes, or if this member has served in it
+// before. Such a member has lost its votes and the writes that it acknowledged.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -92,7 +92,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	defer cancel()
 	answer, err := askFirst(ctx, cfg, others, knownMembers, nil)
 	if err != nil {
-		return nil //nolint:nilerr // as far as anybody knows it is new
+		return nil //nolint:nilerr // If no member answers, the cluster is new.
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {

@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// The block cache may always take leastCacheBytes, beside two memtables, and one byte in
-	// cachedShare of the store, for its indexes and filters.
+	// The block cache may always use leastCacheBytes, plus the size of two memtables, plus 1/cachedShare of the
+	// store's size for indexes and filters.
 	leastCacheBytes = 16 << 20
 	cachedShare     = 16
 
 	fitInterval = 250 * time.Millisecond
-	// returnInterval is the least time between two returns of freed blocks to the operating system.
+	// returnInterval is the minimum interval at which freed blocks are returned to the operating system.
 	returnInterval = 5 * time.Second
 )
 
@@ -23,7 +23,7 @@ const (
 func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, stored func() int64) {
 	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + stored()/cachedShare }
 	cache.Fit(0, least())
-	// Not the member's clock: misses cost real time, and tests count the timers of theirs.
+	// Use the real clock: cache misses cost real time, and tests count the timers of the member's clock.
 	c := clock.Real{}
 	ticker := c.NewTicker(fitInterval)
 	defer ticker.Stop()

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestBulkDeletes deletes many keys of several groups by a range, a transaction and a lease, through every
-// member, and at once puts some of them again. All members end with the same keys, and the log stays small.
+// TestBulkDeletes deletes many keys of several groups by a range, a transaction and a lease, through every member,
+// and immediately puts some of them again. All members end up with the same keys, and the log stays small.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats, cfg.MaxListed = group.BulkFormats, 20 })

@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// These tests crash members after membership changes. No member has flushed its state, so they know the
-// changes only from their raft logs.
+// These tests crash members after membership changes. No member has flushed its state, so the changes survive only
+// in the raft logs.
 
 var errKilled = errors.New("killed")
 
@@ -31,7 +31,7 @@ type mortals struct {
 	lost int
 }
 
-// newMortals starts the founders.
+// newMortals starts a cluster with the given number of founding members.
 func newMortals(t *testing.T, lost, founders int) *mortals {
 	t.Helper()
 	c := &mortals{dead: map[string]*atomic.Bool{}, lost: lost}
@@ -61,7 +61,7 @@ func (c *mortals) mortal(join bool) *node {
 	return n
 }
 
-// joined adds a member through another, and starts it.
+// joined adds a new member through the member by, and starts it.
 func (c *mortals) joined(by *node, learner bool) *node {
 	c.t.Helper()
 	n := c.mortal(true)
@@ -79,7 +79,7 @@ func (c *mortals) promote(by, n *node) {
 	}, "the learner is not promoted")
 }
 
-// kill ends members at once.
+// kill crashes the given members simultaneously.
 func (c *mortals) kill(nodes ...*node) {
 	c.t.Helper()
 	c.mu.Lock()
@@ -97,7 +97,7 @@ func (c *mortals) kill(nodes ...*node) {
 	ended.Wait()
 }
 
-// has requires that a member can read all keys, which are single letters, and no others.
+// has requires that a linearizable read on the member returns exactly the given keys, one letter each.
 func (n *node) has(keys string) {
 	n.c.t.Helper()
 	n.c.eventually(func() bool {
@@ -129,11 +129,11 @@ func (c *mortals) findNoLeader(nodes ...*node) {
 	}, 3*time.Second, 10*time.Millisecond, "a minority has elected a leader")
 }
 
-// crashes has the percentage of unsynced data that each kind of crash loses.
+// crashes maps each kind of crash to the percentage of unsynced data that it loses.
 var crashes = map[string]int{"killed": 0, "power lost": 100}
 
-// TestMajorityBehindAPromotion: all members may fail as soon as a promotion is answered, and any majority
-// of them can continue.
+// TestMajorityBehindAPromotion crashes all members as soon as a promotion is acknowledged, and checks that a
+// majority without the founder can continue.
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
@@ -154,8 +154,8 @@ func TestMajorityBehindAPromotion(t *testing.T) {
 	}
 }
 
-// TestFounderDoesNotElectItself: a member that founded the cluster alone remembers that it has other voters
-// now.
+// TestFounderDoesNotElectItself checks that a member that founded the cluster alone remembers, after a crash, that
+// other voters have joined.
 func TestFounderDoesNotElectItself(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
@@ -178,8 +178,8 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive: two of three founders fail after two members were added. They are no longer a majority,
-// and lack the writes that the others acknowledge without them.
+// TestTwoOfFive crashes two of three founders after two members were added. The two must not elect a leader: they
+// are no longer a majority, and lack the writes that the others have acknowledged since.
 func TestTwoOfFive(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

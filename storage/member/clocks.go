@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks knows the offsets of the other members' clocks. Clocks differ, and may be set at any time. So each
-// member counts monotonically from its start, and tells the others its time when they connect. A time that
-// one member has recorded is only compared with that member's clock.
+// clocks tracks the offsets of the other members' clocks. Wall clocks differ, and may be set at any time. So each
+// member counts monotonically from its start, and reports its time to the others when they connect. A time that a
+// member has recorded is compared only with the same member's clock.
 type clocks struct {
 	*env
 	network *network
@@ -22,8 +22,8 @@ type clocks struct {
 	ahead map[uint64]time.Duration
 }
 
-// TimeOf returns the current time of a member, which may be this one. It returns false if the two have not
-// been connected since this one started.
+// TimeOf returns the current time on the member with the given ID, which may be this member. It returns false if
+// this member has not been connected to that member since it started.
 func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.timeOf(id) }
 
 func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
@@ -51,8 +51,8 @@ func (ck *clocks) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// ask returns how far another member's time is ahead of this one's. Members of the first release do not
-// know the method, and use their wall clocks.
+// ask returns how far another member's time is ahead of this member's. Members of the first release do not
+// implement the method. They use their wall clocks, so their offset is taken to be 0.
 func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()
@@ -73,7 +73,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
 }
 
-// serve answers ask.
+// serve returns this member's time, in reply to another member's ask.
 func (ck *clocks) serve() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(ck.now().UnixNano()))
 }

@@ -20,7 +20,8 @@ type wrong struct {
 func (w wrong) Now() time.Time                  { return w.Real.Now().Add(w.by) }
 func (w wrong) Since(t time.Time) time.Duration { return w.Now().Sub(t) }
 
-// TestTokensWhereClocksDiffer presents tokens to members that have not issued them.
+// TestTokensWhereClocksDiffer checks that members accept each other's tokens although their clocks differ by
+// hours.
 func TestTokensWhereClocksDiffer(t *testing.T) {
 	clocks := map[string]wrong{"a": {}, "b": {by: -time.Hour}, "c": {by: time.Hour}}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Clock = clocks[cfg.Name] })

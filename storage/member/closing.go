@@ -8,17 +8,17 @@ import (
 )
 
 const (
-	// closeLimit bounds Close, most of which is the flush of the state. The next start replays from the log
-	// what was not flushed.
+	// closeLimit bounds the duration of Close, which mostly flushes the state. If the flush does not finish, the
+	// next start replays the missing entries from the log.
 	closeLimit = 20 * time.Second
 	// failedLimit bounds the wait for a member's goroutines after it has failed, or after Open was
 	// cancelled.
 	failedLimit = 3 * time.Second
 )
 
-// giveUp releases the resources of a member that could not be opened, and returns the reason. If a disk
-// operation hangs, they are released when it returns. Until then the data directory stays locked, because
-// it may still be written to.
+// giveUp releases the resources of a member that could not be opened, and returns the reason. If a disk operation
+// hangs, the resources are released when the operation returns. Until then the data directory stays locked,
+// because the operation may still write to it.
 func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
@@ -39,8 +39,9 @@ func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	return opened.err
 }
 
-// Close stops the member. It first hands its leads over, if another member can take them. Requests in
-// progress fail with group.ErrStopped. The state is flushed, so that the next start has little to replay.
+// Close stops the member. It first transfers the leadership of its groups, if another member can take over.
+// Requests in progress fail with group.ErrStopped. The state is flushed, so that the next start has little to
+// replay.
 //
 // Close returns in bounded time. After an error the databases may still be open, because the disk has
 // failed or hangs. The process should then exit, which loses no acknowledged write.
@@ -62,7 +63,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // Its databases are intact.
+		failed = nil // A removed member's databases are intact, so wait for them to close.
 	}
 	select {
 	case <-closed.done:
@@ -89,7 +90,7 @@ func (m *Member) close() error {
 		m.network.peers.Close()
 	}
 	m.starting.Lock()
-	m.starting.Unlock() //nolint:staticcheck // whoever was starting a worker has
+	m.starting.Unlock() //nolint:staticcheck // The lock only waits for workers that are being started.
 	m.workers.Wait()
 	return m.closeFiles()
 }
@@ -99,8 +100,7 @@ func (m *Member) closeFiles() error {
 		m.backend.writer.Close()
 	}
 	if err := m.backend.flushState(); err != nil {
-		// Closing a failed database may hang. Its files are as after a crash, which is enough for a
-		// restart.
+		// Closing a failed database may hang. Leave its files as a crash would; a restart recovers from that.
 		return err
 	}
 	var errs []error

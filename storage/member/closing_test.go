@@ -63,8 +63,8 @@ func openOn(ctx context.Context, t *testing.T, fs engine.FS, clk clock.Clock) (*
 	})
 }
 
-// A start fails with a clear error wherever the disk becomes full. The next start succeeds once there is
-// room.
+// A start fails with a clear error, no matter at which write the disk becomes full. The next start succeeds once
+// there is free space.
 func TestStartOnAFullDisk(t *testing.T) {
 	disk := killed(t)
 	refused := 0
@@ -99,10 +99,10 @@ func TestStartOnAFullDisk(t *testing.T) {
 	require.Greater(t, refused, 10)
 }
 
-// silence is a disk that starts to hang at some point.
+// silence is a disk whose writes hang while the flag on is set.
 type silence struct {
 	on atomic.Bool
-	// met is closed when an operation waits for the disk. Closing over ends the hang.
+	// met is closed when the first operation hangs. Closing the channel over releases all operations.
 	met, over chan struct{}
 	once      sync.Once
 }
@@ -117,7 +117,7 @@ func (s *silence) inject(op errorfs.Op) error {
 	return nil
 }
 
-// A start can be cancelled while the disk hangs. The directory is unlocked when the disk answers again.
+// A start can be cancelled while the disk hangs. The directory is unlocked when the disk responds again.
 func TestStartOnASilentDisk(t *testing.T) {
 	disk, quiet := killed(t), newSilence()
 	fs := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -176,7 +176,8 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
-	// The values are stored apart from their keys, so that Pebble retries, and they exceed all memtables.
+	// Write more than all memtables hold. The values are large enough to be stored apart from their keys, which
+	// makes Pebble retry the flush.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var writers sync.WaitGroup
@@ -298,7 +299,7 @@ func testReadsWhileStopping(t *testing.T, routes *route.Table) {
 			if _, err := reg.Gather(); err != nil {
 				return err
 			}
-			return m.Changes(t.Context(), []byte{0}, []byte{1}, 2, 2, nil) // It reports whether the member has stopped.
+			return m.Changes(t.Context(), []byte{0}, []byte{1}, 2, 2, nil) // This fails once the member has stopped.
 		},
 	}
 	begun := make(chan struct{}, len(reads))
@@ -342,7 +343,8 @@ func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[s
 	return c, disks
 }
 
-// TestHandOverWaits: a leader that stops on slow disks answers the waiting writes, and then hands over.
+// TestHandOverWaits checks that a stopping leader whose followers have slow disks first answers the pending
+// writes, and then transfers leadership.
 func TestHandOverWaits(t *testing.T) {
 	c, disks := onSilentLogs(t, steady)
 	leader := c.leader()
@@ -377,8 +379,8 @@ func TestHandOverWaits(t *testing.T) {
 	require.Equal(t, "v", others[0].get("k"))
 }
 
-// TestNoHandOverWithoutQuorum: when members stop one after the other, none waits for an election that the
-// remaining ones cannot hold.
+// TestNoHandOverWithoutQuorum stops members one after another. The leader must not wait for an election that the
+// remaining members cannot hold.
 func TestNoHandOverWithoutQuorum(t *testing.T) {
 	c := newCluster(t, 4, steady)
 	leader := c.leader()

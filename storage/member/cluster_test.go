@@ -24,7 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// patience bounds every wait. Anything that takes longer hangs.
+// patience bounds every wait. A longer wait counts as a hang.
 const patience = 60 * time.Second
 
 // groupKeys has one key of each group.
@@ -40,7 +40,7 @@ type cluster struct {
 	configuring sync.Mutex
 }
 
-// node is one member, running or not, with the resources that outlive it.
+// node is one member, running or stopped, with the resources that survive its restarts.
 type node struct {
 	c         *cluster
 	name, url string
@@ -58,7 +58,7 @@ type node struct {
 type sink struct {
 	t  *testing.T
 	mu sync.Mutex // guards the fields below
-	// events are those since the last call of Restored.
+	// events holds the events published since the last call of Restored.
 	events   []*mvccpb.Event
 	restored int
 	revision int64
@@ -92,7 +92,7 @@ func (s *sink) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision i
 	s.bulk[revision] = spans
 }
 
-// inBulk returns how many revisions have deleted many keys.
+// inBulk returns the number of published revisions with bulk deletes.
 func (s *sink) inBulk() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,7 +110,7 @@ func (s *sink) Restored(revision int64) {
 	s.restored++
 }
 
-// from renders what was published from a revision on.
+// from formats the published events at or after a revision.
 func (s *sink) from(revision int64) (out []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -163,10 +163,11 @@ func (l *logged) count(message string) (n int) {
 	return n
 }
 
-// besideOthers has the tests that run in parallel. They mostly wait for elections.
+// besideOthers holds the tests that have called t.Parallel. Cluster tests run in parallel because they mostly wait
+// for elections.
 var besideOthers sync.Map
 
-// newCluster starts a cluster of that size, and waits until all members are ready.
+// newCluster starts a cluster of the given size, and waits until all members are ready.
 func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster {
 	t.Helper()
 	if _, already := besideOthers.LoadOrStore(t, true); !already {
@@ -187,11 +188,11 @@ func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster
 	return c
 }
 
-// steady keeps the first leader in place on a busy machine. It does not slow a transfer of the lead, or the
-// replacement of a member whose process has ended.
+// steady raises the election timeout to 3 s, so that the leader stays in place on a busy machine. It does not slow
+// a leadership transfer, or the replacement of a member whose process has terminated.
 func steady(cfg *member.Config) { cfg.ElectionTicks = 100 }
 
-// add prepares another member, and does not start it.
+// add prepares another member without starting it.
 func (c *cluster) add(join bool) *node {
 	c.t.Helper()
 	l, err := ports.Listen()
@@ -204,7 +205,7 @@ func (c *cluster) add(join bool) *node {
 	return n
 }
 
-// open starts members at once and waits until they are ready.
+// open starts members concurrently, and waits until they are ready.
 func (c *cluster) open(nodes ...*node) {
 	c.t.Helper()
 	errs := make([]error, len(nodes))
@@ -251,7 +252,7 @@ func (n *node) open() (err error) {
 	return err
 }
 
-// refused requires that a member does not open.
+// refused requires that opening the member fails with an error that contains why.
 func (n *node) refused(why string) {
 	n.c.t.Helper()
 	require.ErrorContains(n.c.t, n.open(), why)
@@ -375,8 +376,7 @@ func (c *cluster) same() uint32 {
 	return hash
 }
 
-// TestClusterWrites writes through every member to every group, and reads
-// elsewhere.
+// TestClusterWrites writes through every member to every group, and reads each write on another member.
 func TestClusterWrites(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	last := int64(1)
@@ -387,7 +387,7 @@ func TestClusterWrites(t *testing.T) {
 				rev := n.put(key, value)
 				require.Greater(t, rev, last)
 				last = rev
-				// The member that has answered shows the write, and so does a linearizable read anywhere.
+				// The write is visible on the member that answered it, and to a linearizable read on any member.
 				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, member.TableVersion{})
 				require.NoError(t, err)
 				require.Equal(t, value, string(res.KVs[0].Value))
@@ -444,8 +444,8 @@ func TestClusterMembers(t *testing.T) {
 	}
 }
 
-// TestMembersNow: every member lists the members with all acknowledged changes, even those that it has not
-// applied yet.
+// TestMembersNow checks that MembersNow includes all acknowledged changes, even on a member that has not applied
+// them yet.
 func TestMembersNow(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	leader := c.leader()
@@ -556,8 +556,8 @@ func TestMoveLead(t *testing.T) {
 	c.same()
 }
 
-// TestMemberJoins adds a learner, waits until it has caught up, and promotes it. Then it removes another
-// member, which stops by itself, and the leader.
+// TestMemberJoins adds a learner, waits until it has caught up, and promotes it. Then it removes another member
+// and the leader, each of which stops by itself.
 func TestMemberJoins(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	for i := range 20 {
@@ -738,8 +738,8 @@ func TestMinority(t *testing.T) {
 	require.Equal(t, "3", c.nodes[0].get("k"))
 }
 
-// TestLaggingMember truncates the logs while a member is away. It then receives snapshots, and its watchers
-// learn that they have missed events.
+// TestLaggingMember truncates the logs while a member is down. The member then receives snapshots, and its
+// watchers are notified that they have missed events.
 func TestLaggingMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		cfg.CatchUpEntries = 5
@@ -752,7 +752,7 @@ func TestLaggingMember(t *testing.T) {
 	c.nodes[0].do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
 	c.same()
 	lags.close()
-	// Delete the keys that it has, to see that the snapshot removes them.
+	// Delete the keys that the stopped member has, to check that the snapshot removes them.
 	c.nodes[0].do(&evaluate.DeleteRange{Key: []byte{0}, End: []byte{0}})
 	c.nodes[0].do(&evaluate.LeaseRevoke{ID: 7})
 	c.nodes[1].do(&evaluate.LeaseGrant{ID: 8, TTL: 600})
@@ -776,7 +776,7 @@ func TestLaggingMember(t *testing.T) {
 	require.Equal(t, c.nodes[0].Compacted(), lags.Compacted())
 	require.Len(t, lags.Members(), 3)
 
-	// It has fully recovered, and can be the sequencer.
+	// The member has fully recovered, and can become the sequencer.
 	require.NoError(t, c.leader().MoveLeader(t.Context(), lags.id()))
 	rev := lags.put(groupKeys[2], "of the one that lagged")
 	require.Equal(t, "of the one that lagged", c.nodes[0].get(groupKeys[2]))
@@ -835,7 +835,7 @@ func TestJoinIsRefused(t *testing.T) {
 	c.nodes = []*node{first, added}
 	c.open(added)
 
-	// A member that has served cannot return without its data.
+	// A member that has served cannot rejoin without its data.
 	c.eventually(func() bool {
 		return !slices.ContainsFunc(first.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
 	}, "a member does not tell its client URLs")

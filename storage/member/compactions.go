@@ -10,10 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 )
 
-// maxPending bounds the compactions that are decided and not yet effective.
+// maxPending bounds the number of compactions that are decided but not yet effective.
 const maxPending = 64
 
-// compactions has the compactions that core has decided, and makes them effective (docs/protocol.md, 5).
+// compactions tracks the compactions that core has decided, and makes them effective (docs/protocol.md, 5).
 type compactions struct {
 	*env
 	backend *backend
@@ -38,8 +38,8 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// advance makes a compaction effective once every revision up to it is published. Being applied is not
-// enough, because the publisher reads the events of bulk deletes from the store.
+// advance makes a compaction effective once every revision up to it is published. It is not enough that the
+// revisions are applied, because the publisher reads the events of bulk deletes from the store.
 func (c *compactions) advance() {
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
@@ -47,12 +47,12 @@ func (c *compactions) advance() {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// NB: after a snapshot the space may refuse reads below rev already. Its stores still learn of the
-	// compaction only here.
+	// NB: after a snapshot the space may already refuse reads below rev. SetCompacted must still be called,
+	// because nothing else passes the compaction to the stores.
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Under the lock, so that a caller sees the compaction in all stores or in none.
+		// The lock ensures that lastEffective sees the compaction in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()
@@ -70,7 +70,7 @@ func compacts(op evaluate.Op) int64 {
 	return 0
 }
 
-// wait returns when this member refuses reads below rev.
+// wait blocks until this member refuses reads below rev.
 // REQUIRES: core has decided a compaction at rev or later.
 func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {
@@ -88,7 +88,7 @@ func (c *compactions) wait(ctx context.Context, rev int64) error {
 	}
 }
 
-// wakeScrubber has the scrubber look for versions to delete.
+// wakeScrubber makes the scrubber check for versions to delete.
 func (c *compactions) wakeScrubber() {
 	select {
 	case c.scrubDue <- struct{}{}:

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A lagging member learns at the same time that a bulk delete and a later compaction are closed. The
-// publisher finds the events of the bulk delete, even if the compaction is requested while it runs.
+// A lagging member learns from one promise that a bulk delete and a later compaction are closed. The publisher
+// must still find the events of the bulk delete, even if compactions.advance is called while it runs.
 func TestPublishedBeforeCompacted(t *testing.T) {
 	l := newLagging(t)
 	published := 0
@@ -20,7 +20,7 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 		}
 		published++
 		require.EqualValues(t, 11, l.Closed())
-		l.compactions.advance() // as a read does, and core when it applies a compaction
+		l.compactions.advance() // Core calls this when it applies a compaction.
 		view, err := l.backend.space.OpenChanges(revision)
 		require.NoError(t, err)
 		view.Close()
@@ -33,8 +33,8 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 	require.EqualValues(t, 11, l.Compacted())
 }
 
-// A compaction takes effect, and is acknowledged, when everything up to it is applied, even if a later one
-// is decided.
+// A compaction takes effect, and is acknowledged, once everything up to it is applied, even if a later compaction
+// is already decided.
 func TestCompactionsOneAfterAnother(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 20, &mvcc.Outcome{})
@@ -56,7 +56,7 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.EqualValues(t, 20, l.Compacted(), "what is closed is compacted at once")
 }
 
-// The pending compactions are bounded, and always include the last one.
+// The number of pending compactions is bounded, and the newest is never dropped.
 func TestCompactionsAreBounded(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 1000, &mvcc.Outcome{})

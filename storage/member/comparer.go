@@ -34,9 +34,9 @@ type Comparison struct {
 	Compared, Missing []uint64
 }
 
-// Compare compares checksums of the members' keys, at a revision that has every write acknowledged before
-// the call. Every member reads all its keys for that. A member that does not answer in time is Missing. An
-// error means that this member has failed to compute its own checksum.
+// Compare compares checksums of the members' keys, at a revision that includes every write acknowledged before the
+// call. Every member reads all its keys. A member that does not answer in time is listed in Missing. An error
+// means that this member could not compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	return m.comparer.compare(ctx)
 }
@@ -78,8 +78,8 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	}
 }
 
-// compareSelfAt compares this member with the first majority that answers. If that needed the live keys
-// and does not agree, it compares all members.
+// compareSelfAt compares this member with the first majority that answers. If that comparison falls back to the
+// live keys and finds no agreeing majority, it is repeated with all members.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
 	members := cp.membership.list()
 	for enough := len(members)/2 + 1; ; enough = len(members) {
@@ -94,16 +94,16 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, e
 	}
 }
 
-// hashAnswer is another member's checksum, or the reason why there is none.
+// hashAnswer is another member's checksum, or the error of the request for it.
 type hashAnswer struct {
 	HashResult
 	id  uint64
 	err error
 }
 
-// compareAt asks all members at once to hash their keys up to rev. It returns when all have answered, or
-// when enough of them, including this one, have the same checksum or another compacted revision. The others
-// may take twice as long as this member, plus the request time.
+// compareAt asks all members concurrently to hash their keys up to rev. It returns when all have answered, or when
+// enough members, counting this one, have either the same checksum or a different compacted revision. The other
+// members may take twice as long as this member, plus the request time.
 func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -189,7 +189,7 @@ func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResul
 	return res, json.Unmarshal(reply, &res)
 }
 
-// serveHash answers hashOf and askLive.
+// serveHash handles the requests that hashOf and askLive send.
 func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
 	var live liveQuestion
@@ -200,7 +200,7 @@ func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, erro
 	if rev <= 0 {
 		return nil, errors.New("member: bad revision in a hash request")
 	}
-	// The caller may know the revision before this member does.
+	// The caller may have applied the revision before this member.
 	wait, cancel := cp.bounded(ctx)
 	err := cp.backend.line.WaitClosed(wait, rev)
 	cancel()

@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Checksums cannot be compared between members with different compacted revisions. Usually that lasts only
-// a moment, but it stays so if the members began with different states. Such members are compared by the
-// keys that are live at a revision, which no compaction up to that revision changes.
+// Checksums cannot be compared between members with different compacted revisions. The difference usually lasts
+// only a moment, but it persists if the members began with different states. Such members are compared by the keys
+// that are live at a revision, because no compaction up to that revision changes those keys.
 
 // liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Older versions
 // answer it with an error. Part of the protocol between members.
@@ -24,9 +24,9 @@ type liveQuestion struct {
 
 // recheck lists the members that compareAt could not compare because of their compacted revision.
 type recheck struct {
-	// unlike can still read the compared revision; beyond have compacted it.
+	// The members in unlike can still read the compared revision. The members in beyond have compacted it.
 	unlike, beyond []uint64
-	// limit is how long they may take for another checksum.
+	// limit is how long these members may take to compute another checksum.
 	limit time.Duration
 }
 
@@ -40,8 +40,8 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive adds the members ids to a comparison that has found no difference. It waits for them for at
-// most limit.
+// compareLive extends c to the members in ids by comparing live keys, unless c already shows a difference. It
+// waits at most limit for their answers.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	if len(c.Different) > 0 || len(ids) == 0 {
 		return c, nil
@@ -70,7 +70,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	return c, nil
 }
 
-// askLive returns hashLive of the members that answer within limit.
+// askLive returns the result of hashLive from each member that answers within limit.
 func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
 	question, err := json.Marshal(liveQuestion{rev})
 	if err != nil {

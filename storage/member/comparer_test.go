@@ -48,7 +48,7 @@ func (n *node) damage(key string) {
 	require.NoError(n.c.t, db.Close())
 }
 
-// TestCompare finds out which member differs.
+// TestCompare checks that Compare identifies the member with damaged data.
 func TestCompare(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	for i := range 40 {
@@ -93,7 +93,7 @@ func TestCompare(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, got.Different, id)
 
-	// Two members have no majority.
+	// Of two members that differ, neither is a majority.
 	c.nodes[2].close()
 	got, err = c.nodes[0].Compare(t.Context())
 	require.NoError(t, err)
@@ -113,7 +113,7 @@ func (d hangingCopies) MkdirAll(dir string, perm fs.FileMode) error {
 	return d.FS.MkdirAll(dir, perm)
 }
 
-// A member that is connected and never finishes its hash is left out.
+// A comparison omits a member that is connected but never finishes its hash.
 func TestCompareBesideHangingMember(t *testing.T) {
 	hung, hangs := context.WithCancel(t.Context())
 	defer hangs()
@@ -143,7 +143,7 @@ func TestCompareBesideHangingMember(t *testing.T) {
 	}
 }
 
-// A member that starts is compared with members that are compacted at another revision.
+// A starting member can be compared with members that have a different compacted revision.
 func TestCompareSelfAcrossCompactions(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	bad := c.nodes[0]

@@ -38,10 +38,10 @@ type Config struct {
 	InitialName string
 	// Join makes a new member join an existing cluster.
 	Join bool
-	// ForceNewCluster makes an existing member the only one of a cluster that has lost its quorum for good.
-	// Writes that only the other members have are lost.
+	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
+	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
-	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core has all keys.
+	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
 	// PeerListeners accept the connections of other members. Without them the member runs alone. PeerTLS
 	// returns the configuration for a connection to another member.
@@ -49,11 +49,11 @@ type Config struct {
 	PeerTLS       func() *tls.Config
 	// PeerTLSOnly reports whether all PeerListeners use TLS.
 	PeerTLSOnly bool
-	// PeerLocalAddr is the source address of such connections. If it is zero, the system chooses one.
+	// PeerLocalAddr is the source address of connections to other members. If it is zero, the system chooses one.
 	PeerLocalAddr netip.Addr
-	// SpreadLeaders spreads the groups' leads over the members.
+	// SpreadLeaders distributes the leadership of the groups over the members.
 	SpreadLeaders bool
-	// LaxReconfig skips the checks that a membership change keeps the quorum. MaxLearners bounds the
+	// LaxReconfig skips the checks that a membership change keeps the quorum. MaxLearners bounds the number of
 	// learners.
 	LaxReconfig bool
 	MaxLearners int
@@ -75,31 +75,31 @@ type Config struct {
 	Clock         clock.Clock
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer
-	// History says which versions are kept when a compaction frees them. If it is nil, an existing history
+	// History configures which versions are kept after a compaction frees them. If it is nil, an existing history
 	// is deleted.
 	History *HistoryConfig
 	// Traced means that the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// MaxMessageBytes bounds the raft messages that share a connection with others. It defaults to
+	// MaxMessageBytes is the size above which a raft message is sent on its own connection. It defaults to
 	// peer.MaxPayloadBytes.
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is the most deleted keys that a log entry lists one by one. It defaults to the value of
-	// group.Limits.
+	// MaxListed is the maximum number of deleted keys that a log entry lists individually. It defaults to the
+	// value of group.Limits.
 	MaxListed int
-	// Formats is the newest level of formats that this member reads. It defaults to group.NewestFormats.
-	// Tests set it to run members of several versions.
+	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats. Tests set
+	// it to run members of several versions.
 	Formats group.Formats
 	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through wraps the reader of clients' reads, and must not change its answers. May be nil.
+	// Through wraps the reader that serves clients' reads. The wrapper must return the same results. May be nil.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted receives the arguments of other members' WantProgress. It must not block or keep
-	// the key. May be nil.
+	// ProgressWanted is called when another member calls WantProgress, with the same arguments. It must not block
+	// or retain the key. May be nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns the answer to another member's AskReport. May be nil.
 	Report func(context.Context) []byte
@@ -124,8 +124,8 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is only read at the start and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the log's memtable, in memtables of the state. So the state is flushed
-	// and the log truncated before the log is flushed, which then has little to write.
+	// logMemTables is the size of the log's memtable, as a multiple of the state's memtable. The state is thus
+	// flushed, and the log truncated, before the log is flushed, so the log's flush has little to write.
 	logMemTables = 2
 )
 

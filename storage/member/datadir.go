@@ -35,8 +35,8 @@ import (
 //	<dir>/checkpoints/  hard links for backups in progress
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
 //
-// VERSION is created last. If it exists, so do state/ and the logs, and nothing is written to them before.
-// So a directory without VERSION has no data, and the next start can initialize it again.
+// VERSION is created last. If it exists, state/ and the logs exist too, and nothing is written to them before it
+// exists. So a directory without VERSION has no data, and the next start can initialize it again.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -53,30 +53,30 @@ const (
 	checkpointsName = "checkpoints"
 	historyName     = "history"
 
-	// lostAndFound is in the root of a file system.
+	// lostAndFound exists if the directory is the root of a file system.
 	lostAndFound = "lost+found"
 
-	// FixturesName is the directory of self-signed certificates, as in etcd. It may exist before the member
-	// does.
+	// FixturesName is the directory of self-signed certificates, as in etcd. It may exist before the data
+	// directory is initialized.
 	FixturesName = "fixtures"
 )
 
-// maxOthers bounds the foreign files in a new data directory. Operators keep a few there. A directory with
-// more, such as /etc or a home directory, was given by mistake.
+// maxOthers bounds the number of foreign files in a new data directory. Operators keep a few there. A directory
+// with more, such as /etc or a home directory, was probably given by mistake.
 const maxOthers = 10
 
-// dirMode is etcd's. Other users must not read keys and values.
+// dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
 const dirMode = 0o700
 
-// diskWriteCategory is the category under which Pebble's file system counts these writes.
+// diskWriteCategory is the category under which Pebble's file system counts the writes of DataDir.
 const diskWriteCategory = "pebbledash-datadir"
 
 // ErrLocked means that another process has the data directory open.
 var ErrLocked = errors.New("data directory is in use")
 
-// Identity names the member that owns a data directory, with all that was decided when the directory was
-// created. The groups' logs are bootstrapped from it and not from flags, so a crash before that changes
-// nothing.
+// Identity names the member that owns a data directory, and holds the settings that were fixed when the directory
+// was created. The groups' logs are bootstrapped from it and not from flags, so a crash before the bootstrap
+// cannot change these settings.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64
@@ -126,14 +126,14 @@ func (id Identity) check() error {
 	return nil
 }
 
-// DataDirConfig says which data directory to open.
+// DataDirConfig specifies the data directory to open.
 type DataDirConfig struct {
 	Dir string
 	// FS defaults to the operating system's.
 	FS engine.FS
 	// Logger receives warnings. May be nil.
 	Logger *slog.Logger
-	// Formats is the newest readable level of formats. It defaults to group.NewestFormats.
+	// Formats is the newest readable format level. It defaults to group.NewestFormats.
 	Formats group.Formats
 }
 
@@ -142,7 +142,7 @@ type DataDir struct {
 	fs   engine.FS
 	dir  string
 	lock io.Closer
-	// newest is the newest readable level of formats.
+	// newest is the newest readable format level.
 	newest group.Formats
 	// version is the content of VERSION, nil in a new directory.
 	version *versionFile
@@ -150,9 +150,9 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether a directory has a VERSION, and so a member's data. The directory may be
-// missing. If it has no member and none may be created there, HoldsMember returns the error that
-// OpenDataDir would return.
+// HoldsMember reports whether a directory contains VERSION, and thus a member's data. The directory need not
+// exist. If it holds no member and is unfit for a new one, HoldsMember returns the error that OpenDataDir would
+// return.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -210,7 +210,7 @@ func (d *DataDir) settle() error {
 	}
 	d.version = version
 	if version != nil {
-		// The process that wrote VERSION may have been killed before the name was durable.
+		// The process that wrote VERSION may have been killed before it synced the directory.
 		if err := engine.SyncDir(d.fs, d.dir); err != nil {
 			return fmt.Errorf("cannot sync data directory %s: %w", d.dir, err)
 		}
@@ -239,9 +239,9 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind durably assigns a new directory to want, which must be complete, and reports that as created. For an
-// existing directory it checks the fields that are set in want. It ignores Voters and Joined then: as in
-// etcd, the initial members matter only at the first start.
+// Bind durably assigns a new directory to want, which must be complete, and returns created as true. For an
+// existing directory it only checks the fields that are set in want, except Voters and Joined: as in etcd, the
+// initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -256,8 +256,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // An empty slice would be read back as nil.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A joining member takes the cluster's level (bindDir), so that it can be downgraded to the others'
-	// version.
+	// A joining member takes the cluster's format level (see bindDir), so that it can be downgraded to the version
+	// of the other members.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -268,7 +268,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// LogDir returns the directory of the database that has the raft logs unless they are in LogFiles.
+// LogDir returns the directory of the database that stores the raft logs until they are moved to LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
 // LogFiles returns the directory of the raft log files, and reports whether the logs are there. An empty
@@ -418,8 +418,8 @@ func (d *DataDir) holds(sub string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// removed takes the result of removing a subdirectory, and returns nil if the subdirectory is gone or empty. A mount
-// point can't be removed: it stays, and an empty directory does no harm.
+// removed filters err, the result of removing a subdirectory. It returns nil if the subdirectory is gone or empty,
+// because a mount point cannot be removed and an empty directory does no harm.
 func (d *DataDir) removed(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -442,8 +442,8 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 	}
 }
 
-// makeDir durably creates the directory and its parents. It also syncs existing ones, because the process
-// that created them may have been killed before it did.
+// makeDir durably creates the directory and its parents. It syncs existing parents too, because the process that
+// created them may have been killed before it synced them.
 func (d *DataDir) makeDir() error {
 	var parents []string
 	missing := 0 // the number of parents that get a new entry
@@ -466,8 +466,8 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether err means that a directory's mode or file system forbids a sync. No start of
-// ours can have created an entry in such a directory.
+// cantSync reports whether err means that a directory's mode or file system forbids a sync. An earlier start
+// cannot have created an entry in such a directory.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
@@ -476,7 +476,7 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// JSON cannot hold invalid UTF-8, and a name may be too long.
+	// Check the round trip, because JSON cannot hold invalid UTF-8 and a name may be too long.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("%s with name %q cannot be decoded after encoding", versionName, v.identity.Name)
 	}
@@ -484,7 +484,7 @@ func (d *DataDir) create(v *versionFile) error {
 	if v.format >= group.LogFileFormats {
 		logs, others = others, logs
 	}
-	// An earlier start may have left the other directory, which is empty.
+	// An earlier start may have left an empty log directory of the other format.
 	if err := d.removed(others, d.fs.Remove(d.path(others))); err != nil {
 		return err
 	}
@@ -511,7 +511,7 @@ func (d *DataDir) replaceFile(name string, content []byte) error {
 	return engine.SyncDir(d.fs, d.dir)
 }
 
-// Formats returns the level of formats that the directory may contain, or 0 if it is new.
+// Formats returns the newest format level that the directory may contain, or 0 if the directory is new.
 func (d *DataDir) Formats() group.Formats {
 	if d.version == nil {
 		return 0
@@ -560,8 +560,8 @@ func (d *DataDir) readFile(name string) ([]byte, error) {
 	return content, errors.Join(err, f.Close())
 }
 
-// takeLock locks the directory. NB: the lock belongs to the process, which loses it by closing any handle
-// of the file. So nothing else may open LOCK.
+// takeLock locks the directory. NB: nothing else may open LOCK, because a process loses the lock when it closes
+// any handle of the file.
 func (d *DataDir) takeLock() error {
 	lock, err := d.fs.Lock(d.path(lockName))
 	if err == nil {
@@ -591,8 +591,8 @@ func (d *DataDir) writeHolder() error {
 	return d.writeFile(holderName, fmt.Appendf(nil, "%d %s\n", os.Getpid(), host), false)
 }
 
-// holder describes the process that has the lock. It names the host, because a process ID says little in a
-// container or on a network file system.
+// holder describes the process that holds the lock. It includes the host name, because a process ID is ambiguous
+// in a container or on a network file system.
 func (d *DataDir) holder() string {
 	content, err := d.readFile(holderName)
 	if err != nil {

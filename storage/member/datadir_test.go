@@ -94,7 +94,7 @@ func TestDataDir(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, created)
 	require.Equal(t, testIdentity, id)
-	// From now on it is bound.
+	// The directory is now bound, and refuses another identity.
 	_, _, err = d.Bind(Identity{Name: "other"}, "1.2.3")
 	require.Error(t, err)
 	require.NoError(t, d.Close())
@@ -168,7 +168,7 @@ func TestDataDirRoutes(t *testing.T) {
 		`the directory has "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/", the flags say "core=1"`)
 }
 
-// A member that has joined a cluster, and one of three founders.
+// The identity survives a restart, both for one of three founders and for a member that has joined later.
 func TestDataDirVoters(t *testing.T) {
 	three, err := ParseInitialCluster("c=http://10.0.0.3:2380,a=http://10.0.0.1:2380,b=https://[::1]:1,b=unix:///run/b&<c>", "token")
 	require.NoError(t, err)
@@ -284,8 +284,8 @@ func TestDataDirWithFilesOfOthers(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// A VERSION with a correct checksum and an invalid identity is refused. So is creating a directory with
-// that identity.
+// A VERSION with a correct checksum but an invalid identity is refused. Bind refuses the same identity for a new
+// directory.
 func TestVersionWithoutIdentity(t *testing.T) {
 	good, err := decodeVersion([]byte(testVersion), group.NewestFormats)
 	require.NoError(t, err)
@@ -371,7 +371,7 @@ func TestDataDirLeftovers(t *testing.T) {
 	}
 }
 
-// The leftovers of an attempt to found a cluster do not decide where a joining member keeps its logs.
+// The leftovers of an attempt to found a cluster do not affect where a joining member keeps its logs.
 func TestDataDirLeftoverLogs(t *testing.T) {
 	fsys := engine.NewMem()
 	require.NoError(t, fsys.MkdirAll(testDir+"/raft", 0o700))
@@ -438,8 +438,8 @@ func TestDataDirCrash(t *testing.T) {
 	require.Greater(t, seen[false], 10)
 }
 
-// TestDataDirKilled kills the first start at each of its operations. The directory that the second start leaves
-// survives a loss of power, although the first start made some of the names.
+// TestDataDirKilled kills the first start at each of its operations. After a second start the directory must
+// survive a power loss, including the entries that the first start created but did not sync.
 func TestDataDirKilled(t *testing.T) {
 	for last := 0; ; last++ {
 		mem := engine.NewCrashableMem()
@@ -484,8 +484,8 @@ func TestDataDirBelowOthers(t *testing.T) {
 	}
 }
 
-// TestDataDirFaults lets every operation fail once. The error is returned, the
-// lock is not kept, and the next try succeeds.
+// TestDataDirFaults makes each operation fail in turn. The error is returned, the lock is released, and the next
+// attempt succeeds.
 func TestDataDirFaults(t *testing.T) {
 	for fail := 1; ; fail++ {
 		mem := engine.NewMem()
@@ -540,7 +540,8 @@ func TestDataDirLockedHere(t *testing.T) {
 	}
 }
 
-// TestDataDirLockedElsewhere opens the directory in another process, and then kills that.
+// TestDataDirLockedElsewhere checks that the directory is locked while another process has it open, and is
+// unlocked when that process is killed.
 func TestDataDirLockedElsewhere(t *testing.T) {
 	const variable = "PEBBLEDASH_TEST_DATA_DIR"
 	if dir := os.Getenv(variable); dir != "" {

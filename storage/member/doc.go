@@ -1,5 +1,5 @@
 // Package member runs one member of a cluster. It opens the data directory with the logs and the state,
-// starts the groups, and connects them with what they share: the sequencer, the leases, compaction, and
+// starts the groups, and connects them to the shared parts: the sequencer, the leases, compaction, and
 // the changes for watchers. The gateway uses the storage through this package.
 //
 // The raft logs are synced with every write. The state is not synced; a start brings it up to date from
@@ -8,7 +8,8 @@
 // # Parts
 //
 // A Member consists of parts, each with its own state and locks. A part's fields name the parts that it
-// uses, and newMember connects them. The exported methods of Member stand beside the part that does the work.
+// uses, and newMember connects them. Each exported method of Member is in the file of the part that
+// implements it.
 //
 //	part             task                                           files
 //	env              configuration, workers, failure                env.go, config.go
@@ -25,10 +26,10 @@
 //	membership       the list of members                            membership.go, removed.go
 //	reconfig         adding, promoting and removing members         reconfig*.go
 //	formats          the formats that all members read              formats.go
-//	leadKeeper       keeps each group's lead in its place           leads.go
-//	handover         gives leads to a successor                     handover.go, reach.go
+//	leadKeeper       places each group's leadership                 leads.go
+//	handover         transfers leadership to a successor            handover.go, reach.go
 //	raftTransport    raft messages and snapshots                    raft*.go, laggards.go, longmessages.go
-//	promises         tells other members the closed revision        promises.go
+//	promises         sends the closed revision to the others        promises.go
 //	clocks           the other members' times                       clocks.go
 //	tokenKeys        keys that sign users' tokens                   tokenkeys.go
 //
@@ -53,7 +54,7 @@
 //  1. A data directory belongs to one member of one cluster for ever, and to one process at a time,
 //     which holds its lock.
 //  2. A log is truncated only up to what the state has on disk. If there are other replicas, it keeps
-//     CatchUpEntries more, unless these occupy too many files. The state is flushed at the latest after
+//     CatchUpEntries more entries, unless they occupy too many files. The state is flushed at the latest after
 //     SnapshotCount entries.
 //  3. A read is answered at one revision, and the groups that it touches have applied everything up to
 //     that revision here. A linearizable read sees every write that was acknowledged before it arrived.
@@ -61,8 +62,8 @@
 //  5. A compaction takes effect in all groups at once, when its revision is closed and published. Reads
 //     are refused before the versions that they need are deleted, or replaced by a snapshot that lacks them.
 //  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers
-//     when all groups have core's replicas. A member refuses another as removed only if it would
-//     still know of the removal after a crash.
+//     when all groups match core's replicas. A member refuses a removed member only once the
+//     removal is durable in its own state.
 //  7. The databases are closed when their last user has finished. A user that is not a worker holds them
 //     open (env.hold). Close does not wait for calls that hang on a failed disk; these keep the directory
 //     locked until the process ends (closing.go).

@@ -11,19 +11,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// env has what all parts of a member share: its configuration, its identity and its lifetime.
+// env holds the configuration, identity and lifetime that all parts of a member share.
 type env struct {
 	cfg Config
 	// id is set when the data directory is open.
 	id      Identity
 	metrics *metrics
-	// began is the clock's time when the member was made.
+	// began is the time at which the member was created.
 	began time.Time
 
 	// stopCtx ends when the member stops or fails.
 	stopCtx context.Context
 	stop    context.CancelFunc
-	// workers counts the goroutines of run and the users of hold.
+	// workers counts the goroutines started by run, and the holds that are not yet released.
 	workers sync.WaitGroup
 	// starting is read-locked to add a worker, and locked once after stopCtx has ended. No worker starts
 	// after that.
@@ -33,7 +33,7 @@ type env struct {
 	failed chan struct{}
 }
 
-// run starts a worker that ends with the member.
+// run starts a worker goroutine whose context is cancelled when the member stops.
 func (e *env) run(work func(context.Context)) {
 	e.starting.RLock()
 	defer e.starting.RUnlock()
@@ -74,8 +74,8 @@ func (e *env) err() error {
 	return nil
 }
 
-// hold keeps the databases open until release is called. It returns false if the member has stopped. Pebble
-// panics if a closed database is used, so every reader that is not a worker must hold them.
+// hold keeps the databases open until release is called. It returns false if the member has stopped. Pebble panics
+// if a closed database is used, so every reader that is not a worker must call hold.
 func (e *env) hold() bool {
 	e.starting.RLock()
 	defer e.starting.RUnlock()
@@ -98,9 +98,10 @@ func (e *env) reading(ctx context.Context, fn func(context.Context) error) error
 	return fn(e.untilStop(ctx))
 }
 
-// untilStop is a context for long reads, which poll Err. Err also reports that the member has stopped.
+// untilStop is a context for long reads that poll Err. Its Err returns group.ErrStopped once the member has
+// stopped.
 type untilStop struct {
-	context.Context //nolint:containedctx // It is one.
+	context.Context //nolint:containedctx // The type is itself a context.
 	stop            context.Context
 }
 
@@ -122,8 +123,7 @@ func (e *env) bounded(ctx context.Context) (context.Context, context.CancelFunc)
 	return context.WithTimeoutCause(ctx, e.requestTime(), group.ErrTimeout)
 }
 
-// requestTime is etcd's bound of a request: five seconds, plus two election timeouts to survive a change of
-// the leader.
+// requestTime returns etcd's request timeout: five seconds, plus two election timeouts to survive a leader change.
 func (e *env) requestTime() time.Duration { return 5*time.Second + 2*e.cfg.electionTimeout() }
 
 // cause returns group.ErrStopped if the member has stopped, and otherwise the reason why ctx has ended.

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// MaxCatchUpBytes is maxCatchUpBytes.
+// MaxCatchUpBytes exports maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
 // CatchUpBehind returns the index after which a log is kept, if it is applied up to index.
@@ -17,7 +17,7 @@ func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }
 
-// HeldBytes returns how many bytes are held for a replica that was sent a snapshot up to an entry.
+// HeldBytes returns how many log bytes are kept for a replica that was sent a snapshot up to the index behind.
 func HeldBytes(log *group.Log, behind uint64) int64 {
 	r := replica{log: log}
 	r.laggards.all = map[uint64]*laggard{1: {to: 1, behind: behind}}
@@ -41,7 +41,7 @@ func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev)
 // Scrubbed returns the revision up to which core is scrubbed.
 func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
 
-// CountLeases starts or stops the expiry of leases, as the begin or end of an epoch does.
+// CountLeases starts or stops the expiry of leases, like the start or end of an epoch.
 func (m *Member) CountLeases(on bool) {
 	if on {
 		m.leases.Promote(0)
@@ -98,7 +98,7 @@ func (m *Member) LeadsAreSettled() bool {
 	return true
 }
 
-// NoteLeaving tells the member that another one stops.
+// NoteLeaving notifies the member that the member id is stopping.
 func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 	return m.handover.serveLeaving(ctx, id)
 }

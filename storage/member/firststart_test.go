@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A member that is started as new beside a running cluster is refused before it writes its data
-// directory, so correcting the flags is enough.
+// A member whose flags describe a new cluster, although the cluster is running, is refused before it writes its
+// data directory. So correcting the flags is enough.
 func TestJoinWithoutStateExisting(t *testing.T) {
 	c := newCluster(t, 1, steady)
 	first, second := c.nodes[0], c.add(false)

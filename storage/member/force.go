@@ -7,10 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// forceNewCluster implements --force-new-cluster. It removes the other members from every group, after the
-// last entry of the group's log, committed or not. A sequencer then begins as after any failure, and
-// completes unfinished multi-group changes. Core is changed last: until then no quorum is possible without
-// the others.
+// forceNewCluster implements --force-new-cluster. It removes the other members from every group, after the last
+// entry of the group's log, committed or not. A sequencer then begins as after any failure, and completes
+// unfinished multi-group changes. Core is changed last, so that this member cannot become the sequencer alone
+// before all groups are changed.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil

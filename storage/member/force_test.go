@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestForceNewCluster: the last remaining member keeps all its data, even after a loss of power. It serves
-// alone, and then as the first member of a new cluster.
+// TestForceNewCluster checks that the last remaining member keeps all its data, even after a power loss. It serves
+// alone, and new members can then join it.
 func TestForceNewCluster(t *testing.T) {
 	for _, learner := range []bool{false, true} {
 		t.Run(fmt.Sprintf("learner=%v", learner), func(t *testing.T) {
@@ -98,7 +98,7 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 	gone.refused("--force-new-cluster: this member was removed, was being removed, or was not completely added")
 }
 
-// An empty data directory is refused, so that it does not serve an empty store.
+// --force-new-cluster refuses an empty data directory, so that the member does not serve an empty store.
 func TestForceNewClusterNeedsData(t *testing.T) {
 	c := &cluster{t: t, configure: func(cfg *member.Config) { cfg.ForceNewCluster = true }}
 	for range 3 {

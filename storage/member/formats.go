@@ -14,18 +14,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The level of formats that may be written (group.Formats) is a record of core. The sequencer raises it in
-// three steps, so that no older binary can meet a newer format:
+// The format level that may be written (group.Formats) is a record of core. The sequencer raises it in three
+// steps, so that an older binary never encounters a newer format:
 //
-//  1. Every member, including learners, reports the level that it reads. A member that is away, or does not
-//     know the method, keeps the level where it is.
+//  1. Every member, including learners, reports the level that it reads. If a member is unreachable, or does
+//     not implement the method, the level is not raised.
 //  2. Every member binds its data directory to the new level. From then on older binaries refuse the
 //     directory. Until this step any member can be downgraded.
 //  3. The record is written. A member that has applied it writes the new formats.
 //
-// No member joins between 2 and 3, because membership changes wait. A member that joins later reports its
-// level first, and is refused if that is too old (serveJoin). Backups do not have the record, so a restored
-// cluster starts again at the first level.
+// No member joins between steps 2 and 3, because membership changes are blocked. A member that joins later reports
+// its level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a
+// restored cluster starts again at the first level.
 
 // formatsTable has one row, formatsLevel, with the level in decimal. Without it the level
 // is group.FirstFormats. Part of the file format, and should not be changed.
@@ -34,7 +34,7 @@ const (
 	formatsLevel = "level"
 )
 
-// formats has the level of formats that may be written, and raises it.
+// formats tracks and raises the format level that may be written.
 type formats struct {
 	*env
 	backend    *backend
@@ -45,26 +45,26 @@ type formats struct {
 	writes     *writePath
 	reconfig   *reconfig
 
-	// applied is the level as core has applied it here.
+	// applied is the level in this member's replica of core.
 	applied atomic.Int64
 	// binding is held to raise the level of the data directory.
 	binding sync.Mutex
 }
 
-// Formats returns the level of formats that every member reads, as this member has applied it. The
-// cluster's level may already be newer, and is never older.
+// Formats returns the format level that every member can read, according to this member's state. The cluster's
+// level may already be newer, but is never older.
 func (m *Member) Formats() group.Formats { return m.formats.level() }
 
 func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }
 
-// load reads formatsTable as core has applied it here.
+// load reads formatsTable from this member's replica of core.
 func (fm *formats) load() error {
 	level, err := fm.stored()
 	if err != nil {
 		return err
 	}
-	// All members were bound before the record was written, except one that joined through a lagging
-	// member.
+	// Every member bound its directory before the record was written, except a member that joined through a
+	// lagging member.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (fm *formats) stored() (group.Formats, error) {
 	return group.Formats(level), nil
 }
 
-// bind makes binaries that cannot read level refuse the data directory.
+// bind records level in the data directory, so that binaries that cannot read this level refuse the directory.
 func (fm *formats) bind(level group.Formats) error {
 	fm.binding.Lock()
 	defer fm.binding.Unlock()
@@ -148,7 +148,8 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	return err
 }
 
-// ask returns the level that a member reads. If bind is not 0, the member also binds its directory to it.
+// ask returns the newest level that a member can read. If bind is not 0, the member also binds its directory to
+// the level bind.
 func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
 	payload := binary.AppendUvarint(nil, uint64(bind))
 	if id == fm.id.MemberID {
@@ -171,7 +172,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (grou
 	return group.Formats(theirs), nil
 }
 
-// serve answers ask.
+// serve handles the request that ask sends.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	bind, n := binary.Uvarint(payload)
 	if n <= 0 {

@@ -37,7 +37,7 @@ func TestFormats(t *testing.T) {
 		for _, n := range c.nodes {
 			c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 		}
-		asked := func() (times int) { // by any leader
+		asked := func() (times int) { // counts the attempts of all leaders
 			for _, n := range c.nodes {
 				times += n.log.count(levelStays)
 			}
@@ -50,7 +50,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
-	for _, n := range c.nodes { // the formats that all versions read
+	for _, n := range c.nodes { // First the level rises to the newest that all members read.
 		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 	}
 
@@ -84,7 +84,8 @@ func TestFormats(t *testing.T) {
 	e.refused("written by a newer Pebbledash")
 }
 
-// TestJoinerGoesBack: a member that joins during an upgrade can be downgraded to the others' version, too.
+// TestJoinerGoesBack checks that a member that joins during an upgrade can also be downgraded to the version of
+// the other members.
 func TestJoinerGoesBack(t *testing.T) {
 	const before = group.LogFileFormats - 1
 	reads := map[string]group.Formats{"a": before, "b": group.NewestFormats}
@@ -105,5 +106,5 @@ func TestFormatsAlone(t *testing.T) {
 	require.Equal(t, newer, c.nodes[0].Formats())
 }
 
-// levelStays is logged when the sequencer has asked and may not raise the level.
+// levelStays is logged when the sequencer has polled the members and cannot raise the level.
 const levelStays = "cannot raise the level of formats yet"

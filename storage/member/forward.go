@@ -18,8 +18,8 @@ import (
 // A member that is not the sequencer forwards the writes of a batch in one message. The sequencer
 // puts them into a WriteBatch of its own, and sends the answers of one commit in one message.
 
-// maxInlineBytes bounds the requests and answers that are decoded or encoded on a goroutine that others
-// wait for: the reader of a connection, or a group's applier.
+// maxInlineBytes bounds the requests and answers that are decoded or encoded on a shared goroutine (the reader of
+// a connection, or a group's applier). Larger ones would delay other requests.
 const maxInlineBytes = 64 << 10
 
 // forwarded is a write that this member sends to the sequencer.
@@ -28,7 +28,7 @@ type forwarded struct {
 	pending  *pendingAnswers
 	proposal *group.Proposal
 	checked  TableVersion
-	// revision is the answer's. The caller gets the answer once the closed revision has reached it.
+	// revision is the revision of the answer. The caller receives the answer once this revision is closed here.
 	revision int64
 	// abandoned is set when the caller stops waiting. pending.mu guards it.
 	abandoned bool
@@ -59,7 +59,7 @@ func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked TableVers
 	return op, checked, err
 }
 
-// forward sends writes to the sequencer. The transport passes the answers to returned.
+// forward sends writes to the sequencer. The transport delivers the answers to writePath.returned.
 func (wp *writePath) forward(fs []*forwarded) {
 	const overhead = 64 // roughly the bytes before key and value
 	size := 0
@@ -122,7 +122,7 @@ func (wp *writePath) takeAnswers(calls []*peer.AsyncCall) {
 		wp.pending.add(done)
 		wp.releaseAnswers() // The closed revision may have arrived before the answer.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // The member may also have stopped before.
+			wp.failAnswers() // The member may have stopped before the answers were added.
 		}
 	}
 }
@@ -145,18 +145,18 @@ func (wp *writePath) failAnswers() {
 	group.Finish(rest...)
 }
 
-// pendingAnswers has the writes that the sequencer has answered, and this member has not applied yet. That
-// lasts as long as its disk stalls, so writes whose callers give up are dropped.
+// pendingAnswers holds the writes that the sequencer has answered but this member has not applied yet. They
+// accumulate while this member's disk stalls, so writes whose callers have given up are dropped.
 type pendingAnswers struct {
 	mu   sync.Mutex   // guards the fields below; no lock is taken after it
 	list []*forwarded // sorted by revision
-	// abandoned is an upper bound of the abandoned writes in list.
+	// abandoned is an upper bound on the number of abandoned writes in list.
 	abandoned int
 }
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon marks a write as abandoned. Such writes are dropped once they may be half of the list.
+// abandon marks a write as abandoned. Abandoned writes are dropped once they may make up half of the list.
 func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -210,7 +210,7 @@ func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b.Submit()
 }
 
-// addIncoming adds a call of another member. It returns false unless that is a short write for one group.
+// addIncoming adds a forwarded call to the batch. It returns false unless the call is a short write to one group.
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	wp := b.writes
 	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
@@ -243,7 +243,7 @@ func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte
 	return codec.AppendResult(nil, &res), nil
 }
 
-// peerReplier sends the outcomes of forwarded writes to the members that have sent them.
+// peerReplier returns the outcomes of forwarded writes to the members that forwarded them.
 type peerReplier struct{}
 
 // Finished implements group.Listener.

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// crowd waits for the requests of a batch.
+// crowd is a group.Listener that waits for the requests of a batch.
 type crowd struct {
 	sync.WaitGroup
 	// each is called for each answered request. May be nil.
@@ -36,7 +36,7 @@ func (c *crowd) Finished(ps []*group.Proposal) {
 	}
 }
 
-// together submits requests as one batch, which must accept all of them.
+// together submits requests as one WriteBatch.
 func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*group.Proposal {
 	n.c.t.Helper()
 	all := n.NewWriteBatch()
@@ -52,7 +52,7 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 	return ps
 }
 
-// TestWriteBatchAnywhere: every member shows a write as soon as it has answered it.
+// TestWriteBatchAnywhere checks that a write is readable on any member as soon as that member has answered it.
 func TestWriteBatchAnywhere(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
@@ -91,7 +91,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 			Success: []evaluate.Op{&evaluate.Put{Key: key}},
 		})
 		changed.Wait()
-		if n != leader { // The leader's batch would refuse it, and call for Do.
+		if n != leader { // On the leader, WriteBatch.Add refuses a multi-group transaction.
 			ps = append(ps, n.together(t.Context(), &changed, &evaluate.Txn{Success: []evaluate.Op{old, other}})...)
 		}
 		changed.Wait()
@@ -186,8 +186,8 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c.same()
 }
 
-// TestAbandonedWritesAreDropped: while a member's disk stalls it answers no forwarded write, and keeps only
-// those whose callers still wait.
+// TestAbandonedWritesAreDropped checks that a member with a stalled disk answers no forwarded write, and retains
+// only the writes whose callers still wait.
 func TestAbandonedWritesAreDropped(t *testing.T) {
 	var stalls atomic.Bool
 	release := make(chan struct{})
@@ -213,7 +213,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	}, "the lead does not move")
 	stalls.Store(true)
 
-	// Some fail if the others elect a new leader meanwhile.
+	// Some writes fail if the other members elect a new leader meanwhile.
 	var told atomic.Int64
 	shown := crowd{each: func(p *group.Proposal) {
 		if _, err := p.Outcome(); err == nil {

@@ -25,8 +25,8 @@ func (b beside) Value(key any) any {
 	return b.Context.Value(key)
 }
 
-// TestNoRevisionIsMissing: a transaction fails after its put, because its answer is too long, while other
-// groups take revisions. These have no gap.
+// TestNoRevisionIsMissing makes a transaction fail after its put, with an answer that is too long, while other
+// groups take revisions. The revisions must have no gap.
 func TestNoRevisionIsMissing(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	first := leader.put("/registry/pods/p", strings.Repeat("v", 2000))

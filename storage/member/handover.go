@@ -11,11 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit bounds the handover of a stopping member. Requests wait meanwhile. Only a busy machine
-// needs so long: an idle member takes the lead at once.
+// handOverLimit bounds the leadership transfer of a stopping member, during which requests wait. Only a busy
+// machine needs this long; an idle member takes over at once.
 const handOverLimit = 5 * time.Second
 
-// handover chooses a successor for this member's leads, and transfers them.
+// handover transfers the leadership of this member's groups to a successor.
 type handover struct {
 	*env
 	backend *backend
@@ -23,8 +23,8 @@ type handover struct {
 	seq     *sequencerLink
 }
 
-// beforeStop gives all leads away before this member stops. So no group waits for an election timeout,
-// and no request is left with an unknown outcome.
+// beforeStop transfers the leadership of all groups before this member stops, so that no group waits for an
+// election timeout and no request is left with an unknown outcome.
 func (ho *handover) beforeStop() {
 	if ho.err() != nil || ho.network.peers == nil || len(ho.backend.core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.backend.replicas, ho.backend.leads) {
 		return
@@ -42,7 +42,7 @@ func (ho *handover) beforeStop() {
 	}
 }
 
-// giveCoreForGood pauses the sequencer for good, and gives core's lead to a successor.
+// giveCoreForGood pauses the sequencer permanently, and transfers core's leadership to a successor.
 func (ho *handover) giveCoreForGood(ctx context.Context) {
 	to := ho.successor(ctx)
 	// NB: the sequencer is not resumed, because a write that began now would be cut off.
@@ -51,7 +51,7 @@ func (ho *handover) giveCoreForGood(ctx context.Context) {
 		err := ho.giveLead(ctx, to)
 		switch {
 		case errors.Is(err, ErrUnhealthy):
-			to = ho.successor(ctx) // That member has stopped, too.
+			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout): // Any other leader will do.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
@@ -60,9 +60,9 @@ func (ho *handover) giveCoreForGood(ctx context.Context) {
 	}
 }
 
-// MoveLeader hands core's lead, and with it the sequencer, to another voter. It returns ErrUnhealthy if
-// that member is disconnected, stopping or lagging, because all requests would wait for it. It returns
-// group.ErrTimeout if the member does not take the lead.
+// MoveLeader transfers core's leadership, and with it the sequencer role, to another voter. It returns
+// ErrUnhealthy if that member is disconnected, stopping or lagging, because all requests would wait for it. It
+// returns group.ErrTimeout if the member does not become the leader.
 // REQUIRES: this member leads core.
 func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
 	return m.handover.moveLeader(ctx, to)
@@ -78,8 +78,8 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 	return ho.moveLead(ctx, to)
 }
 
-// moveLead pauses the sequencer, and gives core's lead to another voter. If that fails, the sequencer
-// resumes.
+// moveLead pauses the sequencer, and transfers core's leadership to another voter. If the transfer fails, the
+// sequencer resumes.
 func (ho *handover) moveLead(ctx context.Context, to uint64) error {
 	// Raft abandons a transfer after an election timeout.
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*ho.cfg.electionTimeout(), group.ErrTimeout)
@@ -91,8 +91,8 @@ func (ho *handover) moveLead(ctx context.Context, to uint64) error {
 	return ho.giveLead(ctx, to)
 }
 
-// giveLead gives core's lead to another voter, and waits until that has it. It returns ErrUnhealthy if the
-// voter or the quorum is gone, and group.ErrTimeout if a third member gets the lead.
+// giveLead transfers core's leadership to another voter, and waits until that voter leads. It returns ErrUnhealthy
+// if the voter or the quorum is lost, and group.ErrTimeout if a third member becomes the leader.
 func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	for {
 		news := ho.seq.changed.wait()
@@ -113,8 +113,8 @@ func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	}
 }
 
-// giveGroups gives the groups that this member leads to core's leader. It returns when others lead all
-// groups, because their elections may need this member's vote, or when it has nobody to give them to.
+// giveGroups transfers the groups that this member leads to core's leader. It waits until other members lead all
+// groups, because the elections may need this member's vote. It returns early if core's leader cannot take over.
 func (ho *handover) giveGroups(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -137,8 +137,8 @@ func (ho *handover) giveGroups(ctx context.Context) {
 	}
 }
 
-// announceStop tells the other members that this one stops, and waits until they have the answers to the
-// requests that they have forwarded. Older members answer at once, with an error.
+// announceStop notifies the other members that this member is stopping, and waits until they have received the
+// answers to their forwarded requests. Older members reply at once, with an error.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -149,7 +149,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving answers announceStop, once the stopping member no longer leads and no call waits for it.
+// serveLeaving handles another member's announceStop. It returns once that member no longer leads core and has
+// answered all calls to the sequencer from this member.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -163,8 +164,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor returns the voter with most of core's log among those that can be the sequencer soon. It
-// returns 0 if there is none, or no quorum to elect it.
+// successor returns the voter with the longest log in core, among the voters that can become the sequencer soon.
+// It returns 0 if there is no such voter, or no quorum to elect it.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
@@ -184,7 +185,7 @@ func (ho *handover) successorNow() uint64 {
 	return ho.successor(ctx)
 }
 
-// candidates returns the other live voters, sorted by how much of core's log they have, the most first.
+// candidates returns the other reachable voters, in descending order of their match index in core.
 // REQUIRES: this member leads core.
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestHashOfMuch: hashing a large state spares the block cache. The hash stays the same, also at the last
-// compaction and without room for a copy.
+// TestHashOfMuch checks that hashing a large state does not fill the block cache. The hash is the same at the last
+// compaction, and when the state cannot be copied.
 func TestHashOfMuch(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]

@@ -46,19 +46,20 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is Space.HashKV on a copy of the state, which spares the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// The copy is older than this compacted revision, so it lacks nothing above it.
+		// The compacted revision is read after the copy was made, so the copy has every version above it.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.compactedFor())
 		return err
 	})
 	return hash, compacted, err
 }
 
-// rememberedHash is like hashCopy, but at the last compaction it returns the checksum from before it.
+// rememberedHash is like hashCopy, but if rev is the last compacted revision, it returns the checksum from before
+// that compaction.
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// The scrubber has then saved the tail, or has failed to.
+			// After this wait the scrubber has saved the tail, unless saving it failed.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -137,7 +138,7 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 // sharedHashes lets concurrent callers share one walk over the keys. After a power cut all members
 // ask each other for the same checksum at the same time.
 type sharedHashes struct {
-	mu      sync.Mutex // guards running, and the callers of each
+	mu      sync.Mutex // guards running and each sharedHash.callers
 	running map[hashSpan]*sharedHash
 }
 
@@ -151,8 +152,8 @@ type sharedHash struct {
 	cancel  context.CancelFunc
 }
 
-// do returns the result of hash, or of a running one for the same span. The context of hash ends when
-// all callers have left.
+// do returns the result of hash, or joins a running call for the same span. The context of hash is cancelled when
+// all callers have returned.
 func (s *sharedHashes) do(ctx context.Context, span hashSpan, hash func(context.Context) (HashResult, error)) (HashResult, error) {
 	s.mu.Lock()
 	h := s.running[span]

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxLag bounds a healthy group's committed entries that are not applied here. Past the same bound etcd
-	// refuses requests.
+	// maxLag is how many committed entries may be unapplied in a healthy group. etcd refuses requests beyond the
+	// same limit.
 	maxLag = 5000
 	// minFreeBytes is the free disk space that the log and a flush of the state need.
 	minFreeBytes = 64 << 20
@@ -22,12 +22,12 @@ const (
 	stallTimeouts = 3
 )
 
-// health notices groups and revisions that make no progress.
+// health detects stalls of the groups and of the closed revision.
 type health struct {
 	*env
 	backend *backend
 
-	// applying and committing have a counter for each replica. closing is that of the closed revision.
+	// applying and committing have a counter for each replica. closing is the counter for the closed revision.
 	applying, committing []stallCounter
 	closing              stallCounter
 }
@@ -39,8 +39,8 @@ type Check struct {
 	Run func(context.Context) error
 }
 
-// Alive reads a key from this member's state, however old that is. It waits for no other member, so
-// it succeeds without a quorum and in the middle of a snapshot.
+// Alive reads a key from this member's state, even if the state is stale. It waits for no other member, so it
+// succeeds without a quorum and in the middle of a snapshot.
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.Complete(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
@@ -84,8 +84,8 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	return nil
 }
 
-// proposalProblem reports that a group has a leader and commits none of its proposals. The other members
-// then do not receive or accept them.
+// proposalProblem returns an error if a group with a leader commits none of its proposals, which means that the
+// other members do not receive or accept them.
 func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	if inFlight > 0 && stalled >= hl.stallTimeout() {
 		return fmt.Errorf("nothing was committed for %v, and %d entries are proposed", stalled, inFlight)

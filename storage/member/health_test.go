@@ -74,7 +74,7 @@ func (c *jumpingClock) Now() time.Time { return c.Real.Now().Add(time.Duration(c
 
 func (c *jumpingClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
-// While the log's disk stalls, the member reports that in its checks and in its log.
+// While the log's disk stalls, the member fails its disk check and logs a warning.
 func TestChecksOfAStalledLog(t *testing.T) {
 	var stalls atomic.Bool
 	met, release := make(chan struct{}), make(chan struct{})

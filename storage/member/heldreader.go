@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// heldReader reads the state for clients, which may come at any time. Its reads hold the databases, and end
-// when the member stops.
+// heldReader reads the state for clients, whose requests may arrive during shutdown. Each read keeps the databases
+// open, and is cancelled when the member stops.
 type heldReader struct {
 	evaluate.Reader
 	env *env

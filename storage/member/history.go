@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// HistoryConfig says which versions are kept when a compaction frees them.
+// HistoryConfig specifies which versions are kept after a compaction frees them.
 type HistoryConfig struct {
 	// Limits apply to all resources except those in Resources, which is keyed by the path below Prefix
 	// (route.PathOf).
@@ -23,7 +23,7 @@ type HistoryConfig struct {
 	Prefix route.Prefix
 }
 
-// keyHistory joins the history store with the state, which has the newer versions.
+// keyHistory combines the old versions in the history store with the newer ones in the state.
 type keyHistory struct {
 	*env
 	backend *backend
@@ -61,7 +61,7 @@ func (kh *keyHistory) open() error {
 	return nil
 }
 
-// longestRetention returns how long the times of revisions are needed.
+// longestRetention returns how long the timestamps of revisions must be kept.
 func (kh *keyHistory) longestRetention() time.Duration {
 	longest := 24 * time.Hour
 	if c := kh.cfg.History; c != nil {
@@ -73,7 +73,7 @@ func (kh *keyHistory) longestRetention() time.Duration {
 	return longest
 }
 
-// makeRoom has the history forget its oldest versions if it has become too large.
+// makeRoom drops the oldest versions from the history if it has become too large.
 func (kh *keyHistory) makeRoom(ctx context.Context) {
 	if kh.store != nil {
 		kh.store.MakeRoom(ctx)
@@ -88,7 +88,7 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// revisionAt returns the revision of a moment, or unset for the zero Moment.
+// revisionAt returns the revision at a Moment. For the zero Moment it returns the argument unset.
 func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:
@@ -98,7 +98,7 @@ func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	case at.Time.IsZero():
 		return unset, nil
 	}
-	rev, known := head, head <= 1 // A new store has made no revision that could have a time.
+	rev, known := head, head <= 1 // A new store has no revision that could have a timestamp.
 	for _, r := range kh.backend.replicas {
 		// All groups share one revision line, so the first later change in any group bounds the revision.
 		after, later, err := r.store.MomentAfter(at.Time)
@@ -175,8 +175,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if versions that h has promised were dropped since the extent was
-// have.
+// checkNotForgotten returns ErrForgotten if versions that h announces were dropped after the extent have was
+// taken.
 func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == have {
 		return nil
@@ -213,16 +213,16 @@ func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimes) && !later {
 		return nil
 	}
-	// Many revisions have the same time, and SinceTime may be too late.
+	// Many revisions share a timestamp, so SinceTime may be later than the true time.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// Replaced calls fn with the bytes of keys and values that were replaced or deleted, for each resource and
-// each interval of history.Step. A resource is named by its path below --etcd-prefix. Replaced covers only
-// the versions in the history, and returns false if there is none.
+// Replaced calls fn with the bytes of keys and values that were replaced or deleted, for each resource and each
+// interval of history.Step. A resource is named by its path below --etcd-prefix. Replaced covers only the versions
+// in the history, and returns false if the member has no usable history.
 func (m *Member) Replaced(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.reading(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

@@ -33,7 +33,7 @@ func (d historyMetrics) collect(ch chan<- prometheus.Metric, m *Member) {
 		return
 	}
 	send := func(desc *prometheus.Desc, kind prometheus.ValueType, v int64) {
-		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
+		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
 	}
 	send(d.versions, prometheus.CounterValue, a.Versions.Load())
 	send(d.bytes, prometheus.CounterValue, a.Bytes.Load())

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a point in the history: a revision, or the newest revision at a time. The zero Moment is the
-// beginning as From, and the end as To.
+// Moment is a point in the history: a revision, or the newest revision at a time. The zero Moment means the
+// beginning of the history in a From field, and its end in a To field.
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -32,14 +32,14 @@ type VersionsRequest struct {
 	// Start omits the keys below it.
 	Start    []byte
 	From, To Moment
-	// Serializable reads what this member has, without asking another.
+	// Serializable reads this member's state without consulting the sequencer.
 	Serializable bool
 	// Changed omits the keys that have no version after From. Their values are not read.
 	Changed bool
 	// Few makes the reads small, for a caller that needs only the first versions.
 	Few bool
-	// Visible reports whether the caller may see a key; nil allows all. No version of another key is
-	// kept or emitted. It may be called for a key several times, and must not keep it.
+	// Visible reports whether the caller may see a key; nil allows all keys. Versions of hidden keys are neither
+	// buffered nor emitted. Visible may be called several times for a key, and must not retain the key.
 	Visible func(key []byte) (bool, error)
 }
 
@@ -62,7 +62,7 @@ type PastVersion struct {
 }
 
 var (
-	// ErrNoTimes means that the history has no times to find a revision by.
+	// ErrNoTimes means that a time cannot be resolved to a revision, because no revision has a timestamp.
 	ErrNoTimes = errors.New("pebbledash: it is not known here when changes were made; ask by a revision. Times are noted once all members are of this version")
 	// ErrMoments means that From is after To.
 	ErrMoments = errors.New("pebbledash: the first moment is after the second")
@@ -76,9 +76,8 @@ const (
 	fewBytes      = 64 << 10
 )
 
-// Versions calls begin, and then emit for each version, in key order and the oldest of a key first. It
-// includes deletions after From, and compacted versions as far as the history has them. emit may keep its
-// argument.
+// Versions calls begin, and then emit for each version, ordered by key and then from oldest to newest. It includes
+// deletions after From, and the compacted versions that the history still has. emit may retain its argument.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
 	return m.history.versions(ctx, r, begin, emit)
 }
@@ -90,7 +89,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first versions before computing Since, so that it holds for them.
+	// For a single key, read the first versions before computing Since, so that Since is valid for them.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var have extent
 	err = kh.reading(ctx, func(ctx context.Context) (err error) {
@@ -166,8 +165,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	return nil
 }
 
-// EachVersion calls fn for every version in the state, including compacted ones that are not deleted yet.
-// The versions of a key come together, the newest first. fn must not keep its argument.
+// EachVersion calls fn for every version in the state, including compacted ones that are not deleted yet. The
+// versions of a key are consecutive, the newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.reading(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
@@ -237,7 +236,7 @@ func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name st
 	return spans, nil
 }
 
-// behind returns the first key after all that begin with path, which ends with a slash.
+// behind returns the first key that sorts after all keys with the prefix path. path must end with a slash.
 func behind(path []byte) []byte {
 	end := bytes.Clone(path)
 	end[len(end)-1]++

@@ -242,7 +242,7 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond starts a history and drops its oldest part at the same recorded time.
+// TestSinceWithinASecond checks Since when the history starts and drops its oldest part at the same timestamp.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

@@ -21,11 +21,11 @@ func (p place) compare(key []byte, rev mvcc.Revision) int {
 	return p.rev.Compare(rev)
 }
 
-// window collects the requested versions between two places, as many as fit into its limit. They arrive in
-// any order, and some twice. The next window begins where this one ends.
+// window collects the requested versions between two places, up to its size limit. Versions may be added in any
+// order, and more than once. The next window begins where this one ends.
 type window struct {
 	wanted VersionsHead
-	// changed and visible are VersionsRequest's.
+	// changed and visible are copied from the VersionsRequest.
 	changed bool
 	visible func(key []byte) (bool, error)
 	// limit is the approximate capacity in bytes.
@@ -37,8 +37,8 @@ type window struct {
 	all   []PastVersion
 	bytes int
 
-	// last is the key of the last call of wants. isNewer reports whether it has a requested version after
-	// From, and isOlder whether it has one up to From.
+	// last is the key that was last passed to wants. isNewer reports whether this key has a requested version
+	// after From, and isOlder whether it has one at or before From.
 	last             []byte
 	isNewer, isOlder bool
 }
@@ -87,7 +87,7 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.ended && bytes.Equal(w.hi.key, v.Key) // The next window has its successor.
+	return w.ended && bytes.Equal(w.hi.key, v.Key) // The key's next version is in the next window.
 }
 
 // add adds a version. It returns history.ErrNextSlot if all later keys are outside the window.

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// A cluster that is bootstrapped from flags derives its IDs from them as etcd does. So every member can
-// compute them, and tools see the same IDs as with etcd:
+// A cluster that is bootstrapped from flags derives its IDs from the flags, as etcd does. So every member can
+// compute the IDs, and tools see the same IDs as with etcd:
 //
 //	member  = sha1(peer URLs, sorted, joined without a separator
 //	               + cluster token)[:8]
@@ -39,8 +39,8 @@ type InitialCluster struct {
 	Members []InitialMember // sorted by name
 }
 
-// ParseInitialCluster parses the value of --initial-cluster: comma-separated pairs of name=peerURL. A name
-// may be repeated with another URL. It refuses all that etcd refuses.
+// ParseInitialCluster parses the value of --initial-cluster: comma-separated pairs of name=peerURL. A name may be
+// repeated with another URL. It rejects every value that etcd rejects.
 func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	byName := map[string][]string{}
 	for pair := range strings.SplitSeq(value, ",") {
@@ -76,7 +76,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
-		// Different URLs may be equal when joined. Raft uses the ID 0 for no member.
+		// Different lists of URLs can have the same concatenation. Raft reserves the ID 0 to mean no member.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: the id %s of member %q cannot be used; change its peer URLs", FormatID(m.ID), m.Name)
 		}
@@ -96,7 +96,7 @@ func (c InitialCluster) Member(name string) (InitialMember, error) {
 	return InitialMember{}, fmt.Errorf("couldn't find local name %q in the initial cluster configuration", name)
 }
 
-// Resolver turns host:port into ip:port. [ResolveTCP] is the system's.
+// Resolver turns host:port into ip:port. [ResolveTCP] is the Resolver that uses the system's DNS settings.
 type Resolver func(ctx context.Context, hostPort string) (string, error)
 
 // ResolveTCP asks the system's resolver.
@@ -109,7 +109,7 @@ func ResolveTCP(ctx context.Context, hostPort string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// As net.ResolveTCPAddr: IPv4 if there is one.
+	// Prefer IPv4, like net.ResolveTCPAddr.
 	best := ips[0]
 	for _, ip := range ips {
 		if ip.Unmap().Is4() {

@@ -24,8 +24,8 @@ type joinAnswer struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinQuestion selects the members in a joinAnswer. It is followed by the level of formats that the caller
-// reads, as a uvarint, which defaults to the first. It is part of the protocol between members.
+// joinQuestion selects the members in a joinAnswer. On the wire it is followed by the caller's newest readable
+// format level, as a uvarint; a missing level means the first. It is part of the protocol between members.
 type joinQuestion byte
 
 const (
@@ -58,7 +58,7 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	return json.Marshal(answer)
 }
 
-// joinTimeout bounds one round of questions to the members of a cluster.
+// joinTimeout bounds one round of requests to the members of a cluster.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
@@ -114,7 +114,7 @@ func (a joinAnswer) has(urls []string) bool {
 	})
 }
 
-// othersThan returns the peer URLs of all members but one.
+// othersThan returns the peer URLs of all members except id.
 func (a joinAnswer) othersThan(id uint64) (urls []string) {
 	for _, m := range a.Members {
 		if m.ID != id {
@@ -133,7 +133,8 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// meet connects a joined member to the others, until it has core's state and so knows them.
+// meet connects a member that has just joined to the other members. It returns once core's state, which lists
+// them, has arrived.
 func (ms *membership) meet(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// halfRemoved is a file system on which a process dies while it removes the database of the raft logs: a marker
-// stays.
+// halfRemoved is a file system that simulates a crash during the removal of the raft log database: only Pebble's
+// marker files remain.
 type halfRemoved struct{ engine.FS }
 
 func (h halfRemoved) RemoveAll(dir string) error {

@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A replica that is behind its group's log receives a snapshot, and then needs the entries after it. If
-// these were truncated during the transfer, it would need another snapshot, and never catch up. So the
-// leader keeps the log from the snapshot's index until the replica has fetched the rest.
+// A replica that needs truncated log entries receives a snapshot, and then needs the entries after the snapshot.
+// If those were truncated during the transfer, it would need another snapshot, and never catch up. So the leader
+// keeps the log from the snapshot's index until the replica has fetched the rest.
 
 const (
 	// defaultHeldLogBytes is about ten minutes of a busy cluster's writes.
@@ -56,9 +56,9 @@ type laggardState int
 const (
 	// laggardSent means that a snapshot is being sent.
 	laggardSent laggardState = iota
-	// laggardRestored means that it has arrived, and the replica fetches the later entries.
+	// laggardRestored means that the snapshot has arrived, and the replica is fetching the later entries.
 	laggardRestored
-	// laggardFailed means that it has not arrived, and another will be sent.
+	// laggardFailed means that the snapshot has failed, and another will be sent.
 	laggardFailed
 )
 
@@ -104,7 +104,7 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether raft has asked for no other snapshot for the replica since.
+// isLast reports whether l belongs to the latest snapshot that raft has requested for its replica.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -131,8 +131,8 @@ func (ls *laggards) keptBehind() uint64 {
 	return behind
 }
 
-// lacks reports whether a replica's snapshot has failed in term, so that it waits for the next. The replica
-// itself reports a transfer in progress (serveReach).
+// lacks reports whether a replica is waiting for another snapshot because the last one failed in term. A transfer
+// in progress is reported by the replica itself (serveReach).
 func (ls *laggards) lacks(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -140,9 +140,9 @@ func (ls *laggards) lacks(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow takes the leader's progress of all replicas, and forgets the laggards that have caught up or are
-// gone. A replica that is receiving a snapshot is never gone: the transfer may delay all its other
-// messages. A replica has caught up at index enough, from where the log is kept anyway.
+// follow takes the leader's progress of all replicas, and drops the laggards that have caught up or are gone. A
+// replica that is receiving a snapshot never counts as gone, because the transfer may delay all its other
+// messages. A replica has caught up when it reaches the index enough, after which the log is kept anyway.
 func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -160,7 +160,7 @@ func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone 
 	}
 }
 
-// giveUp stops keeping the log for the replicas that need most of it, and returns them.
+// giveUp stops keeping the log for the replicas that lag the most, and returns their IDs.
 func (ls *laggards) giveUp() (ids []uint64) {
 	behind := ls.keptBehind()
 	ls.mu.Lock()
@@ -174,7 +174,7 @@ func (ls *laggards) giveUp() (ids []uint64) {
 	return ids
 }
 
-// heldBytes returns how many bytes are kept for laggards.
+// heldBytes returns how many bytes of the log are kept for laggards.
 func (r *replica) heldBytes() int64 {
 	behind := r.laggards.keptBehind()
 	if behind == math.MaxUint64 {

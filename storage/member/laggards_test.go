@@ -9,7 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLastSnapshot: the outcome of a snapshot concerns raft only until it asks for the next one.
+// TestLastSnapshot checks that the outcome of a snapshot is reported to raft only until raft requests the next
+// snapshot.
 func TestLastSnapshot(t *testing.T) {
 	var ls laggards
 	ask := func(to uint64) *laggard {

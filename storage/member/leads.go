@@ -8,7 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leadKeeper keeps the groups' leads where they belong. Its state belongs to the goroutine of loop.
+// leadKeeper moves the leadership of each group to the member that should have it. Only the goroutine of loop uses
+// its state.
 type leadKeeper struct {
 	*env
 	backend  *backend
@@ -19,9 +20,9 @@ type leadKeeper struct {
 	pauses   *pauses
 	handover *handover
 
-	// since counts, for each group, the ticks since the last attempt to move its lead.
+	// since counts, for each group, the ticks since the last attempt to move its leadership.
 	since []int
-	// leader has each group's last known leader, until that is lost.
+	// leader holds each group's last known leader, or 0 once that leader is lost.
 	leader []uint64
 	// elected is the tick at which core's leader last changed.
 	elected uint64
@@ -33,8 +34,8 @@ type leadKeeper struct {
 	isSlow bool
 }
 
-// loop keeps the groups' leads with core's leader or, with SpreadLeaders, at their homes. At each tick it
-// also repeats the promise, which may have been lost, and checks for pauses and stalls.
+// loop makes core's leader lead all groups or, with SpreadLeaders, moves each group to its home member. At each
+// tick it also resends the promise, which may have been lost, and checks for pauses and stalls.
 func (g *leadKeeper) loop(ctx context.Context) {
 	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
 	defer ticker.Stop()
@@ -76,7 +77,7 @@ func (g *leadKeeper) look() {
 	g.abandonDeposed()
 }
 
-// lookAt moves one group's lead if that is due.
+// lookAt moves the leadership of one group if necessary.
 func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	s := r.Status()
 	isLost := func(id uint64) bool { return g.network.isAway(id) || !r.Replicas().Has(id) }
@@ -84,7 +85,7 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	if !leaderless {
 		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// A transfer that was requested from this leader will not happen.
+		// The leader is lost, so stop waiting for a transfer that was requested from it.
 		g.leader[i], g.since[i] = 0, g.cfg.ElectionTicks
 	}
 	if g.since[i] < g.cfg.ElectionTicks/2 {
@@ -98,8 +99,8 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// This member cannot win if its log is behind. Then the others need up to two election timeouts to
-		// elect one of them.
+		// This member cannot win if its log is behind. The other members then need up to two election timeouts to
+		// elect a leader.
 		g.since[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.TakeLead(true)
@@ -110,7 +111,7 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	}
 }
 
-// home returns the member that should lead a group when leads are spread.
+// home returns the member that should lead a group if SpreadLeaders is set.
 func (g *leadKeeper) home(r *replica) uint64 {
 	voters := g.backend.core.Replicas().Voters
 	if len(voters) == 0 || r.id == mvcc.CoreGroup {
@@ -120,10 +121,11 @@ func (g *leadKeeper) home(r *replica) uint64 {
 	return voters[(core+int(r.id-mvcc.CoreGroup))%len(voters)]
 }
 
-// slowWrite is the duration from which a log write is logged as slow.
+// slowWrite is the threshold at which a write to the raft log is reported as slow.
 const slowWrite = 5 * time.Second
 
-// reportSlow logs a slow write to the log files once, while it is in progress. Pebble reports its own.
+// reportSlow logs one warning for a slow write to the log files, while the write is in progress. Pebble reports
+// slow writes to its databases itself.
 func (g *leadKeeper) reportSlow(took time.Duration) {
 	_, isFiles := g.backend.logs.(logFiles)
 	if slow := isFiles && took >= slowWrite; slow != g.isSlow {
@@ -135,8 +137,8 @@ func (g *leadKeeper) reportSlow(took time.Duration) {
 	}
 }
 
-// checkDisk gives all leads away if a log write has taken an election timeout. The other members would not
-// notice, because raft's heartbeats do not wait for the disk.
+// checkDisk transfers the leadership of all groups if a log write has taken an election timeout. The other members
+// would not notice the stall, because raft's heartbeats do not wait for the disk.
 func (g *leadKeeper) checkDisk() {
 	stalled := g.backend.writer.Stalled()
 	g.reportSlow(stalled)
@@ -153,8 +155,8 @@ func (g *leadKeeper) checkDisk() {
 	}
 }
 
-// checkSequencer gives core's lead away if this member has it, and cannot be the sequencer of all groups.
-// It may lag far behind in a group, or lack a replica because it was just being added or removed.
+// checkSequencer transfers core's leadership if this member leads core but cannot be the sequencer of all groups.
+// The member may lag far behind in a group, or lack a replica because it is being added or removed.
 func (g *leadKeeper) checkSequencer() {
 	if g.backend.core.Status().Leader != g.id.MemberID || g.seq.isLocal.Load() && g.backend.hasAllReplicas() {
 		g.waiting = 0
@@ -170,8 +172,8 @@ func (g *leadKeeper) checkSequencer() {
 	}
 }
 
-// lost is called when another member's process is gone. If that led core, the others campaign one after
-// another, without waiting for the election timeout.
+// lost is called when another member's process has terminated. If that member led core, the remaining members
+// campaign one after another, without waiting for the election timeout.
 func (g *leadKeeper) lost(id uint64) {
 	led := g.backend.core.Status().Leader == id
 	for _, rep := range g.backend.replicas {
@@ -190,7 +192,7 @@ func (g *leadKeeper) lost(id uint64) {
 	g.run(func(ctx context.Context) { g.campaign(ctx, id, rank) })
 }
 
-// campaign runs for core's lead in place of a member that is gone, until core has a leader.
+// campaign starts elections in core to replace the leader gone, until core has a new leader.
 func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
 	// The others need a moment to notice the loss. Each member also gives those of lower rank time to win.
 	wait := g.cfg.TickInterval / 10
@@ -211,10 +213,10 @@ func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
 	}
 }
 
-// abandonDeposed ends the calls that wait for a silent former sequencer, once core has another leader.
-// Repeatable calls then go to the new one, and writes that were sent fail. A former sequencer that was
-// heard until the election answers by itself, and knows which writes had no effect. Its later silence means
-// nothing, because followers send each other no raft messages.
+// abandonDeposed fails the calls that wait for a silent former sequencer, once core has another leader. Idempotent
+// calls are then retried at the new sequencer, and writes that were already sent fail. Calls to a former sequencer
+// that was responsive until the election are left alone: it answers them, and knows which writes had no effect.
+// Its silence after the election means nothing, because followers send each other no raft messages.
 func (g *leadKeeper) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {

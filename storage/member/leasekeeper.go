@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	// expiryBatch bounds the revocations that are proposed together, and expiryKeys roughly the keys that
-	// they delete. Other requests run between two batches. kube-apiserver attaches up to 1,000 events to a
-	// lease.
+	// expiryBatch bounds the number of revocations that are proposed together, and expiryKeys roughly bounds the
+	// number of keys that they delete. Other requests run between two batches. kube-apiserver attaches up to 1,000
+	// events to a lease.
 	expiryBatch = 512
 	expiryKeys  = 1000
-	// checkpointBatch bounds the leases of one checkpoint.
+	// checkpointBatch bounds the number of leases in one checkpoint.
 	checkpointBatch = 1000
 )
 
@@ -134,8 +134,8 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.backend.space.LeaseKeys(id)
 }
 
-// Leases returns the IDs of all leases, in the order of their expiry. A member that has no leader
-// after the time of an election lists the leases that it has applied, as etcd always does.
+// Leases returns the IDs of all leases, in the order of their expiry. If there is still no leader after two
+// election timeouts, it lists the leases in the local state, as etcd always does.
 func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
 	defer cancel()
@@ -148,7 +148,7 @@ func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	return m.leases.Leases(), nil
 }
 
-// expire revokes expired leases, and writes checkpoints of long ones.
+// expire revokes expired leases, and checkpoints the remaining time of long-lived leases.
 func (lk *leaseKeeper) expire(ctx context.Context) {
 	for lk.leases.Wait(ctx) == nil {
 		lk.revokeExpired(ctx)
@@ -174,7 +174,7 @@ func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	})
 }
 
-// revocationBatch takes leases from expired until it has expiryBatch of them, or expiryKeys keys.
+// revocationBatch takes leases from expired until the batch has expiryBatch leases or expiryKeys attached keys.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)

@@ -23,7 +23,7 @@ type logStore interface {
 // logFiles stores the logs in the files of package raftlog.
 type logFiles struct{ *raftlog.Files }
 
-// Metrics reports the files as a database reports its write-ahead log.
+// Metrics reports the size of the files in the fields that a database uses for its write-ahead log.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
 	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
@@ -42,8 +42,8 @@ var (
 	errMountPoint     = errors.New("cannot replace the directory of the log files")
 )
 
-// openLogs opens the logs. Logs in a database stay there as long as an older binary may open the directory.
-// After that, the next start that has room for a copy moves them to files.
+// openLogs opens the logs. Logs in a database stay there as long as an older binary may open the directory. Once
+// the format level rules that out, the first start with enough disk space moves them to files.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -63,7 +63,7 @@ func (be *backend) openLogs() (logStore, error) {
 			return nil, fmt.Errorf("member: move the logs to files: %w", err)
 		}
 	}
-	// Remove the database that a move has left.
+	// Remove the old log database, if a move has left it behind.
 	if err := be.dir.removed(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
 		return nil, err
 	}
@@ -93,8 +93,8 @@ func (be *backend) openLogRows() (logRows, error) {
 // movedBytes is roughly how much of a log is moved at once.
 const movedBytes = 4 << 20
 
-// moveLogs copies the logs to files, and renames these when they are complete. After a failure it removes
-// them, because the next start may need the room.
+// moveLogs copies the logs to files in a temporary directory, and renames it when the copy is complete. After a
+// failure it removes the copy, because the next start may need the disk space.
 func (be *backend) moveLogs(from group.Logs) error {
 	began := be.cfg.Clock.Now()
 	temp := be.dir.path(tempLogFilesName)
@@ -105,7 +105,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 		return fmt.Errorf("%w: %w", errMountPoint, err)
 	}
 	moved := false
-	defer func() { // It also runs if a failed write ends this goroutine.
+	defer func() { // This also runs if a failed write terminates the goroutine.
 		if !moved {
 			_ = be.cfg.FS.RemoveAll(temp)
 		}
@@ -123,7 +123,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// No log has begun. Without a file the next start would open the database, which may be half
+		// All logs are empty. Create a file anyway, or the next start would open the database, which may be half
 		// removed by then.
 		err = to.Write(nil, true)
 	}

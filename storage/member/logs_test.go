@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestLogsMoveToFiles opens an older binary's directory, whose raft logs are in a database, until they are
-// in files. It cuts the power at every point of the start that moves them.
+// TestLogsMoveToFiles restarts a member on an older binary's directory until its raft logs have moved from the
+// database to files. It cuts the power at every step of the move.
 func TestLogsMoveToFiles(t *testing.T) {
 	older := func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 }
 	fs := engine.NewCrashableMem()
@@ -37,7 +37,7 @@ func TestLogsMoveToFiles(t *testing.T) {
 	}
 	require.Equal(t, "log", logs(fs))
 
-	// A single member soon binds its directory to log files. Until then it can be downgraded.
+	// A single member soon raises its format level to allow log files. Until then it can be downgraded.
 	m = start(t, fs, nil)
 	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
 	do(t, m, &evaluate.Put{Key: []byte("last")})
@@ -101,7 +101,7 @@ func TestDiskFullWhileLogsMove(t *testing.T) {
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	require.ErrorIs(t, err, syscall.ENOSPC)
-	m = start(t, fs.CrashClone(engine.CrashCloneCfg{}), nil) // The process has ended, and with it its lock.
+	m = start(t, fs.CrashClone(engine.CrashCloneCfg{}), nil) // A crash releases the lock.
 	require.Equal(t, rev, m.Revision())
 	require.NoError(t, m.Close())
 }

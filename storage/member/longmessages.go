@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A raft message may exceed the transport's limit, because the first release logged entries of any length.
-// Such a message gets its own connection, like a snapshot, so that it delays no other. Members of the first
+// A raft message may exceed the transport's limit, because the first release logged entries of any length. Such a
+// message gets its own connection, like a snapshot, so that it does not delay other messages. Members of the first
 // release do not accept it.
 
 // maxLongMessage is protobuf's limit.
@@ -28,7 +28,7 @@ type longMessages struct {
 	to map[longMessage]bool
 }
 
-// longMessage identifies a long message by its receiver. Raft repeats it until it is answered.
+// longMessage identifies a long message by its group and receiver. Raft resends the message until it is answered.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64
@@ -53,7 +53,7 @@ func (l *longMessages) end(m longMessage) {
 	delete(l.to, m)
 }
 
-// sendLong sends msg, which is encoded in payload, unless the previous one is still being sent.
+// sendLong sends msg, which is encoded in payload, unless a long message to the same replica is still being sent.
 func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
 	this := longMessage{g, msg.GetTo()}
 	if !rt.longMessages.begin(this) {

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// LookIn opens the data directory of a stopped member read-only. No member can start in it while it is
-// open. It returns ErrLocked if the member is running.
+// LookIn opens the data directory of a stopped member read-only, and locks it against a start of the member. It
+// returns ErrLocked if the member is running.
 func LookIn(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()

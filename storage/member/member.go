@@ -11,7 +11,7 @@ import (
 
 // Member is one running member. All methods may be called concurrently.
 //
-// Its parts own their state and their locks. Member connects them, and is the only one that knows them all.
+// Its parts own their state and their locks. Only Member refers to all of them.
 type Member struct {
 	*env
 	backend *backend
@@ -51,15 +51,15 @@ type Member struct {
 	hasher    *hasher
 	comparer  *comparer
 
-	// mirroring reports whether another cluster is mirrored, as core has applied it here.
+	// mirroring reports whether this cluster mirrors another, according to this member's replica of core.
 	mirroring atomic.Bool
-	// forgotten limits the log lines about events that the revision line has dropped.
+	// forgotten throttles the warnings about events that the revision line has dropped.
 	forgotten throttle.Throttle
 	closing   sync.Once
 }
 
-// newMember makes and connects the parts of a member, without any I/O. A part depends only on those
-// before it, except that seq calls back to serve a request.
+// newMember creates and connects the parts of a member, without any I/O. A part depends only on the parts created
+// before it, except that seq calls back into Member to serve a request.
 func newMember(cfg Config) *Member {
 	cfg.complete()
 	e := &env{cfg: cfg, metrics: newMetrics(cfg.Registerer), began: cfg.Clock.Now(), failed: make(chan struct{})}

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// start opens a single member on fs. more changes its Config.
+// start opens a single member on fs. The functions in more modify its Config.
 func start(t *testing.T, fs engine.FS, routes *route.Table, more ...func(*member.Config)) *member.Member {
 	t.Helper()
 	cfg := member.Config{
@@ -38,7 +38,7 @@ func start(t *testing.T, fs engine.FS, routes *route.Table, more ...func(*member
 	return m
 }
 
-// bothRoutes runs a test over core alone and over the default groups.
+// bothRoutes runs a test once with core as the only group, and once with the default groups.
 func bothRoutes(t *testing.T, test func(t *testing.T, routes *route.Table)) {
 	t.Helper()
 	t.Run("core", func(t *testing.T) { test(t, nil) })
@@ -83,7 +83,7 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	fs := engine.NewMem()
 	m := start(t, fs, routes)
 	require.EqualValues(t, 1, m.Revision())
-	// On both sides of the borders between groups.
+	// The keys lie on both sides of the boundaries between groups.
 	prefixes := []string{"/registry/events/", "/registry/leases/", "/registry/pods/", "k", "/registry/pods0"}
 	for i := range 100 {
 		res := do(t, m, &evaluate.Put{Key: fmt.Appendf(nil, "%s%02d", prefixes[i%5], i%10), Value: fmt.Append(nil, i)})
@@ -115,7 +115,7 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 49}, false, member.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 
-	// The lease's expiry deletes its key at one revision.
+	// Revoking the lease deletes its key at one revision.
 	require.EqualValues(t, 104, do(t, m, &evaluate.LeaseRevoke{ID: 7}).Revision)
 	var types []mvccpb.Event_EventType
 	require.NoError(t, m.Changes(t.Context(), []byte("/registry/events/leased"), nil, 50, m.Revision(), func(e *mvccpb.Event) error {
@@ -152,7 +152,7 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 			if op.Kind == errorfs.OpCreate {
 				created = op.Path
 			}
-			// A log is filled with zeros by many writes.
+			// Zeroing a log file takes many writes, so crash only at some of them.
 			if op.Kind != errorfs.OpFileWriteAt || writes%30 == 0 {
 				percent := 50 * (len(left) % 3)
 				left[fmt.Sprintf("write %d, with %d %% of the unsynced data", writes, percent)] = mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: rng})
@@ -177,8 +177,8 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 	})
 }
 
-// onlyNewest returns the disk after a loss of power, if the newest name was written before all other unsynced
-// ones: file systems need not keep the order. It returns nil if that name was synced, or its directory was not.
+// onlyNewest returns the disk after a power loss in which name is the only unsynced directory entry that survives.
+// File systems need not persist entries in order. It returns nil if name was synced, or its directory was not.
 func onlyNewest(mem *engine.MemFS, name string) *engine.MemFS {
 	left := mem.CrashClone(engine.CrashCloneCfg{})
 	if _, err := left.Stat(name); err == nil {

@@ -26,7 +26,7 @@ func (i Info) row() []byte {
 	return b
 }
 
-// membership has the cluster's members as core has applied them here.
+// membership holds the cluster's members, according to this member's replica of core.
 type membership struct {
 	*env
 	backend *backend
@@ -40,12 +40,12 @@ type membership struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// members is sorted by ID.
 	members []Info
-	// removed has the former members, and refused those of them that no group here needs any more.
+	// removed holds the former members. refused holds the former members that no local group needs any more.
 	removed, refused map[uint64]bool
 }
 
-// Members returns the cluster's members as this one has applied them. Membership changes have no revision,
-// so a linearizable read does not make the result current. See MembersNow.
+// Members returns the cluster's members according to this member's state. Membership changes have no revision, so
+// the result may be stale even after a linearizable read. See MembersNow.
 func (m *Member) Members() []Info { return m.membership.list() }
 
 func (ms *membership) list() []Info {

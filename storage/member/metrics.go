@@ -17,7 +17,7 @@ import (
 )
 
 // metrics are the member's metrics. They have etcd's names where etcd has them, so that its alert rules and
-// dashboards work. A metric of etcd's log is the sum over the groups. A metric of leadership is core's.
+// dashboards work. Metrics of the log are summed over all groups. Metrics of leadership describe core.
 type metrics struct {
 	fsync, commit         prometheus.Histogram
 	hash, hashRev         prometheus.Histogram
@@ -69,7 +69,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 }
 
-// slowApply is etcd's --warning-apply-duration.
+// slowApply is the default of etcd's --warning-apply-duration.
 const slowApply = 100 * time.Millisecond
 
 // Observe implements prometheus.Observer for the commits to the state.
@@ -99,7 +99,7 @@ func (m *metrics) promotion(err error) {
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		// The read has succeeded, or the client has gone.
+		// The read has succeeded, or the client has given up.
 	case errors.Is(err, group.ErrTimeout):
 		m.slowReads.Add(1)
 	default:
@@ -230,7 +230,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
 }
 
-// sum returns a function that adds value up over all replicas.
+// sum returns a function that sums value over all replicas.
 func (be *backend) sum(value func(*replica) int64) func() float64 {
 	return func() float64 {
 		var n int64
@@ -241,7 +241,7 @@ func (be *backend) sum(value func(*replica) int64) func() float64 {
 	}
 }
 
-// dbCollector collects the metrics of the databases, and asks each only once.
+// dbCollector collects the metrics of the databases. It queries each database once per scrape.
 type dbCollector struct {
 	m                     *Member
 	engine                *engine.Collector
@@ -285,7 +285,7 @@ func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // It can not read this; what is served is linted (gateway/conformance/metrics).
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
 	}
 	m := d.m
 	if !m.hold() {

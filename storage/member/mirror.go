@@ -1,14 +1,14 @@
 package member
 
-// MirrorTable is the table of records that names the cluster that this one mirrors. While it has the row
-// MirrorOn, evaluation accepts only evaluate.Mirror, and no lease expires.
+// MirrorTable is the table of records that names the source cluster of a migration. While it has the row MirrorOn,
+// evaluation accepts only evaluate.Mirror, and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"
 )
 
-// lookAtMirror reads MirrorTable as core has applied it here. It runs before the writer of the row is
-// answered, so the sequencer evaluates every later request with the new value. A Mirror waits for the
+// lookAtMirror loads MirrorTable from this member's replica of core. It runs before the write to the table is
+// acknowledged, so the sequencer evaluates every later request with the new value. A Mirror request waits for the
 // requests that were already in flight.
 func (m *Member) lookAtMirror() error {
 	_, rows, err := m.records.read(MirrorTable)

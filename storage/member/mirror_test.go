@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestMirror mirrors through every member. While a cluster mirrors, every member refuses writes, also after
-// a restart.
+// TestMirror sends Mirror requests through every member. While the cluster mirrors another, every member refuses
+// writes, even after a restart.
 func TestMirror(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	mirror := func(i int, op *evaluate.Mirror) (evaluate.Result, error) {

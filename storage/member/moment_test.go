@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestMoments finds revisions by times that several groups have noted.
+// TestMoments resolves times to revisions, with timestamps that several groups have recorded.
 func TestMoments(t *testing.T) {
 	db, err := engine.Open(engine.Config{
 		Dir: "state", FS: engine.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,

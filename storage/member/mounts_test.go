@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// mounts is a file system on which some directories are mount points: they can be emptied, and neither removed
-// nor renamed.
+// mounts is a file system on which some directories are mount points: they can be emptied, but not removed or
+// renamed.
 type mounts struct {
 	engine.FS
 	at []string
@@ -105,7 +105,7 @@ func TestMountPoints(t *testing.T) {
 				}
 				names, err := disk.List("data/log")
 				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// The logs can't replace a mount point, and stay in their database.
+				// The log files cannot replace a mount point, so the logs stay in their database.
 				stay := older && dir == "raft"
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})

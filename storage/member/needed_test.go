@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A removed member is needed, and not refused, as long as a group's state here has it.
+// A removed member is not refused as long as the local state of a group lists it as a replica.
 func TestNeededMember(t *testing.T) {
 	l := newLagging(t)
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {
@@ -30,7 +30,7 @@ func TestNeededMember(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{2: true}, needed)
 
-	l.id.MemberID = 5 // It does not vote.
+	l.id.MemberID = 5 // This member is not a voter.
 	needed, err = l.membership.needed(removed)
 	require.NoError(t, err)
 	require.Equal(t, removed, needed)

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// network has the transport to the other members, and tracks which of them are reachable.
+// network holds the transport to the other members, and tracks which of them are reachable.
 type network struct {
 	*env
 	backend *backend
@@ -21,11 +21,11 @@ type network struct {
 	// message.
 	ticks atomic.Uint64
 	heard sync.Map
-	// leaving has the IDs of the members that have announced their stop, until they connect again.
+	// leaving holds the IDs of the members that have announced that they are stopping, until they reconnect.
 	leaving sync.Map
 
 	mu sync.Mutex // guards since; no lock is taken after it
-	// since has the time at which each connected member has connected.
+	// since maps each connected member to the time at which it connected.
 	since map[uint64]time.Time
 }
 
@@ -131,7 +131,8 @@ func (nw *network) connectedMembers() (ids []uint64) {
 	return ids
 }
 
-// countHealthy counts this member, and the others that are not silent and have been connected for atLeast.
+// countHealthy counts this member, plus the other members that are not silent and have been connected for the
+// duration atLeast.
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()

@@ -80,7 +80,7 @@ func (o observer) Configured() {
 // begun is called when this member has become the sequencer.
 func (m *Member) begun(uint64) {
 	m.seq.isLocal.Store(true)
-	// A lease must not expire because of the time in which it could not be renewed.
+	// Extend the leases, so that none expires because it could not be renewed during the election.
 	extend := m.cfg.electionTimeout()
 	if r := m.backend.core.Replicas(); len(r.Voters) == 1 {
 		extend = 0

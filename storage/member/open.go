@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// Open opens or creates the member's data, and starts its groups. The member serves once Ready is closed.
-// Joining a cluster or reading a long log takes time; ctx cancels that.
+// Open opens or creates the member's data, and starts its groups. The member serves once Ready is closed. Joining
+// a cluster or reading a long log can take a while, and is aborted if ctx is cancelled.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.renew(m.now())
@@ -45,7 +45,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.backend.openDatabases(); err != nil {
 		return err
 	}
-	// Snapshots that were interrupted by the last stop are sent again.
+	// Discard partly received snapshots. The leader sends them again.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
@@ -203,8 +203,8 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// The groups are running, and must be stopped even if the member has already failed. run would skip
-	// that.
+	// The groups are running, and must be stopped even if the member has already failed. m.run is not used,
+	// because it starts nothing after a failure.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()

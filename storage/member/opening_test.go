@@ -42,7 +42,8 @@ func TestFailureWhileOpening(t *testing.T) {
 	require.Zero(t, clk.tickers.Load(), "something still runs")
 }
 
-// A later start need not name the cluster again. If it names another one, the member logs that.
+// A later start need not repeat --initial-cluster. If the flag describes a different cluster, the member logs a
+// warning.
 func TestOtherInitialCluster(t *testing.T) {
 	fs := engine.NewMem()
 	start := func(members string, presumed bool) string {

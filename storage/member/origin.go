@@ -10,13 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Raft assumes that the initial members of a cluster begin with the same state, and never checks it. So
-// each member keeps a description of that state in ORIGIN, sends it when it connects, and refuses members
-// that have another one. A member that joins takes the cluster's.
+// Raft assumes that the initial members of a cluster begin with the same state, but never checks this. So each
+// member keeps a description of that state in ORIGIN, sends it when it connects, and refuses members with a
+// different origin. A joining member adopts the cluster's origin.
 //
-// The origin is not in VERSION, where older versions refuse unknown fields, and not in the cluster's ID,
-// which must be the one that etcd and older versions compute. The file's name and JSON are part of the file
-// format and of the protocol between members, and should not be changed.
+// The origin cannot be stored in VERSION, because older versions refuse unknown fields there. Nor can it be part
+// of the cluster ID, which must match the ID that etcd and older versions compute. The file's name and JSON are
+// part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
 // origin describes the state that a cluster began with. A member that first ran under an older version has

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// interrupted is a state that calls a function after its first Get.
+// interrupted is a Reader that calls a function after its first Get.
 type interrupted struct {
 	evaluate.Reader
 	then *func()
@@ -27,8 +27,8 @@ func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return kv, err
 }
 
-// TestCompactionOvertakesTransaction compacts between a transaction's comparison, which is no longer true
-// by then, and the read of an old revision in its branch. Both must be answered from the same moment.
+// TestCompactionOvertakesTransaction compacts after a transaction's comparison and before its branch reads an old
+// revision. By then the comparison is no longer true. Both steps must see the same state.
 func TestCompactionOvertakesTransaction(t *testing.T) {
 	var then func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
@@ -53,7 +53,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	require.False(t, res.Succeeded)
 	require.EqualValues(t, 4, res.Revision)
 
-	// If the comparison is still true, the read fails as compacted.
+	// If the comparison is still true, the read fails with ErrCompacted.
 	put()
 	once.Compare[0].Number = 5
 	then = func() { do(t, m, &evaluate.Compact{Revision: 5}) }

@@ -10,12 +10,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A request that deletes many keys is patient: it waits as long as the sequencer makes progress on large
-// requests. A fixed timeout would report a failure for a request that then succeeds.
+// A request that deletes many keys is patient: it waits as long as the sequencer makes progress on large requests.
+// A fixed timeout would report a failure for a request that later succeeds.
 
 type patienceKey struct{}
 
-// isPatient reports whether progress bounds a request, and not a fixed time.
+// isPatient reports whether a request times out on lack of progress instead of after a fixed time.
 func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != nil }
 
 // patiently runs fn with a context that lasts for the request time, and longer while the sequencer makes
@@ -36,8 +36,8 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	return err
 }
 
-// waitForIdle calls worked after first, and then after every step. It returns when the result has not
-// changed, worked fails, or ctx ends.
+// waitForIdle calls worked after the delay first, and then at intervals of step. It returns when two calls in a
+// row return the same value, worked fails, or ctx ends.
 func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration, worked func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(first)
 	defer timer.Stop()
@@ -81,7 +81,7 @@ func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorked answers askWorked.
+// serveWorked handles the request that askWorked sends.
 func (be *backend) serveWorked() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(be.worked()))
 }

@@ -5,18 +5,18 @@ import (
 	"time"
 )
 
-// pauses notices that the process was suspended, as in a paused virtual machine.
+// pauses detects that the process was suspended, for example in a paused virtual machine.
 type pauses struct {
 	*env
 	backend *backend
 	seq     *sequencerLink
 
-	// ticked is the time of the last tick, and doubtUntil an election timeout after the last pause. Both are
-	// durations since the member began.
+	// ticked is the time of the last tick. doubtUntil is one election timeout after the last pause. Both are
+	// durations since env.began.
 	ticked, doubtUntil atomic.Int64
 }
 
-// tick records a tick, and notices if it is late.
+// tick records a tick. A late tick counts as a pause.
 func (p *pauses) tick() {
 	now := p.cfg.Clock.Since(p.began)
 	if p.isTickOverdue(now) {
@@ -30,9 +30,9 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
-// mayBeDeposed reports whether this member is the sequencer, and has just been paused for so long that
-// there may be another. Writes that arrived during the pause would all fail if it evaluated them, so it
-// confirms its epoch first. Safety does not depend on this.
+// mayBeDeposed reports whether this member is the sequencer, but was just paused for so long that another member
+// may have replaced it. It then confirms its epoch before it evaluates writes, because a deposed sequencer would
+// fail all writes that arrived during the pause. Safety does not depend on this check.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.Sole() {
 		return false

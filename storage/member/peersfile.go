@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// A joining member learns the other members from core's state. Until it has that, it uses the flags, which
-// may be missing after a restart, and PEERS. That file has the others' peer URLs at the time of joining,
-// one on each line. It is part of the file format, and should not be changed.
+// A joining member learns the other members from core's state. Until that state arrives, it uses PEERS and the
+// flags, which may be missing after a restart. PEERS lists the other members' peer URLs at the time of joining,
+// one per line. It is part of the file format, and should not be changed.
 const peersName = "PEERS"
 
 // rememberPeers writes PEERS. It is durable once the directory is bound.

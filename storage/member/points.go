@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// pointQueue has the reads that wait for a read point from the sequencer. Reads that arrive during a call
-// share the next one.
+// pointQueue holds the reads that wait for a read point from the sequencer. Reads that arrive during a call to the
+// sequencer share the next call.
 type pointQueue struct {
 	mu      sync.Mutex // guards the fields below; no lock is taken after it
 	waiting []*pointWait
@@ -128,7 +128,7 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 // localPoint confirms this member's epoch, and returns a read point.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	// Like the point's revision, this is at least what was acknowledged before the call.
+	// Like the point's revision, compacted covers everything that was acknowledged before the call.
 	compacted := sl.backend.space.Compacted()
 	sl.local.ReadPoint(groups, func(p revline.Point, err error) {
 		p.Compacted = compacted

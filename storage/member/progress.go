@@ -3,9 +3,9 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup stands in place of a raft group in the messages of WantProgress. No group has this
-	// number, so older members ignore them. The payload is the revision as a uvarint, and then the key.
-	// Both are part of the protocol between members.
+	// progressGroup is the raft group number in the messages of WantProgress. No group has this number, so older
+	// members ignore the messages. The payload is the revision as a uvarint, followed by the key. Both are part of
+	// the protocol between members.
 	progressGroup = 0
 	// maxProgressKey bounds the key. The key of a Kubernetes resource has at most about 320 bytes.
 	maxProgressKey = 1024

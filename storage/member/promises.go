@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// promises sends the sequencer's promises (docs/protocol.md, 4). On other members it tells from the newest
-// one how far the replicas lag.
+// promises sends the sequencer's promises (docs/protocol.md, 4). The other members use the newest promise to
+// determine how far their replicas lag.
 type promises struct {
 	*env
 	backend *backend
@@ -38,7 +38,7 @@ func (ps *promises) send() {
 	}
 }
 
-// isBehind reports whether this member is known to lag too far to be the sequencer soon.
+// isBehind reports whether this member is known to lag too far behind to become the sequencer soon.
 func (ps *promises) isBehind() bool {
 	for i := range ps.backend.replicas {
 		if ps.lagsIn(i) {

@@ -15,7 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// deafListener is the listener of a member that can stop reading its connections. New ones are read.
+// deafListener is a listener whose existing connections stop reading when isDeaf is set. Connections accepted
+// after that work normally.
 type deafListener struct {
 	net.Listener
 	isDeaf atomic.Bool
@@ -70,8 +71,8 @@ func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	return n
 }
 
-// TestQuestionsOutliveTheLeader: the leader stops between a request and its answer, and the next leader is
-// asked. Otherwise a client would take a failed renewal for the loss of its lock.
+// TestQuestionsOutliveTheLeader stops the leader between an idempotent request and its answer. The request must be
+// retried at the next leader, or a client would mistake a failed renewal for the loss of its lock.
 func TestQuestionsOutliveTheLeader(t *testing.T) {
 	listeners, registries := map[string]*deafListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps

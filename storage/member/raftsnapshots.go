@@ -25,7 +25,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // At once, because the log may be truncated at any time.
+	l := r.laggards.begin(msg) // Do this before returning, because the log may be truncated at any time.
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)
@@ -45,7 +45,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Raft applies the outcome to its latest request, and in another term it knows nothing of this one.
+		// Raft attributes an outcome to its latest request in the current term, so do not report an older one.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
@@ -73,7 +73,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 		return err
 	}
 	header := append(binary.BigEndian.AppendUint16(nil, uint16(r.id)), payload...)
-	if l.failures == 0 { // It was set before l was shared.
+	if l.failures == 0 { // No lock is needed: only this goroutine changes l.failures.
 		rt.cfg.Logger.Info("sending a snapshot", "group", r.name, "to", FormatID(msg.GetTo()), "index", applied.Index)
 	}
 	return rt.network.peers.SendSnapshot(ctx, msg.GetTo(), header, func() ([]byte, error) {
@@ -125,8 +125,8 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	return nil
 }
 
-// roomFor encodes a low estimate of a snapshot's size. It is sent in the snapshot's data, which raft
-// ignores.
+// roomFor encodes a low estimate of a snapshot's size. The estimate is sent in the snapshot's Data field, which
+// raft ignores.
 func (r *replica) roomFor() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
@@ -135,7 +135,7 @@ func (r *replica) roomFor() []byte {
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
 
-// checkRoom refuses a snapshot that cannot fit on the disk, so that it is not transferred in vain.
+// checkRoom refuses a snapshot that cannot fit on the disk, before it is transferred.
 func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 	size := s.GetData()
 	s.Data = nil
@@ -184,8 +184,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the rows of a snapshot do not match its index and term")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// After the answer the leader sends the entries that follow the snapshot. Wait until raft here has the
-	// snapshot, or it would reject them and be sent another.
+	// Once this call returns, the leader sends the entries that follow the snapshot. Wait until the local raft
+	// node has processed the snapshot, or it would reject these entries and be sent another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()
@@ -207,7 +207,7 @@ func (rt *raftTransport) receiveRows(r *replica, next func() ([]byte, error)) (r
 	}
 	for {
 		chunk, err := next()
-		if err == io.EOF { //nolint:errorlint // next's own.
+		if err == io.EOF { //nolint:errorlint // next returns io.EOF unwrapped.
 			break
 		}
 		if err == nil {

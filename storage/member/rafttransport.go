@@ -37,13 +37,13 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 
 // canWait reports whether a message may be delayed a little, to be batched with others to the same member.
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
-	switch msg.GetType() { //nolint:exhaustive // The others may not wait.
+	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // Reads wait for a heartbeat that confirms an epoch.
 	case raftpb.MsgApp:
-		// An empty append only carries the commit index. The sequencer soon follows it with an entry or a
-		// promise, which the receiver needs anyway to advance. From another leader, the sequencer waits for
-		// it to answer requests.
+		// An empty append only carries the commit index. If this member is the sequencer, it soon sends an entry
+		// or a promise, without which the receiver cannot advance anyway. If another member is the sequencer, it
+		// needs the commit index at once to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// The response to an empty append repeats the last index.

@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Core's leader becomes the sequencer only after it has applied its fence in every group (docs/protocol.md,
-// 3). If it lagged in a group, or was receiving a snapshot, all requests would wait for it. So such a
-// member is given no lead, and leaves elections to the others for a while.
+// Core's leader becomes the sequencer only after it has applied its fence in every group (docs/protocol.md, 3). If
+// it lagged in a group, or was receiving a snapshot, all requests would wait for it. So leadership is not
+// transferred to such a member, and the member delays its own campaigns.
 
 // serveReach returns the applied index of each group, in the order of their IDs, or nothing if this member
 // cannot be the sequencer. The encoding is part of the protocol between members.
@@ -26,8 +26,8 @@ func (ho *handover) serveReach() []byte {
 	return out
 }
 
-// canBeSequencer reports whether another member could be the sequencer soon: it has applied nearly
-// everything that this one has, and is not stopping.
+// canBeSequencer reports whether another member could become the sequencer soon: it has applied nearly everything
+// that this member has applied, and is not stopping.
 func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	if ho.network.isLeaving(id) {
 		return false
@@ -42,7 +42,7 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodReach, nil)
 	if err != nil {
-		// An older version answers that it does not know the method.
+		// An older version does not implement the method. Assume that it can take over.
 		var remote *peer.RemoteError
 		return errors.As(err, &remote)
 	}

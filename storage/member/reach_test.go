@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestNoLeadDuringRestore: a member that receives a snapshot cannot be the sequencer. It gets no lead,
-// neither by request nor from a stopping leader.
+// TestNoLeadDuringRestore checks that a member that is receiving a snapshot does not become the leader, whether
+// through MoveLeader or through a stopping leader.
 func TestNoLeadDuringRestore(t *testing.T) {
 	fs, open := gate()
 	defer open()
@@ -31,6 +31,6 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))
-	// Then it may lead like any other.
+	// After the snapshot the member can become the leader.
 	require.NoError(t, other.MoveLeader(t.Context(), l.lags.id()))
 }

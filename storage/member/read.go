@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// readPath chooses the revision of a read, waits until this member has it, and reads there.
+// readPath chooses the revision of a read, waits until this member has applied it, and reads at that revision.
 type readPath struct {
 	*env
 	backend     *backend
@@ -87,9 +87,9 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 	panic("member: Read called with a request that is not a read")
 }
 
-// RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. An error
-// of w ends it. The Result has Revision, More and Count, and no KVs. The table version is checked just
-// before w.Begin is called, or at the end if that is nil.
+// RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the
+// first error from w. The Result has Revision, More and Count, and no KVs. The table version is checked just
+// before w.Begin is called, or at the end if w.Begin is nil.
 func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
@@ -109,7 +109,7 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
-		// ErrCompacted comes before the first key or not at all.
+		// A retry is safe, because ErrCompacted can only occur before the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
@@ -192,8 +192,8 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes of a closed main revision, or returns mvcc.ErrCompacted. each is
-// like Changes, and may be called once. done releases the view.
+// ChangesAt opens a view of the changes of a closed main revision, or returns mvcc.ErrCompacted. The returned
+// function each works like Changes, and may be called once. The function done releases the view.
 func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.Event) error) error, done func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// errStuck means that this member will not soon have all changes up to a revision that it has shown.
+// errStuck means that this member has reported a revision to clients, and cannot catch up to it soon.
 var errStuck = errors.New("member: the closed revision does not advance")
 
 // serializableRevision returns the revision for a serializable read of the groups. It asks no other member.
@@ -32,14 +32,14 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// The revision in the header goes back, but the keys of a single group do not.
+		// The revision in the header may decrease, but no key of a single group reverts to an older version.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision once it has reached every revision that the member has shown.
-// It waits for at most an election timeout, and not at all while the member is stuck.
+// closedRevision returns the closed revision once it has reached every revision that the member has reported to
+// clients. It waits for at most an election timeout, and not at all while the member is stuck.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -59,7 +59,7 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck returns the result of wait, or errStuck. It interrupts wait at every tick to check.
+// unlessStuck returns the result of wait, or errStuck. It interrupts wait at every tick to call isStuck.
 func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)

@@ -20,7 +20,7 @@ import (
 type lagging struct {
 	*Member
 	applied [2]mvcc.Applied
-	// publishing is called while something is published; may be nil.
+	// publishing is called for each publication. May be nil.
 	publishing func(revision int64)
 }
 
@@ -79,13 +79,13 @@ func (l *lagging) decide(revisions ...int64) {
 	}
 }
 
-// promise promises that the applied entries have everything up to a revision.
+// promise delivers a promise that the applied entries contain every change up to the revision closed.
 func (l *lagging) promise(closed int64) {
 	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
 }
 
-// A former sequencer that knows no successor still shows every write that it has answered, to serializable
-// reads and to new watches, which begin after Revision.
+// A former sequencer that knows no successor still serves every write that it has acknowledged, both to
+// serializable reads and to new watches, which begin after Revision.
 func TestShownAfterTheEpoch(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)
@@ -118,7 +118,7 @@ func TestShownAfterTheEpoch(t *testing.T) {
 		waits <- answer{rev, err}
 	}()
 	l.backend.line.End()
-	// It was in the log already, and is answered.
+	// Revision 5 was already in the log, so it is applied and acknowledged.
 	l.apply(0, 5, &mvcc.Outcome{})
 	require.EqualValues(t, 5, l.Revision())
 	require.Equal(t, answer{2, nil}, <-waits, "3 may come yet, and nobody says so")
@@ -129,7 +129,7 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	require.EqualValues(t, 2, l.Closed())
 }
 
-// A serializable read that gives up on the closed revision has the newest keys of its group.
+// A serializable read that stops waiting for the closed revision still sees the newest keys of its group.
 func TestShownWithoutPromise(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)
@@ -146,7 +146,8 @@ func TestShownWithoutPromise(t *testing.T) {
 	}
 }
 
-// Between the snapshots of two groups a member can read nothing. A restart would not help.
+// A member that has applied the snapshot of only one group can serve no read. It still counts as alive, because a
+// restart would not help.
 func TestAliveBetweenSnapshots(t *testing.T) {
 	l := newLagging(t)
 	l.backend.space.SetCompacted(10)

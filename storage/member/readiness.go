@@ -9,15 +9,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// readiness decides when a member that starts can serve.
+// readiness decides when a starting member is ready to serve.
 type readiness struct {
 	*env
 	backend *backend
 
 	// firstPromise is the closed revision of the first promise received.
 	firstPromise atomic.Int64
-	// wasSequencer is set once this member has been the sequencer, and published once the cluster knows its
-	// name and client URLs.
+	// wasSequencer is set once this member has been the sequencer. published is set once the cluster has recorded
+	// this member's name and client URLs.
 	wasSequencer, published atomic.Bool
 	ready                   chan struct{}
 	closeReady              sync.Once
@@ -59,7 +59,7 @@ func (rd *readiness) wait(ctx context.Context) error {
 func (m *Member) publish(ctx context.Context) {
 	defer func() {
 		m.reconfig.waitInSync(ctx)
-		// A single member raises the level before it is ready, so that its first clients can use all
+		// A single member raises the format level before it is ready, so that its first clients can use all
 		// features.
 		if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 			if err := m.formats.maybeRaise(ctx); err != nil {

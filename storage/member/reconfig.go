@@ -45,7 +45,7 @@ type reconfig struct {
 	membership *membership
 	handover   *handover
 
-	// changing holds a token during a change, because raft takes one at a time.
+	// changing is a semaphore that is held during a change, because raft accepts one change at a time.
 	changing chan struct{}
 }
 
@@ -97,8 +97,8 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.AddVoter, Info: Info{ID: id}, Promote: true})
 }
 
-// request asks the sequencer for a change, and returns the members after it. A change often costs the
-// sequencer its lead or its connection. It is then repeated at the next sequencer.
+// request asks the sequencer for a change, and returns the resulting members. The sequencer often loses its
+// leadership or its connection through a change. The request is then repeated at the next sequencer.
 func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, error) {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
@@ -147,7 +147,7 @@ func (rc *reconfig) begin(ctx context.Context) error {
 
 func (rc *reconfig) end() { <-rc.changing }
 
-// serveChange answers request at the sequencer.
+// serveChange runs at the sequencer, and makes the change that reconfig.request has sent.
 func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, error) {
 	var change memberChange
 	if err := json.Unmarshal(payload, &change); err != nil {
@@ -183,8 +183,8 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 // leader, even if all are killed right after the answer. A cluster of two needs no such entry, because its
 // majority is both members.
 //
-// As in etcd, a change is answered even if it loses the quorum because the new member has not started. That
-// must happen at once, because without a quorum this member soon stops leading. If the quorum is lost
+// As in etcd, a change is acknowledged even if it loses the quorum because the new member has not started. In that
+// case noteChange returns at once, because without a quorum this member soon stops leading. If the quorum is lost
 // during the wait, noteChange gives up after an election timeout.
 func (rc *reconfig) noteChange(ctx context.Context) error {
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
@@ -233,8 +233,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself. A removed member may be needed to commit its removal, so
-		// the remover has to apply that in every group before the member stops. Otherwise the survivor of
+		// The sequencer must not remove itself. A removed member may be needed to commit its own removal, so the
+		// sequencer has to apply the removal in every group before that member stops. Otherwise the survivor of
 		// two members might never learn of the commit.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.moveLead(ctx, to) == nil && !rc.cfg.SpreadLeaders {
@@ -287,7 +287,7 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	})
 }
 
-// followInAll changes the replicas of all groups except core to the set to, one step at a time.
+// followInAll changes the replicas of every group except core, one step at a time, until they equal to.
 func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
@@ -360,7 +360,7 @@ func (rc *reconfig) followCore(ctx context.Context) {
 			}
 			rc.end()
 		}
-		// An abandoned change sends no notification, hence the timer.
+		// An abandoned change sends no notification, so also wake up on a timer.
 		if rc.awaitEither(ctx, news, changed, rc.cfg.electionTimeout()) != nil {
 			return
 		}

@@ -8,7 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// checkChange refuses what etcd refuses, and fills in the fields that the change keeps.
+// checkChange applies etcd's checks to a change, and fills in the member's fields that the change leaves as they
+// are.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
 	have, found := find(members, change.Info.ID)

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// caughtUp is the percentage of the log that a learner needs to be promoted, as in etcd. In a short log it
-// may also lack underWay entries, which may just be in flight.
+// caughtUp is the percentage of the log that a learner needs to be promoted, as in etcd. A learner that lacks at
+// most underWay entries also qualifies, because these may still be in flight.
 const (
 	caughtUp = 90
 	underWay = 16
@@ -19,7 +19,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
 	err := rc.inSync(ctx, learner.ID)
-	// A group's leader may just be changing.
+	// Retry while a group is between leaders.
 	for errors.Is(err, group.ErrNoLeader) {
 		if err = rc.seq.awaitChange(ctx); err == nil {
 			err = rc.inSync(ctx, learner.ID)
@@ -64,7 +64,7 @@ type caughtUpQuestion struct {
 	Learner uint64 `json:"learner"`
 }
 
-// askCaughtUp is inSync for one group. Only its leader knows the answer.
+// askCaughtUp is like inSync for one group. It asks the group's leader, which alone tracks the learner's progress.
 func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	leader := rc.backend.replicas[q.Place].Status().Leader
 	if leader == rc.id.MemberID {

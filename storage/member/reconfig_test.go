@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// hasty is a stopped clock that can be advanced. Its timers are real.
+// hasty is a clock that moves only when the test advances it. Its timers are real.
 type hasty struct {
 	clock.Real
 	by *atomic.Int64
@@ -59,12 +59,12 @@ func TestAddWhileOneIsDown(t *testing.T) {
 	}
 }
 
-// TestAddThatLosesTheQuorum: without the strict checks such an addition is answered at once, as by etcd,
-// and the operator can start the new member. Waiting for a quorum would end this member's lead, and lose
-// the answer.
+// TestAddThatLosesTheQuorum checks that without the strict checks such an addition is acknowledged at once, as in
+// etcd, so that the operator can start the new member. If the leader waited for a quorum, it would step down and
+// never answer.
 func TestAddThatLosesTheQuorum(t *testing.T) {
-	// An election timeout of 12 s: the first election is over in time, and a leader without a quorum stays
-	// long enough to answer.
+	// With an election timeout of 12 s the first election still finishes in time, and a leader without a quorum
+	// stays long enough to answer.
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ElectionTicks = 400 })
 	leader := c.leader()
 	down := c.nodes[0]

@@ -14,13 +14,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records caches the tables of the cluster's records (storage/mvcc/records.go) as core has applied them here.
+// records caches the tables of cluster records (storage/mvcc/records.go) from this member's replica of core.
 type records struct {
 	*env
 	backend *backend
 	seq     *sequencerLink
 
-	mu sync.Mutex // is held to replace tables, and to read core's store for that
+	mu sync.Mutex // held while a table is read from core's store, and while tables is replaced
 	// tables has an entry for each table that was ever read, nil if it must be read again. The map is
 	// replaced and never modified, so that a request's lookup takes no lock.
 	tables atomic.Pointer[map[string]*table]
@@ -149,9 +149,9 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
-// WriteRecords changes a table if it still has that version, and returns the new version once the change is
-// applied here. Otherwise it changes nothing, and returns evaluate.ErrRecordsChanged. After an error that
-// is not of package evaluate the outcome is unknown.
+// WriteRecords changes a table if it still has the given version, and returns the new version once the change is
+// applied here. Otherwise it changes nothing, and returns evaluate.ErrRecordsChanged. After any error that does
+// not come from package evaluate, the outcome is unknown.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
@@ -164,7 +164,7 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// Records have no revision, so do has not waited for them to be applied here.
+	// Records have no revision, so wp.do has not waited for them to be applied here.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

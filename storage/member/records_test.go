@@ -45,7 +45,7 @@ func TestRecords(t *testing.T) {
 		version, err := c.nodes[i%3].WriteRecords(t.Context(), "of-test", int64(i), []mvcc.RecordWrite{w})
 		require.NoError(t, err)
 		require.EqualValues(t, i+1, version)
-		// The writer's member has the change at once, and the others when they ask for the latest.
+		// The change is visible at once on the member that wrote it, and through RecordsNow on the others.
 		_, rows, err := c.nodes[i%3].Records("of-test")
 		require.NoError(t, err)
 		require.Equal(t, want, rows)

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The members of the tests below.
+// Member IDs for the tests below.
 const stays, leaves, another = 1, 2, 3
 
 // removal is a member with only the states of two groups.
@@ -27,7 +27,7 @@ type removal struct {
 	indexes [2]uint64
 }
 
-// newRemoval creates the states. A flush calls flushing when it begins, and waits for it.
+// newRemoval creates the states. Each flush first calls the function flushing.
 func newRemoval(t *testing.T, flushing func()) *removal {
 	t.Helper()
 	r := &removal{Member: newMember(Config{}), t: t}
@@ -55,7 +55,7 @@ func newRemoval(t *testing.T, flushing func()) *removal {
 	return r
 }
 
-// apply gives a group these voters. Core removes the others, too.
+// apply sets the voters of the group at index place, and marks the members in removed as removed.
 func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	r.t.Helper()
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
@@ -71,8 +71,8 @@ func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	require.NoError(r.t, err)
 }
 
-// TestRemovalsAtOnce: another group applies a member's removal while the member handles core's, and flushes
-// the state for a second removed member. Both members are refused.
+// TestRemovalsAtOnce has another group apply a member's removal while core's removal of the same member is being
+// handled, during the flush for a second removed member. Both members must be refused.
 func TestRemovalsAtOnce(t *testing.T) {
 	var r *removal
 	var others sync.WaitGroup
@@ -83,7 +83,7 @@ func TestRemovalsAtOnce(t *testing.T) {
 			observer{r.Member, 1}.Configured()
 			told.Store(true)
 		})
-		for i := 0; i < 10_000 && !told.Load(); i++ { // It may wait for the flush.
+		for i := 0; i < 10_000 && !told.Load(); i++ { // Configured may block until the flush ends.
 			runtime.Gosched()
 		}
 	}))

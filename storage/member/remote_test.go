@@ -10,8 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// TestRemoteErrors: errors survive the way between members, with two exceptions. An older member's
-// lease.ErrNotPrimary means that the next sequencer must be asked. Another member's stop is not this one's.
+// TestRemoteErrors checks that errors pass between members unchanged, with two exceptions. An older member's
+// lease.ErrNotPrimary becomes group.ErrNotSequencer, so that the call is retried. group.ErrStopped becomes
+// group.ErrLeaderChanged, because it is the other member that has stopped.
 func TestRemoteErrors(t *testing.T) {
 	for code, err := range remoteErrors {
 		want := err

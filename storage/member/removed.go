@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It refuses a removed member once no group
-// here has it as a replica. The refusal makes that member stop, after which no group can get its vote or
-// its commit index. So the removal must first be durable here, in every group.
+// load reads the members from core's state, and connects to them. It refuses a removed member once no local group
+// lists it as a replica. The refusal makes that member stop, after which no group can get its vote or its commit
+// index. So the removal must first be durable here, in every group.
 func (ms *membership) load() error {
 	ms.loading.Lock()
 	defer ms.loading.Unlock()
@@ -31,8 +31,8 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := len(refused) > len(ms.refused)
 	ms.mu.Unlock()
-	// Flush only now: after a restart, a group that still needs a member can reach it only if core still
-	// has its row.
+	// Flush only when another member is about to be refused. After a restart, a group that still needs a member
+	// can reach it only if core still has the member's row.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -61,9 +61,9 @@ func (ms *membership) load() error {
 	return nil
 }
 
-// needed returns the removed members that are still replicas of a group, according to the state here. If
-// this member is not a voter, it returns all: a voter that has lost power may need them to learn of the
-// removal.
+// needed returns the removed members that are still replicas of a group, according to the local state. If this
+// member is not a voter, it returns all removed members, because a voter that has lost power may need them to
+// learn of the removal.
 func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	all := map[uint64]bool{}
 	for _, r := range ms.backend.replicas {
@@ -84,7 +84,7 @@ func (ms *membership) needed(removed map[uint64]bool) (map[uint64]bool, error) {
 	return all, nil
 }
 
-// refusesAll reports whether all removed members are refused. It waits for load, which may have read a
+// refusesAll reports whether all removed members are refused. It waits for a running load, which may have read a
 // group's replicas before they changed.
 func (ms *membership) refusesAll() bool {
 	ms.loading.Lock()

@@ -10,7 +10,7 @@ import (
 // ErrNoReports means that a member runs a version that does not answer AskReport.
 var ErrNoReports = errors.New("member: this version sends no reports")
 
-// AskReport returns what Config.Report returns on another member.
+// AskReport calls Config.Report on another member, and returns the result.
 func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
 	if m.network.peers == nil {
 		return nil, peer.ErrNotSent

@@ -52,11 +52,11 @@ type Restored struct {
 	source string
 }
 
-// BackupFiles is a moment in a repository.
+// BackupFiles identifies a point in time in a backup repository.
 type BackupFiles struct {
 	Repository *backup.Repository
 	Plan       *backup.Plan
-	// Progress is called with the bytes that are read.
+	// Progress is called with the number of bytes read.
 	Progress func(n int64)
 }
 
@@ -64,8 +64,8 @@ type BackupFiles struct {
 // from the same backup (see origin). Keys and their revisions are restored, and the old membership is not.
 // If Restore fails, it leaves nothing behind.
 //
-// VERSION is created last, as for a new member. The first start then bootstraps the logs over the restored
-// state. After a failure of the disk File may still be read, and must not be closed.
+// VERSION is created last, as for a new member. The first start then bootstraps the logs over the restored state.
+// After a disk failure a goroutine may still be reading cfg.File, so the caller must not close it.
 func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
@@ -126,8 +126,8 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	return res, nil
 }
 
-// leftovers refuses a directory that is not empty. It returns a function that removes all that is created
-// there from now on.
+// leftovers returns an error if dir is not empty. Otherwise it returns a function that removes everything that the
+// restore creates there.
 func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
 	names, err := fsys.List(dir)
 	switch {
@@ -148,8 +148,8 @@ func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
 			return errors.Join(errs...)
 		}, nil
 	}
-	// The parents may be missing, too. They are removed only if they are empty, because others may have put
-	// files there by then.
+	// The parent directories may be missing, too. They are removed only if they are empty, because other processes
+	// may have put files there in the meantime.
 	var made []string
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
 		if _, err := fsys.Stat(parent); err == nil {
@@ -273,8 +273,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// isRestored reports whether the new cluster gets a record of the backup. It does not get token keys, with
-// which the holder of the backup could forge tokens.
+// isRestored reports whether a record of the backup is restored. Token keys are not, because anyone with the
+// backup could use them to forge tokens.
 func isRestored(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
 }

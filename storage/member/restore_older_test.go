@@ -34,8 +34,8 @@ func unzip(t *testing.T, path string) []byte {
 	return content
 }
 
-// TestRestoreOfOlder restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares them
-// with what their clients saw.
+// TestRestoreOfOlder restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares the result
+// with the answers that etcd gave.
 func TestRestoreOfOlder(t *testing.T) {
 	files, err := filepath.Glob("testdata/etcd/*.db.gz")
 	require.NoError(t, err)

@@ -16,7 +16,7 @@ const cachedScanKeys = 1000
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
-		// ErrCompacted, after which atHead tries again, comes before the first key or not at all.
+		// atHead retries after ErrCompacted. That is safe, because the error can only occur before the first key.
 		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err

@@ -23,7 +23,8 @@ type scrubber struct {
 	compactions *compactions
 	history     *keyHistory
 
-	// tail preserves the hash at the last compaction. It is nil if there was none since the start.
+	// tail holds the data needed to compute the hash at the last compaction. It is nil if there has been no
+	// compaction since the start.
 	tail atomic.Pointer[mvcc.HashTail]
 	// waiters receives channels, each of which is closed after the next scrub.
 	waiters chan chan struct{}
@@ -84,8 +85,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// remember saves what the hash at a compaction needs of the versions that the scrub deletes. Without it
-// only that hash would change.
+// remember saves the data that the hash at a compaction needs from the versions about to be deleted. Nothing but
+// that hash depends on it.
 func (s *scrubber) remember(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
@@ -157,7 +158,7 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// forgetTimes deletes the times of revisions that are older than any history.
+// forgetTimes deletes the timestamps of revisions that are older than the longest retention.
 func (s *scrubber) forgetTimes() error {
 	for _, r := range s.backend.replicas {
 		if err := r.store.ForgetTimes(s.cfg.Clock.Now().Add(-s.history.longestRetention() - 2*time.Hour)); err != nil {

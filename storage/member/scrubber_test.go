@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScrubAfterRestore: a received snapshot may have versions that were already scrubbed here. They are
-// deleted again, both unprompted and when a caller waits for it.
+// TestScrubAfterRestore checks that compacted versions that a received snapshot brings back are deleted again,
+// both in the background and when a caller waits for the scrub.
 func TestScrubAfterRestore(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

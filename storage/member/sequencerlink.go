@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// sequencerLink runs calls at the sequencer, which may be this member or another, and waits for one if
-// there is none.
+// sequencerLink runs calls at the sequencer, which may be this member or another. While there is no sequencer,
+// calls wait.
 type sequencerLink struct {
 	*env
 	backend *backend
@@ -61,8 +61,8 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs a method at the sequencer. If that is lost meanwhile, the outcome is unknown, and the error is
-// group.ErrLeaderChanged. See ask.
+// call runs a method at the sequencer. If the sequencer is lost during the call, the outcome is unknown, and the
+// error is group.ErrLeaderChanged. See ask.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -79,7 +79,7 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 	return sl.callRemote(ctx, method, payload)
 }
 
-// ask is like call, for an idempotent method. If the sequencer is lost, ask tries the next.
+// ask is like call, for an idempotent method. If the sequencer is lost, ask retries at the next sequencer.
 func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	ctx, cancel := sl.bounded(ctx)
 	defer cancel()
@@ -101,9 +101,9 @@ func asQuestion(err error) error {
 	return err
 }
 
-// remote returns the member to send requests to, or 0 if they should wait here. They also wait while the
-// leader's heartbeats are overdue: a write that was sent to a vanished leader fails, but one that has
-// waited goes to the next leader.
+// remote returns the member to send requests to, or 0 if requests should wait here. They wait even if a leader is
+// known but its heartbeats are overdue: a write sent to a dead leader fails, whereas a write that waits goes to
+// the next leader.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {

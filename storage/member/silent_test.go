@@ -31,7 +31,7 @@ func newSilentHost(l net.Listener) *silentHost {
 			}
 			select {
 			case s.conns <- c:
-			case <-s.closed: // It is kept open, and silent.
+			case <-s.closed: // Keep the connection open without answering.
 			}
 		}
 	}()
@@ -62,7 +62,7 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 		cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 	})
 	leader := c.leader()
-	clk.by.Add(int64(time.Minute)) // All have been connected for long.
+	clk.by.Add(int64(time.Minute)) // Now all members have been connected for longer than healthInterval.
 	var others []*node
 	for _, n := range c.nodes {
 		if n != leader {

@@ -20,9 +20,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Snapshot writes the store in etcd's snapshot format. It calls begin with the length, and writes to the
-// result. The snapshot has all groups at one revision, which includes every write acknowledged before the
-// call or, without a quorum, every revision that is closed here. The file records the two versions.
+// Snapshot writes the store in etcd's snapshot format. It calls begin with the length, and writes to the returned
+// writer. The snapshot has all groups at one revision, which includes every write acknowledged before the call or,
+// without a quorum, every revision that is closed here. storageVersion and clusterVersion are recorded in the
+// file.
 func (m *Member) Snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {

@@ -146,7 +146,7 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	}
 }
 
-// goesOn checks that again, which was restored from m, continues to work.
+// goesOn checks that the member again, which was restored from m, accepts further requests.
 func goesOn(t *testing.T, m, again *member.Member) {
 	t.Helper()
 	for _, id := range []int64{1 << 40, 1 << 41} {
@@ -172,7 +172,7 @@ func goesOn(t *testing.T, m, again *member.Member) {
 	require.NoError(t, again.CompactWait(t.Context(), again.Revision()))
 }
 
-// TestSnapshot saves and restores the state, also into other groups.
+// TestSnapshot saves and restores the state, with the same routes and with different ones.
 func TestSnapshot(t *testing.T) {
 	seed := *snapshotSeed
 	if seed == 0 {
@@ -223,7 +223,7 @@ func TestSnapshotEmpty(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestSnapshotBump raises the revision, and compacts the revisions that clients have seen.
+// TestSnapshotBump checks that a restore with a bump raises the revision, and compacts all earlier revisions.
 func TestSnapshotBump(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
@@ -289,7 +289,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 			}
 			compared++
 		}
-		// The copy has the lease of every key that has one.
+		// Every lease that a key of the copy refers to exists in the copy.
 		for _, kv := range got.KVs {
 			info, err := again.LeaseTimeToLive(t.Context(), kv.Lease, true)
 			require.NoError(t, err, "key %s", kv.Key)
@@ -304,7 +304,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	require.NoError(t, m.Close())
 }
 
-// churn writes until ctx is done, with leases that come and go.
+// churn grants leases, attaches keys to them and revokes them, until ctx is done.
 func churn(ctx context.Context, m *member.Member) error {
 	all := context.WithoutCancel(ctx)
 	for i := int64(1); ctx.Err() == nil; i++ {
@@ -341,7 +341,7 @@ func TestSnapshotBesideWrites(t *testing.T) {
 // TestSnapshotStops closes the member while a snapshot is being read.
 func TestSnapshotStops(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
-	for i := range 5000 { // A snapshot reads some 3,000 ahead.
+	for i := range 5000 { // A snapshot reads about 3,000 keys ahead.
 		do(t, m, &evaluate.Put{Key: fmt.Appendf(nil, "%d", i), Value: make([]byte, 1000)})
 	}
 	r, w := io.Pipe()
@@ -355,7 +355,7 @@ func TestSnapshotStops(t *testing.T) {
 	require.NoError(t, err)
 	closed := make(chan error, 1)
 	go func() { closed <- m.Close() }()
-	for !errors.Is(err, group.ErrStopped) { // The stop that refuses reads also ends the snapshot.
+	for !errors.Is(err, group.ErrStopped) { // Once reads are refused, the snapshot is cancelled too.
 		_, err = m.Previous([]byte("k"), 2)
 	}
 	_, err = io.Copy(io.Discard, r)
@@ -422,7 +422,7 @@ func TestRestoreRefuses(t *testing.T) {
 	require.ErrorContains(t, err, "is not empty")
 	require.NoError(t, fs.RemoveAll("a"))
 
-	// A disk that fails at any write.
+	// Make the disk fail at each write in turn.
 	full := &os.PathError{Op: "write", Path: "file", Err: syscall.ENOSPC}
 	const other = 5 // the attempt during which another process creates a directory
 	for at := int64(1); ; at++ {

@@ -15,9 +15,9 @@ type Status struct {
 	Term   uint64
 	// Index is the last committed index, and AppliedIndex the last applied one.
 	Index, AppliedIndex uint64
-	// DBSize is the size that the quota counts: Bytes, plus the size of an empty store. All of it
-	// is in use. The size on disk is smaller through compression, and larger until Pebble has
-	// compacted.
+	// DBSize is the size that the quota counts: Bytes, plus the size of an empty store. All of it counts as in
+	// use. The size on disk can be smaller because of compression, or larger until Pebble has compacted its
+	// tables.
 	DBSize    int64
 	IsLearner bool
 }
@@ -37,10 +37,10 @@ func (m *Member) Status() Status {
 // emptyBytes is the size of an empty etcd. Tools divide by the size, so it must not be 0.
 const emptyBytes = 20 << 10
 
-// Leader returns the member that leads, 0 if none is known.
+// Leader returns the ID of core's leader, or 0 if none is known.
 func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
-// Term returns raft's term.
+// Term returns core's raft term.
 func (m *Member) Term() uint64 { return m.backend.core.Status().Term }
 
 // IsLearner reports whether the member is a learner.

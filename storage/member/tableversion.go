@@ -26,7 +26,8 @@ func (rs *records) isNewest(v TableVersion) error {
 	return err
 }
 
-// knowsNewest is like isNewest, but never blocks. It also returns false if the table is not cached.
+// knowsNewest reports whether isNewest would return nil, without blocking. It returns false if the table is not
+// cached.
 func (rs *records) knowsNewest(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

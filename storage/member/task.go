@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// errGivenUp means that a failed database has ended the goroutine that used it.
+// errGivenUp means that a database failure has terminated the task's goroutine.
 var errGivenUp = errors.New("member: the database has failed")
 
-// task is a call on its own goroutine. A failed database ends the goroutine that uses it, or blocks it for
-// ever, and so does a hanging disk.
+// task is a call on its own goroutine. It protects the caller from a failed database or a hanging disk, which may
+// terminate the calling goroutine or block it forever.
 type task struct {
 	// done is closed when the call has ended. err is then its result.
 	done chan struct{}

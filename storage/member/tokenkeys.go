@@ -13,23 +13,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// tokenKeys has the keys with which the members sign users' tokens (storage/auth). Each member makes its own,
-// and tells the others when they connect. The keys are in no file, and so in no backup. A leaked key is valid
-// for at most two days: a member takes a new key every day, and forgets the previous one a day later.
+// tokenKeys holds the keys with which the members sign users' tokens (storage/auth). Each member generates its own
+// keys, and sends them to the others when they connect. The keys are never written to disk, so no backup contains
+// them. A leaked key is valid for at most two days: a member switches to a new key every day, and drops the
+// previous key a day later.
 type tokenKeys struct {
 	*env
 	network    *network
 	membership *membership
 
 	mu sync.Mutex // guards the fields below; no lock is taken after it
-	// own has this member's keys, the newest first.
+	// own holds this member's keys, the newest first.
 	own []tokenKey
-	// others has the keys that each other member has sent last. It signs with the first.
+	// others holds the keys last received from each other member, its signing key first.
 	others map[uint64][][]byte
 }
 
-// tokenKey is one of this member's keys. The member signs with it from the time from, until a newer one is
-// due.
+// tokenKey is one of this member's keys. It is the signing key from the time in from until a newer key takes over.
 type tokenKey struct {
 	key  []byte
 	from time.Time
@@ -39,8 +39,8 @@ const (
 	tokenKeyBytes = 32
 	// tokenKeyLife is how long a member signs with a key, and how long it accepts the key after that.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is how long before its use a key is offered to the other members, which ask every
-	// tokenKeyInterval.
+	// tokenKeyAhead is how long before its first use a key is offered to the other members. They fetch the keys
+	// every tokenKeyInterval.
 	tokenKeyAhead    = time.Hour
 	tokenKeyInterval = 10 * time.Minute
 	// maxTokenKeys bounds a member's keys: the previous, the current and the next one.
@@ -96,7 +96,7 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 	return k.others[id]
 }
 
-// HaveTokenKeys reports whether every member, now and in future, has token keys.
+// HaveTokenKeys reports whether all current and future members support token keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
 // loop renews this member's keys, and fetches those of the others.
@@ -111,13 +111,13 @@ func (k *tokenKeys) loop(ctx context.Context) {
 		}
 		k.renew(k.now())
 		for _, id := range k.network.connectedMembers() {
-			// The next tick tries again.
+			// After an error the next tick tries again.
 			_ = k.learn(ctx, id)
 		}
 	}
 }
 
-// learn fetches a member's keys. A member of the first release does not know the method, and has none.
+// learn fetches a member's keys. A member of the first release does not implement the method, and has no keys.
 func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()
@@ -139,5 +139,5 @@ func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve answers learn with the concatenated keys.
+// serve returns this member's keys, concatenated, in reply to another member's learn.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ofOwn(k.now()), nil) }

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestTokenKeysAreRenewed: a member signs with a new key every day. The others learn each key before its
-// use, and no member accepts a key a day after its successor came into use.
+// TestTokenKeysAreRenewed checks that a member signs with a new key every day. Each key is offered to the other
+// members before its first use, and is dropped a day after its last use.
 func TestTokenKeysAreRenewed(t *testing.T) {
 	var k tokenKeys
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonesRest is the pause after a batch of tombstones, as a multiple of the batch's duration. All
-// members write them at the same time, and they are not urgent.
+// tombstonesRest is the pause after a batch of tombstones, as a multiple of the batch's duration. The pause leaves
+// time for requests: all members write tombstones at the same time, and tombstones are not urgent.
 const tombstonesRest = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
@@ -49,8 +49,8 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 	}
 }
 
-// logMismatch logs an error that means that this member's keys differ from the sequencer's. It returns any
-// other error.
+// logMismatch logs mvcc.ErrBulkDiffers, which means that this member's keys differ from the sequencer's, and
+// returns nil for it. It returns any other error unchanged.
 func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err

@@ -16,10 +16,10 @@ type truncator struct {
 	network *network
 }
 
-// The logs are truncated after each flush of the state, which happens when the memtable is full. If a log
-// gets Config.SnapshotCount entries before that, the state is flushed early. The check runs less often for
-// a larger count: every flush costs some syncs and a table to compact, and a thousand entries a second soon
-// fill a memtable anyway.
+// The logs are truncated after each flush of the state, which happens when the memtable is full. If a log grows by
+// Config.SnapshotCount entries before that, the state is flushed early. The larger SnapshotCount is, the less
+// often the logs' lengths are checked. Each flush costs several syncs and a table to compact, and a busy cluster
+// soon fills the memtable anyway.
 const (
 	lookPerEntry    = time.Millisecond
 	minLookInterval = 100 * time.Millisecond
@@ -87,12 +87,13 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds the entries, and the log files, that are kept for slightly lagging replicas. The
-// groups share the files, so the entries of a quiet group could otherwise keep all that the others have
-// written since.
+// maxCatchUpBytes bounds the size of the entries and log files that are kept for slightly lagging replicas. The
+// groups share the files, so without this bound an old entry of a quiet group could pin everything that the other
+// groups have written since.
 const maxCatchUpBytes = 256 << 20
 
-// keepFor returns the index up to which a log may be truncated, if the state needs nothing up to index.
+// keepFor returns the index up to which a log may be truncated, given that the state no longer needs the entries
+// up to index.
 func (tr *truncator) keepFor(rep *replica, index uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return index

@@ -11,11 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A data directory's format is the level of formats (group.Formats) that it may contain. It starts at the
-// cluster's level, and is raised before any member writes a newer format. From then on binaries that cannot
-// read that level refuse the directory.
+// A data directory's format is the newest format level (group.Formats) that it may contain. It starts at the
+// cluster's level, and is raised before any member writes a newer format. From then on binaries that cannot read
+// that level refuse the directory.
 
-// maxVersionBytes bounds the size of VERSION. It has about 1,000 bytes, and more with many routes.
+// maxVersionBytes bounds the size of VERSION. The file has about 1,000 bytes, or more with many routes.
 const maxVersionBytes = 1 << 16
 
 // versionFile is the content of VERSION.

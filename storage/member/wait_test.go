@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestMessagesThatWait: a message may be delayed if nothing waits for it, or it has no news.
+// TestMessagesThatWait checks that a raft message is delayed only if nothing waits for it or it carries no new
+// information.
 func TestMessagesThatWait(t *testing.T) {
 	message := func(typ raftpb.MessageType, change func(*raftpb.Message)) *raftpb.Message {
 		m := &raftpb.Message{Type: typ.Enum()}

@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// host is the clock and the listener of a member that can be paused. A paused member neither ticks nor reads.
-// Pings never tick, so a member keeps the connections that it has dialed.
+// host is the clock and the listener of a member that can be paused. A paused member neither ticks nor reads. The
+// ticker for pings never fires, so a member keeps the connections that it has dialed.
 type host struct {
 	clock.Real
 	net.Listener
@@ -188,7 +188,8 @@ func TestFailedChangeStaysUndone(t *testing.T) {
 	unchanged()
 }
 
-// TestChangeInTheLogTimesOut: the others answer heartbeats, but can't log the change.
+// TestChangeInTheLogTimesOut checks that a membership change times out if the followers answer heartbeats but
+// cannot write their logs.
 func TestChangeInTheLogTimesOut(t *testing.T) {
 	c, disks := onSilentLogs(t, func(*member.Config) {})
 	leader := c.leader()
@@ -200,8 +201,8 @@ func TestChangeInTheLogTimesOut(t *testing.T) {
 	require.ErrorIs(t, err, group.ErrTimeout)
 }
 
-// TestSilentSuccessor: a move of the lead to a silent member is refused, and that member does not keep the
-// leader from stopping.
+// TestSilentSuccessor checks that a leadership transfer to a silent member is refused, and that this member does
+// not keep the leader from stopping.
 func TestSilentSuccessor(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
@@ -216,18 +217,19 @@ func TestNoLeadForLeavingMember(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	leader := c.leader()
 	leaving := c.except(leader)[0]
-	leaving.put("k", "v") // The two are connected.
+	leaving.put("k", "v") // The put ensures that the two are connected.
 	require.NoError(t, leader.NoteLeaving(t.Context(), leaving.id()))
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), leaving.id()), member.ErrUnhealthy)
 }
 
-// TestStrangerIsLoggedOnce: a member of another cluster runs at a member's address, and both sides keep
-// retrying.
+// TestStrangerIsLoggedOnce runs a member of another cluster at a member's address. Both sides keep reconnecting,
+// but each logs the refusal only once.
 func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// A member that does not know yet that the stranger has served would make it refuse to start.
+	// Wait until all members know that the stranger's predecessor has served. Otherwise the stranger would refuse
+	// to start.
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
@@ -249,7 +251,7 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	}
 }
 
-// TestStalledLeaderIsReplaced: the leader's disk hangs while its heartbeats go on.
+// TestStalledLeaderIsReplaced checks that a leader is replaced if its disk hangs while it still sends heartbeats.
 func TestStalledLeaderIsReplaced(t *testing.T) {
 	c, disks := onSilentLogs(t, steady)
 	leader := c.leader()

@@ -9,11 +9,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// writePath takes writes to their groups, or to the sequencer.
+// writePath submits writes to their groups, or forwards them to the sequencer.
 //
-// Every write goes through a WriteBatch. do submits a batch of one and waits. It adds the steps that
-// need a goroutine: it waits for a sequencer, reads a table of records, counts the keys of a range,
-// runs a multi-group request, and waits for a compaction.
+// Every write goes through a WriteBatch. The method do submits a batch of one write and waits for it. It also
+// performs the steps that may block: waiting for a sequencer, reading a table of records, counting the keys of a
+// range, running a multi-group request, and waiting for a compaction.
 type writePath struct {
 	*env
 	backend     *backend
@@ -32,9 +32,9 @@ type writePath struct {
 // applied here. After an error of package mvcc, evaluate or lease the request had no effect. After
 // any other error its outcome is unknown.
 //
-// If the request was checked against a table of records, and a change of that table was acknowledged
-// before the call, the error is evaluate.ErrRecordsChanged. A change between the sequencer's check and
-// the evaluation goes unnoticed: to other clients the request came first.
+// If the request was checked against a table of records, and a change of that table was acknowledged before the
+// call, the error is evaluate.ErrRecordsChanged. A change between the sequencer's check and the evaluation is not
+// detected; to other clients the request appears to precede that change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
@@ -71,7 +71,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	ctx, cancel := wp.bounded(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
-		return evaluate.Result{}, wp.cause(ctx) // A request that nobody waits for is not sent.
+		return evaluate.Result{}, wp.cause(ctx) // Do not send a request whose caller has given up.
 	}
 	b, p := wp.newBatch(), new(group.Proposal)
 	p.Set(ctx, op, nil)
@@ -84,7 +84,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	case err != nil && ctx.Err() != nil:
 		err = wp.cause(ctx)
 	case err == nil && compacts(op) > 0:
-		_, err = wp.reads.confirmed(ctx, 0) // It waits until the compaction is effective here.
+		_, err = wp.reads.confirmed(ctx, 0) // This waits until the compaction is effective here.
 	}
 	return res, err
 }
@@ -92,7 +92,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request at the sequencer, which has applied every write acknowledged before its epoch.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check again after each count, which may take long.
+		// Check the table version on every attempt, because counting may take a long time.
 		if err := wp.records.isNewest(checked); err != nil {
 			return evaluate.Result{}, err
 		}

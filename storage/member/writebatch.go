@@ -21,11 +21,12 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request that was checked against a table. It returns false if the request needs Do: it
-// touches several groups or may delete many keys, the member was paused, or the table may have changed.
+// Add adds a request to the batch; checked is the table version that it was checked against. Add returns false if
+// the caller must use Member.Do instead: the request touches several groups or may delete many keys, the member
+// was paused, or the table may have changed.
 //
-// The outcomes group.ErrNotSequencer, evaluate.ErrMultiGroup and evaluate.ErrRecordsChanged also call for
-// Do. The request had no effect then.
+// The caller must also retry with Member.Do if the outcome is group.ErrNotSequencer, evaluate.ErrMultiGroup or
+// evaluate.ErrRecordsChanged. In these cases the request had no effect.
 func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
 	wp := b.writes
 	switch {

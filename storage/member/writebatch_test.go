@@ -31,7 +31,7 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	require.False(t, add(&evaluate.Txn{Failure: []evaluate.Op{one, many}}))
 }
 
-// tally counts the outcomes. Each proposal's Caller counts how often that one has finished.
+// tally counts the outcomes. Each proposal's Caller counts how often the proposal has finished.
 type tally struct{ done, failed atomic.Int64 }
 
 func (a *tally) Finished(ps []*group.Proposal) {

@@ -1,4 +1,4 @@
-// Package sequencer makes a member the sequencer of an epoch, and ends that. It fences the groups,
+// Package sequencer begins and ends the epochs in which a member is the sequencer. It fences the groups,
 // completes the last decision of the previous epoch, and coordinates transactions over several
 // groups. docs/protocol.md has the protocol and its safety argument (3, 5 and 6).
 //
@@ -9,7 +9,7 @@
 //
 //  1. Revisions are handed out only while every group is fenced with the epoch, and every decision
 //     of an earlier epoch is complete.
-//  2. At most one decision is not complete.
+//  2. At most one decision is incomplete.
 //  3. Each request gets one answer: a result, group.ErrNotSequencer if nothing was done, or
 //     group.ErrLeaderChanged if the outcome is unknown.
 package sequencer

@@ -17,11 +17,11 @@ type counts struct {
 	heldMicros    atomic.Int64
 }
 
-// subsystem is the released prefix of these metrics, on which dashboards and alerts depend. For the
-// same reason the metrics of multi-group requests keep the word "crossing".
+// subsystem is the prefix under which these metrics were released. It stays because dashboards and alerts depend
+// on it. For the same reason the metrics of multi-group requests keep the word "crossing".
 const subsystem = "reign"
 
-// Register registers the metrics of this member as the sequencer.
+// Register registers the sequencer's metrics.
 func (s *Sequencer) Register(reg prometheus.Registerer) {
 	auto := promauto.With(reg)
 	gauge := func(name, help string, value func() float64) {

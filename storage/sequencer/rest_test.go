@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Rest answers the requests in flight, and later ones wait.
+// Rest lets the requests in flight finish, and makes later requests wait.
 func TestRest(t *testing.T) {
 	for _, ends := range []bool{true, false} {
 		r := newRig(t, engine.NewMem())
@@ -52,7 +52,7 @@ func TestRest(t *testing.T) {
 	}
 }
 
-// A caller that does not wait for it leaves nothing behind.
+// A cancelled call of Rest does not leave the groups paused.
 func TestRestGivenUp(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

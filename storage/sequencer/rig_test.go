@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// keys are one of each group, in the groups' order.
+// keys has one key of each group, in the order of the groups.
 var keys = []string{"core", "/registry/events/e", "/registry/leases/l", "/registry/pods/p"}
 
 // gate blocks the syncs of the log's database while it is closed.
@@ -34,7 +34,7 @@ type gate struct {
 	closed  atomic.Bool
 	tokens  chan struct{}
 	waiting atomic.Int32
-	// syncs counts those that went through; synced, if not nil, is called before each.
+	// syncs counts the syncs that have passed the gate. synced, if not nil, is called before each sync.
 	syncs  atomic.Int64
 	synced func()
 }
@@ -60,7 +60,7 @@ func (g *gate) MaybeError(op errorfs.Op) error {
 // String implements errorfs.Injector.
 func (g *gate) String() string { return "a gate before the log" }
 
-// open lets everything through from now on.
+// open unblocks all current and future syncs.
 func (g *gate) open() {
 	g.closed.Store(false)
 	for g.waiting.Load() > 0 {
@@ -72,7 +72,7 @@ func (g *gate) open() {
 	}
 }
 
-// leases are those that core has applied, and the groups that take part in them.
+// leases tracks the leases that core has applied, and the groups with keys attached to them.
 type leases struct {
 	mu     sync.Mutex // guards the fields below
 	there  map[int64]bool
@@ -121,8 +121,7 @@ func (l *leases) Groups(id int64) []mvcc.GroupID {
 	return l.joined[id]
 }
 
-// rig are four groups of one voter each, and a Sequencer over them. The test says when
-// this member is the sequencer.
+// rig is a Sequencer with four groups of one voter each. The test decides when this member is the sequencer.
 type rig struct {
 	*Sequencer
 	t       *testing.T
@@ -144,14 +143,14 @@ type rig struct {
 	begins   atomic.Int64
 	ends     atomic.Int64
 	deferred atomic.Pointer[[]func()]
-	// applying is called with the place of a group that has applied something, before the line
-	// knows; nil for none.
+	// applying, if not nil, is called with the index of a group that has applied entries, before the revision line
+	// is notified.
 	applying atomic.Pointer[func(place int)]
 	clock    *clock.Manual
-	progress [4]atomic.Pointer[mvcc.Applied] // of the stores, for every goroutine
+	progress [4]atomic.Pointer[mvcc.Applied] // copies of the stores' progress that any goroutine may read
 }
 
-// applied returns how far the log of the group at a place has been applied.
+// applied returns the progress of the group at index place.
 func (r *rig) applied(place int) mvcc.Applied { return *r.progress[place].Load() }
 
 // saw records the group's progress. Only the applier may call it.
@@ -160,7 +159,7 @@ func (r *rig) saw(place int) {
 	r.progress[place].Store(&applied)
 }
 
-// observer is a rig as its group at a place sees it.
+// observer passes the events of the group at index place to the rig.
 type observer struct {
 	r     *rig
 	place int
@@ -202,7 +201,7 @@ func (o observer) Changed() {}
 // Configured implements group.Observer.
 func (o observer) Configured() {}
 
-// newRig opens the groups on fs, which may have them already. The test closes it.
+// newRig opens or creates the groups on fs. The caller must call stop.
 func newRig(t *testing.T, fs *engine.MemFS) *rig {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -269,7 +268,7 @@ func (r *rig) openGroups(fatal func(error)) {
 			go f()
 		},
 	})
-	var core group.Core // nil of core itself, which is the first
+	var core group.Core // nil while core itself, the first group, is opened
 	for i, g := range r.routes.Groups() {
 		r.saw(i)
 		member, err := group.Open(group.Config{
@@ -288,7 +287,7 @@ func (r *rig) openGroups(fatal func(error)) {
 // needs returns the groups that a request touches.
 func (r *rig) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, r.routes, r.leases) }
 
-// lead begins an epoch, greater than every one before.
+// lead calls Lead with an epoch greater than all earlier ones, and returns that epoch.
 func (r *rig) lead() uint64 {
 	var epoch uint64
 	for place := range r.stores {
@@ -301,15 +300,14 @@ func (r *rig) lead() uint64 {
 	return epoch + 1
 }
 
-// begin begins an epoch and waits until it has.
+// begin is like lead, but waits until the epoch has begun.
 func (r *rig) begin() uint64 {
 	epoch := r.lead()
 	r.until(func() bool { return r.begun.Load() == epoch })
 	return epoch
 }
 
-// until waits until done returns true. While the gate is closed it lets one sync after another
-// through.
+// until waits until done returns true. While the gate is closed, it lets syncs pass one at a time.
 func (r *rig) until(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -326,7 +324,7 @@ func (r *rig) until(done func() bool) {
 	}
 }
 
-// settle gives everything that can happen without the disk time to happen.
+// settle yields to other goroutines for a while, or until done returns true. It lets no sync pass the gate.
 func (r *rig) settle(done func() bool) {
 	for range 3000 {
 		if done() {
@@ -336,7 +334,7 @@ func (r *rig) settle(done func() bool) {
 	}
 }
 
-// stop shuts everything down without flushing the state, which thus looks as after a crash.
+// stop shuts everything down without flushing the state, like a crash.
 func (r *rig) stop() {
 	r.gate.open()
 	r.End()
@@ -348,7 +346,7 @@ func (r *rig) stop() {
 	require.NoError(r.t, r.state.Close())
 }
 
-// answer is the outcome of a call. A second one would block the channel.
+// answer is the outcome of a call.
 type answer struct {
 	res evaluate.Result
 	err error
@@ -365,7 +363,7 @@ func (r *rig) do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	return r.Do(ctx, op)
 }
 
-// must is do for a request that cannot fail.
+// must is like do, but fails the test on an error.
 func (r *rig) must(op evaluate.Op) evaluate.Result {
 	r.t.Helper()
 	res, err := r.do(r.t.Context(), op)
@@ -373,7 +371,7 @@ func (r *rig) must(op evaluate.Op) evaluate.Result {
 	return res
 }
 
-// async is do in the background.
+// async runs do on a new goroutine.
 func (r *rig) async(op evaluate.Op) chan answer {
 	done := make(chan answer, 1)
 	go func() {
@@ -396,7 +394,7 @@ func everywhere(value string) *evaluate.Txn {
 	return txn
 }
 
-// get renders the value of a key and its revision, as applied.
+// get formats the applied value and revision of a key.
 func (r *rig) get(key string) string {
 	r.t.Helper()
 	kv, err := r.space.Latest([]byte(key))
@@ -415,5 +413,5 @@ func (r *rig) all() (out []string) {
 	return out
 }
 
-// same are the four keys with one value at one revision.
+// same returns the result of rig.all when all four keys have the same value and revision.
 func same(value string) []string { return []string{value, value, value, value} }

@@ -19,8 +19,8 @@ const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// A round takes no more requests once its changes have maxRoundChangeBytes. This keeps it short:
-	// other requests to its groups wait until it ends.
+	// A round accepts no more requests once its changes reach maxRoundChangeBytes. Rounds must be short, because
+	// other requests to their groups wait until they end.
 	maxRoundChangeBytes = 1 << 20
 )
 
@@ -54,17 +54,17 @@ type round struct {
 	// waiting counts the callbacks that the current step waits for.
 	waiting int
 	effects []evaluate.GroupEffects
-	// own holds a decision's effects on core, and others those on the other groups. encoded is
-	// others in the format of core's log.
+	// own holds a decision's effects on core, and others holds its effects on the other groups. encoded is the
+	// encoding of others for core's log.
 	own, encoded []byte
 	others       []evaluate.GroupEffects
-	// evaluating ends when the round does.
+	// evaluating is cancelled when the round ends.
 	evaluating context.Context
 	stop       context.CancelFunc
 	// began is the time at which the round began to hold groups, if there is a clock.
 	began time.Time
-	// rest is the call of Rest, if this round is one. It holds all groups until it is resumed or
-	// the epoch ends.
+	// rest is set if this round serves a call of Rest. Such a round holds all groups until it is resumed or the
+	// epoch ends.
 	rest *call
 }
 
@@ -138,8 +138,8 @@ func (s *Sequencer) stepLocked() {
 		if c.rests {
 			break
 		}
-		// NB: not earlier, because a round may change the groups that take part in a lease. Nothing
-		// else changes them.
+		// NB: Needs must not be called at enqueue time, because an earlier round may change which groups have keys
+		// of a lease. Only rounds change that.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -196,8 +196,8 @@ type outcome struct {
 	err error
 }
 
-// evaluate evaluates the calls of a round. REQUIRES: s.evaluating is set for it, which reserves the
-// MultiGroup.
+// evaluate evaluates the calls of a round.
+// REQUIRES: the caller has set s.evaluating, which reserves the MultiGroup.
 func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.cfg.MultiGroup.Begin()
 	var done []outcome
@@ -207,7 +207,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		}
 		o := s.evaluateCall(rd, c)
 		if errors.Is(o.err, evaluate.ErrDrain) {
-			break // It reads a revision that this round has written.
+			break // The call reads a revision that this round has written, so it waits for the next round.
 		}
 		done = append(done, o)
 	}
@@ -230,7 +230,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch has ended, and the next may be waiting for the MultiGroup.
+		// The epoch has ended, and the next epoch may be waiting for the MultiGroup.
 		if s.counted {
 			s.maybeBeginLocked()
 		}
@@ -239,7 +239,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	for i, o := range done {
 		rd.calls[i].res, rd.calls[i].err = o.res, o.err
 	}
-	// The others go into the next round.
+	// The calls that were not evaluated go into the next round.
 	s.queue = append(slices.Clone(rd.calls[len(done):]), s.queue...)
 	rd.calls = rd.calls[:len(done)]
 	rd.effects, rd.own, rd.others, rd.encoded = effects, own, others, encoded
@@ -282,7 +282,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing, once the epoch
 // is confirmed.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// The round stays current, so that the end of the epoch answers it.
+	// The round stays current, so that endLocked fails its calls if the epoch ends first.
 	s.groups[0].Confirm(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestRoundsAreShort: a round ends when it has changed much, and requests that have waited for a group
-// meanwhile run before the next.
+// TestRoundsAreShort checks that a round ends at maxRoundChangeBytes, and that single-group requests that have
+// waited meanwhile run before the next round.
 func TestRoundsAreShort(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -24,7 +24,7 @@ func TestRoundsAreShort(t *testing.T) {
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {
-			runtime.Gosched() // and no sync goes through, as in until
+			runtime.Gosched() // Unlike until, let no sync pass.
 		}
 	}
 	multis := []chan answer{r.async(everywhere(value))}

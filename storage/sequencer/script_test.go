@@ -17,10 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestScripts runs the scenarios in testdata. There is one member, and it has the groups core,
-// events, leases and pods. A key pods/a belongs to the group pods. The script says when the member
-// leads core, when a batch of transactions is evaluated, and when the power is lost. All else
-// happens at once.
+// TestScripts runs the scenarios in testdata. There is one member, with the groups core, events, leases and pods.
+// A key pods/a belongs to the group pods. The script controls when the member leads core, when a batch of
+// transactions is evaluated, and when the power is lost. Everything else happens immediately.
 //
 // The output shows the changes:
 //
@@ -43,9 +42,9 @@ func TestScripts(t *testing.T) {
 type script struct {
 	fs  *engine.MemFS
 	rig *rig
-	// evaluation is that of a batch, which was begun and does nothing yet.
+	// evaluation runs the evaluation of the batch that is waiting for the evaluate command.
 	evaluation func()
-	// keys are those that clients have put.
+	// keys lists the keys that clients have put.
 	keys  []string
 	calls []scriptCall
 	// known is the last printed state.
@@ -62,8 +61,8 @@ type scriptCall struct {
 type scriptKnown struct {
 	epoch uint64
 	held  mvcc.GroupSet
-	// revisions are those of script.keys, "" of one that is not there. decided is the last decision,
-	// completed the last one that each group has completed.
+	// revisions holds the revision of each key in script.keys, or "" if it does not exist. decided is the last
+	// decision, and completed holds the last decision that each group has completed.
 	revisions []string
 	decided   uint64
 	completed []uint64
@@ -71,7 +70,7 @@ type scriptKnown struct {
 
 func (s *script) printf(format string, args ...any) { fmt.Fprintf(&s.out, format+"\n", args...) }
 
-// step runs the commands of a step, one a line.
+// step runs the commands of a step, one per line.
 func (s *script) step(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	s.out.Reset()
@@ -86,7 +85,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		args = append(args, a.Key)
 	}
 	switch d.Cmd {
-	// lead EPOCH: the member is elected leader of core in this term; lose: it loses the lead.
+	// lead EPOCH: the member is elected leader of core in this term. lose: it loses the leadership.
 	case "lead":
 		epoch, err := strconv.ParseUint(args[0], 10, 64)
 		require.NoError(t, err)
@@ -98,8 +97,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "put":
 		s.put(args)
 
-	// evaluate: the batch that waits is evaluated. With crash=N the power is lost before the N-th
-	// sync of the log from then on, and the member starts again.
+	// evaluate: the waiting batch is evaluated. With crash=N the power is lost before the N-th following sync of
+	// the log, and the member restarts.
 	case "evaluate":
 		crash := 0
 		d.MaybeScanArgs(t, "crash", &crash)
@@ -154,7 +153,7 @@ func (s *script) evaluate(t *testing.T, crash int) {
 	if found == nil {
 		return
 	}
-	// The crash loses everything since then.
+	// Discard everything that happened after the crash point.
 	s.rig.stop()
 	s.fs, s.calls = found, nil
 	s.start(t)
@@ -182,7 +181,7 @@ func (s *script) look(t *testing.T) (k scriptKnown) {
 	return k
 }
 
-// tell prints the changes.
+// tell prints what has changed since the last command.
 func (s *script) tell(t *testing.T) {
 	t.Helper()
 	now := s.look(t)

@@ -37,7 +37,7 @@ type Config struct {
 	Evaluate func(func())
 }
 
-// Sequencer is this member as the sequencer. Methods may be called concurrently.
+// Sequencer performs the sequencer role for this member. Its methods may be called concurrently.
 type Sequencer struct {
 	cfg Config
 	// groups is in the order of the line's groups, with core first. Start sets it.
@@ -48,11 +48,11 @@ type Sequencer struct {
 	// mu guards the fields below. The locks of the line and of the groups' inboxes may be taken
 	// while it is held.
 	mu sync.Mutex
-	// epoch is set when its fences are proposed, and is 0 outside an epoch.
+	// epoch is the current epoch, from the time its fences are proposed, or 0 if there is none.
 	epoch uint64
 	begun bool
-	// fenced is the set of groups that have applied the epoch's fence. completed holds the last
-	// decision that each had completed then.
+	// fenced is the set of groups that have applied the epoch's fence. completed holds, for each group, the last
+	// decision that it had completed when it applied the fence.
 	fenced    mvcc.GroupSet
 	completed []uint64
 	// missing counts the groups in which the last decision is being completed.
@@ -78,7 +78,8 @@ func New(cfg Config) *Sequencer {
 	return &Sequencer{cfg: cfg}
 }
 
-// Start sets the groups, in the order of the line's. It must be called before any other method.
+// Start sets the groups, which must be in the same order as in the revision line. It must be called before any
+// other method.
 func (s *Sequencer) Start(groups []*group.Group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,8 +244,8 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 		return
 	}
 	s.counts.points.Add(1)
-	// Load the revision first. It must cover everything acknowledged before the call, and the
-	// confirmation must begin after it.
+	// Load the revision first. It must cover everything acknowledged before the call, and the confirmation must
+	// begin after the load.
 	revision := s.cfg.Line.Present()
 	s.groups[0].Confirm(func(err error) {
 		if err != nil {

@@ -52,16 +52,16 @@ func TestSequencer(t *testing.T) {
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.begin()
 	require.EqualValues(t, 5, r.must(everywhere("z")).Revision)
-	// Another member's fence ends it, in whatever group.
-	r.Fenced(2, epoch, 0) // an old one does not
+	// Another member's fence in any group ends the epoch.
+	r.Fenced(2, epoch, 0) // An older fence does not.
 	require.EqualValues(t, 1, r.ends.Load())
 	r.Fenced(2, epoch+10, 0)
 	require.EqualValues(t, 2, r.ends.Load())
 	require.Zero(t, r.begun.Load())
 }
 
-// TestMultiGroupTransactions moves amounts between accounts in different groups, beside writers of single
-// groups. Every read finds the same sum, at every revision.
+// TestMultiGroupTransactions moves amounts between accounts in different groups, concurrently with single-group
+// writes. Every read must find the same sum, at every revision.
 func TestMultiGroupTransactions(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -157,8 +157,8 @@ func sumAt(t *testing.T, r *rig, account func(int) string, n int, rev int64) (to
 	return total
 }
 
-// TestRounds: requests that wait for a round share it, and each sees those before
-// it. One that reads at the revision of another waits for the next.
+// TestRounds checks that waiting requests share a round, and that each sees the requests before it. A request that
+// reads a revision written in the round waits for the next round.
 func TestRounds(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -228,8 +228,8 @@ func (r *rig) queued() int {
 	return len(r.queue)
 }
 
-// TestCoreGoesOn: core evaluates again as soon as it has its part of a decision, and its reads do not wait
-// for the other groups. No reader sees a change that they have not completed.
+// TestCoreGoesOn checks that core resumes evaluation as soon as it has applied its part of a decision, and that
+// its reads do not wait for the other groups. No reader sees a change that the other groups have not completed.
 func TestCoreGoesOn(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -252,8 +252,8 @@ func TestCoreGoesOn(t *testing.T) {
 	require.Equal(t, []string{"y@3", "x@2", "x@2", "x@2"}, r.all())
 }
 
-// TestOneGroupAfterAll: a transaction that only asks another group changes one, and
-// needs no decision.
+// TestOneGroupAfterAll checks that a transaction that reads one group and changes only one other group needs no
+// decision.
 func TestOneGroupAfterAll(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -316,7 +316,7 @@ func TestLeases(t *testing.T) {
 		require.Equal(t, before, decision())
 	}
 	require.ElementsMatch(t, []mvcc.GroupID{2, 3, 4}, r.leases.Groups(7))
-	// A crash forgets none of it.
+	// All of this survives a crash.
 	r.stop()
 	r = newRig(t, fs)
 	defer r.stop()
@@ -414,7 +414,7 @@ func TestQueueIsBounded(t *testing.T) {
 	require.Zero(t, r.queued())
 }
 
-// TestRoundIsBounded in requests and in bytes.
+// TestRoundIsBounded checks the limits on the number of requests and of bytes in a round.
 func TestRoundIsBounded(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -426,7 +426,7 @@ func TestRoundIsBounded(t *testing.T) {
 	add := func(n, size int) {
 		for range n {
 			txn := everywhere("y")
-			txn.Failure = []evaluate.Op{put(keys[0], strings.Repeat("y", size))} // It counts, and is not run.
+			txn.Failure = []evaluate.Op{put(keys[0], strings.Repeat("y", size))} // This counts towards the size, but is not run.
 			c, err := r.enqueue(t.Context(), txn)
 			require.NoError(t, err)
 			answers = append(answers, c)
@@ -441,17 +441,16 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	// The rounds: 512; one and two of half the bytes; two; one.
+	// The rounds have 512 small requests; one small and two large; two large; and one large.
 	require.EqualValues(t, maxRound+1+5+2, r.line.Present())
 }
 
-// TestEndInEachState ends the epoch at each step of a transaction over several
-// groups. Its caller is answered once, and with the next epoch it has taken effect
-// in all groups or in none.
+// TestEndInEachState ends the epoch at each step of a multi-group transaction. The caller is answered once, and in
+// the next epoch the transaction has taken effect in all groups or in none.
 func TestEndInEachState(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		// reach brings the rig to where the epoch ends.
+		// reach advances the rig to the step at which the epoch ends.
 		reach func(t *testing.T, r *rig)
 		op    evaluate.Op
 		// decided is set if the transaction has reached core's log.
@@ -543,19 +542,19 @@ func TestEndBeforeItBegins(t *testing.T) {
 	r.begin()
 	r.must(put("core", "x"))
 	r.gate.closed.Store(true)
-	// It will be decided, but no sequencer will propose the completions.
+	// The transaction will be decided, but this sequencer will not propose the completions.
 	multi := r.async(everywhere("y"))
 	r.until(func() bool { return r.pastEvaluation() })
 	r.Lead(0)
 	require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
 
-	// Fencing.
+	// End an epoch while it fences the groups.
 	r.lead()
 	r.settle(func() bool { return false })
 	_, err := r.Do(t.Context(), everywhere("z"))
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.Lead(0)
-	// Completing.
+	// End an epoch while it completes the decision.
 	r.lead()
 	r.until(func() bool {
 		r.mu.Lock()
@@ -602,7 +601,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 			require.NoError(t, r.state.Flush())
 		}
 		if i > 8 {
-			// With a lease the decision has effects on core that are no key.
+			// With a lease, the decision also has effects on core other than keys.
 			for _, op := range txn.Success {
 				op.(*evaluate.Put).Lease = 7
 			}
@@ -628,7 +627,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		n, _ := strconv.ParseInt(value, 10, 64)
 		require.GreaterOrEqual(t, n, c.acked)
 		if n > c.acked {
-			lost++ // it was on its way
+			lost++ // committed, but not yet acknowledged
 		}
 		require.Equal(t, same(r.get(keys[0])), r.all())
 		if ok {
@@ -692,8 +691,8 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch: another member's fence ends the epoch in one group, while a change is applied in a group
-// that has no such fence yet. The change is acknowledged, and this member never shows a lower revision afterwards.
+// TestAnsweredBehindTheEpoch has another member's fence end the epoch in one group, while a group without that
+// fence applies a change. The change is acknowledged, and this member never reports a lower revision afterwards.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
