@@ -67,7 +67,7 @@ func (s *session) etcdctl(line, at, retry string) string {
 		select {
 		case <-s.clk.After(5 * pause):
 		case <-ctx.Done():
-			s.t.Fatalf("etcdctl %s goes on to print %s", line, out)
+			s.t.Fatalf("etcdctl %s still prints the error after all retries: %s", line, out)
 		}
 	}
 }

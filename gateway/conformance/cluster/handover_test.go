@@ -78,5 +78,5 @@ func (s *session) untilLed(m *member, before *pb.StatusResponse, began time.Time
 		}
 		<-s.clk.After(pause / 4)
 	}
-	return 0, fmt.Errorf("%s does not name another leader", m.name)
+	return 0, fmt.Errorf("%s did not report a new leader", m.name)
 }

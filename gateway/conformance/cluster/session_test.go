@@ -226,8 +226,8 @@ func (s *session) startInVain(m *member, initial, state string, flags []string, 
 	for {
 		select {
 		case err := <-began:
-			require.Error(s.t, err, "%s serves", m.name)
-			require.True(s.t, said(), "%s does not say %q: %v", m.name, says, err)
+			require.Error(s.t, err, "%s serves clients, but must refuse to start", m.name)
+			require.True(s.t, said(), "%s did not log %q: %v", m.name, says, err)
 			return fmt.Sprintf("%s does not serve: %s\n", m.name, says)
 		case <-s.clk.After(pause):
 			if said() {
@@ -244,7 +244,7 @@ func (s *session) stop(m *member) error {
 
 func (s *session) wipe(m *member) error {
 	if m.running() {
-		return fmt.Errorf("%s runs", m.name)
+		return fmt.Errorf("cannot wipe %s: it is still running", m.name)
 	}
 	return os.RemoveAll(filepath.Join(s.folder, m.name))
 }
@@ -261,7 +261,7 @@ func (s *session) exits(name string) string {
 	select {
 	case <-m.srv.Exited():
 	case <-s.clk.After(patience):
-		s.t.Fatalf("%s goes on", name)
+		s.t.Fatalf("%s did not exit", name)
 	}
 	state, err := m.srv.Stop()
 	require.NoError(s.t, err)
@@ -355,7 +355,7 @@ func (s *session) agree() string {
 		select {
 		case <-s.clk.After(pause):
 		case <-ctx.Done():
-			s.t.Fatalf("they name %v", leaders)
+			s.t.Fatalf("the members do not agree on a leader: they report %v", leaders)
 		}
 	}
 }
@@ -454,7 +454,7 @@ func (s *session) fill(key string, size int) string {
 		require.EqualValues(s.t, len(s.filled), r.Count)
 		return err
 	}))
-	require.NotEmpty(s.t, s.filled, "refused at once: %v", refusal)
+	require.NotEmpty(s.t, s.filled, "the first put was refused: %v", refusal)
 	return refusal.Error() + "\n"
 }
 

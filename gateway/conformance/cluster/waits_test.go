@@ -90,7 +90,7 @@ func writesDuring(t *testing.T, members []*server.Server, event func()) (failure
 				}
 				if r, err := c.Get(t.Context(), key); assert.NoError(t, err) && assert.Len(t, r.Kvs, 1) {
 					assert.GreaterOrEqual(t, r.Kvs[0].Version, done.Load(), "a write is lost")
-					assert.LessOrEqual(t, r.Kvs[0].Version, tried, "a write was done twice")
+					assert.LessOrEqual(t, r.Kvs[0].Version, tried, "a write was applied twice")
 				}
 			})
 		}
@@ -101,7 +101,7 @@ func writesDuring(t *testing.T, members []*server.Server, event func()) (failure
 			before = append(before, done.Load())
 		}
 		for i, done := range counts {
-			require.Eventually(t, func() bool { return done.Load() >= before[i]+2 }, patience, pause, "writes stand still")
+			require.Eventually(t, func() bool { return done.Load() >= before[i]+2 }, patience, pause, "writes make no progress")
 		}
 	}
 	progress()

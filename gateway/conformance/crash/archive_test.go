@@ -47,7 +47,7 @@ var phases = []phase{
 // damage. Each acknowledged version must exist, unless the member reports that its history begins later.
 func TestKillHistory(t *testing.T) {
 	if target.Target != server.Pebbledash {
-		t.Skip("is about Pebbledash alone")
+		t.Skip("does not apply to etcd")
 	}
 	kills := 1
 	if !testing.Short() {
@@ -60,10 +60,10 @@ func TestKillHistory(t *testing.T) {
 			s := newPast(t, p, seed)
 			for s.amid < kills {
 				// Some kills come after the phase has ended.
-				require.Less(t, s.kills, 20*kills, "the member was killed amid a %s only %d times", p.name, s.amid)
+				require.Less(t, s.kills, 20*kills, "too few kills interrupted a %s: %d", p.name, s.amid)
 				s.round()
 			}
-			t.Logf("killed amid a %s %d of %d times, %d versions", p.name, s.amid, s.kills, len(s.written))
+			t.Logf("interrupted a %s in %d of %d kills, %d versions", p.name, s.amid, s.kills, len(s.written))
 		})
 	}
 }
@@ -128,7 +128,7 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 		s.write(1)
 		_, versions := s.history()
 		return len(versions) > 0 && versions[len(versions)-1].Time > 0
-	}, time.Minute, 50*time.Millisecond, "revisions get no times")
+	}, time.Minute, 50*time.Millisecond, "the newest version has no timestamp")
 	return s
 }
 
@@ -249,12 +249,12 @@ func (s *past) round() {
 	select {
 	case <-s.signal:
 	case <-late.C():
-		require.Fail(t, "nothing begins", "no %s within a minute; the log ends:\n%s", s.name, s.victim.LogTail())
+		require.Fail(t, "the phase did not begin", "no %s within a minute; end of the log:\n%s", s.name, s.victim.LogTail())
 	}
 	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C() // a random point in the phase
 	require.NoError(t, s.victim.Kill())
 	err := <-started // the kill may have caused an error
-	s.t.Logf("killed amid %s: %v", s.name, err)
+	s.t.Logf("killed during %s: %v", s.name, err)
 	end()
 	s.kills++
 	s.mu.Lock()
@@ -323,7 +323,7 @@ func (s *past) check() {
 	head, all := s.history()
 	require.GreaterOrEqual(t, head.Revision, s.newest())
 	if s.whole {
-		require.Zero(t, head.Since, "something is missing")
+		require.Zero(t, head.Since, "the history is incomplete")
 	}
 	type place struct {
 		key string
@@ -351,7 +351,7 @@ func (s *past) check() {
 			continue // the member reports it as missing
 		}
 		v := have[place{c.key, c.rev}]
-		require.NotNil(t, v, "%s has no version of revision %d; the history is whole from %d on", c.key, c.rev, head.Since)
+		require.NotNil(t, v, "%s has no version at revision %d, although the history is complete from %d on", c.key, c.rev, head.Since)
 		require.Equal(t, len(c.value) == 0, v.Deleted)
 		require.True(t, bytes.Equal(c.value, v.Value), "%s at %d", c.key, c.rev)
 	}

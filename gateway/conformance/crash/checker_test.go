@@ -39,7 +39,7 @@ func (c *checker) advance(rev int64) {
 		c.revision(r)
 	}
 	for _, r := range sortedKeys(c.writes) {
-		c.Violation("%v is not in the history, which has come to %d", c.writes[r], rev)
+		c.Violation("%v is not in the history, which ends at revision %d", c.writes[r], rev)
 		delete(c.writes, r)
 	}
 	for _, o := range c.open {
@@ -138,7 +138,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 		}
 	}
 	if !c.expiry(rev, seen) {
-		c.Violation("revision %d is %v, and nobody asked for that", rev, seen.events)
+		c.Violation("revision %d has the events %v, which no request caused", rev, seen.events)
 	}
 	return nil
 }
@@ -148,12 +148,12 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	o := c.open[idIn(e.Value)]
 	switch {
 	case o == nil:
-		c.Violation("revision %d has %v, of a write that nobody sent or that had its revision already", rev, e)
+		c.Violation("revision %d has %v, whose write was never sent or was already applied", rev, e)
 		return nil
 	case o.outcome != unanswered:
 		c.Violation("revision %d has %v of %v", rev, e, o)
 	case !c.inTime(o, rev):
-		c.Violation("revision %d has %v of %v, which was sent before a kill; the first write after that is %d",
+		c.Violation("revision %d has %v of %v, which was sent before a kill; the first write after the restart has revision %d",
 			rev, e, o, c.lives[o.life+1].mark)
 	case !c.model.holds(o):
 		c.Violation("revision %d has %v of %v, whose guard did not hold", rev, e, o)
@@ -178,11 +178,11 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 		return
 	}
 	if !c.model.holds(o) {
-		c.Violation("%v, and its guard did not hold", o)
+		c.Violation("%v was applied, but its guard did not hold", o)
 	}
 	for i, before := range was {
 		if !slices.Equal(before, o.was[i]) {
-			c.Violation("%v: before step %d there was, by its answer, %s", o, i, difference(before, o.was[i]))
+			c.Violation("%v: the response has a wrong previous state for step %d: %s", o, i, difference(before, o.was[i]))
 		}
 	}
 }
@@ -195,7 +195,7 @@ func (c *checker) expiry(rev int64, seen account) bool {
 			continue
 		}
 		if after := seen.when.Sub(l.asked); after < time.Duration(l.ttl)*time.Second {
-			c.Violation("revision %d is the end of lease %d, of %d s, %v after it was asked for", rev, id, l.ttl, after)
+			c.Violation("revision %d is the expiry of lease %d with a TTL of %d s, only %v after the grant request", rev, id, l.ttl, after)
 		}
 		c.counts.expired++
 		return true

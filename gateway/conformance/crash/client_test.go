@@ -140,7 +140,7 @@ func (c *client) sendTxn(ctx context.Context, o *op) (*pb.ResponseHeader, error)
 }
 
 // errAnswer means that a response does not fit its request. It is always a violation.
-var errAnswer = errors.New("the answer does not fit the request")
+var errAnswer = errors.New("the response does not match the request")
 
 func (o *op) removed(r *pb.DeleteRangeResponse) error {
 	o.was = append(o.was, itemsOf(r.PrevKvs))
@@ -213,7 +213,7 @@ func (c *client) hash(ctx context.Context, rev int64) (hash, error) {
 		return hash{}, err
 	}
 	if r.HashRevision != rev {
-		c.ledger.Violation("HashKV up to revision %d is said to be of revision %d", rev, r.HashRevision)
+		c.ledger.Violation("HashKV at revision %d returned the hash of revision %d", rev, r.HashRevision)
 	}
 	return hash{rev: rev, compacted: r.CompactRevision, sum: r.Hash}, nil
 }

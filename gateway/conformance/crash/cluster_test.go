@@ -77,7 +77,7 @@ func TestKillCluster(t *testing.T) {
 		for _, line := range lines {
 			t.Error(line)
 		}
-		t.Errorf("%d violations. The load can be had again, though not its timing, by\n"+
+		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
 			"%s=%s %s=%d %s=%d go test ./gateway/conformance/crash -run TestKillCluster -count=1 -v",
 			n, server.TargetVariable, target.Target, seedVariable, seed, killsVariable, outages*killsPerOutage)
 	}
@@ -111,7 +111,7 @@ func (s *session) clusterRound(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*requestTimeout)
 	defer cancel()
 	if err := s.changeMembers(ctx, t); err != nil {
-		s.Violation("a change of members: %v", err)
+		s.Violation("cannot change the membership: %v", err)
 		return
 	}
 	size := len(c.others) + 1
@@ -144,7 +144,7 @@ func (s *session) clusterRound(t *testing.T) {
 	now := max(0, enough-len(first))
 	starting = append(starting, c.start(ctx, rest[:now]...))
 	if err := s.server.Restart(ctx); err != nil {
-		s.Violation("a majority is up, %d of %d: %v", size/2+1, size, err)
+		s.Violation("the server did not start, although a majority (%d of %d) is up: %v", size/2+1, size, err)
 		return
 	}
 	s.started()

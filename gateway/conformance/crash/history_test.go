@@ -40,7 +40,7 @@ func (h *history) add(rev int64, events []event) error {
 		return nil
 	}
 	if !slices.Equal(first.events, events) {
-		return fmt.Errorf("revision %d is %v, and was %v", rev, events, first.events)
+		return fmt.Errorf("revision %d has the events %v, but earlier had %v", rev, events, first.events)
 	}
 	return nil
 }

@@ -132,7 +132,7 @@ func TestJudge(t *testing.T) {
 			s.shown(2, put("a", "/k", 2, 2, 1))
 			s.shown(3, put("a", "/k", 2, 3, 2, a1))
 			s.killed(4)
-		}, 4, "had its revision already"},
+		}, 4, "was already applied"},
 		"unacknowledged, half": {func(s *scene) {
 			s.sent(&op{id: "a", steps: []step{{key: "/k", value: "a"}, {key: "/l", value: "a"}}})
 			s.shown(2, put("a", "/k", 2, 2, 1))
@@ -145,7 +145,7 @@ func TestJudge(t *testing.T) {
 		"acknowledged, its revision given to another": {func(s *scene) {
 			s.answered(s.sent(putting("a", "/k")), 2, []item{})
 			s.killed(2)
-		}, 2, "revision 2 was told by"},
+		}, 2, "revision 2 was reported by"},
 		"acknowledged, at another revision": {func(s *scene) {
 			s.answered(s.sent(putting("a", "/k")), 3, []item{})
 			s.shown(2, put("a", "/k", 2, 2, 1))
@@ -165,7 +165,7 @@ func TestJudge(t *testing.T) {
 			s.answered(s.sent(putting("a", "/k")), 2, []item{a1})
 			s.shown(2, put("a", "/k", 2, 2, 1))
 			s.killed(3)
-		}, 3, "by its answer"},
+		}, 3, "wrong previous state for step"},
 		"two told the same revision": {func(s *scene) {
 			a, b := s.sent(putting("a", "/k")), s.sent(putting("b", "/k"))
 			s.answered(a, 2, []item{})
@@ -176,7 +176,7 @@ func TestJudge(t *testing.T) {
 			s.written("a", "/k", 2, 2, 1)
 			s.written("b", "/k", 3, 2, 2, a1)
 			s.looked("get", rangeOf("/k", 0), answer(2, a1), 3, "somebody")
-		}, 3, "revision 3 was told by"},
+		}, 3, "revision 3 was reported by"},
 		"a wrong read": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
 			s.written("b", "/k", 3, 2, 2, a1)
@@ -204,7 +204,7 @@ func TestJudge(t *testing.T) {
 		"a removal that nobody asked for": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
 			s.shown(3, del("/k", 3, a1))
-		}, 3, "nobody asked"},
+		}, 3, "no request caused"},
 		"a gap at a kill": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
 			s.killed(5)
@@ -219,7 +219,7 @@ func TestJudge(t *testing.T) {
 			if err := s.checker.history.add(2, []event{{Item: is("b", "/k", 2, 2, 1)}}); err != nil {
 				s.Violation("%v", err)
 			}
-		}, 2, "and was"},
+		}, 2, "but earlier had"},
 		"an event twice": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
 			s.shown(2, put("a", "/k", 2, 2, 1))
@@ -244,7 +244,7 @@ func TestJudge(t *testing.T) {
 			s.shown(3, put("b", "/k", 2, 3, 2, a2))
 		}, 3, "has the previous state"},
 		"a lease that ends in time":  {func(s *scene) { s.expire(2 * time.Second) }, 3, ""},
-		"a lease that ends too soon": {func(s *scene) { s.expire(1999 * time.Millisecond) }, 3, "the end of lease 7"},
+		"a lease that ends too soon": {func(s *scene) { s.expire(1999 * time.Millisecond) }, 3, "the expiry of lease 7"},
 		"a revocation": {func(s *scene) {
 			s.expiring()
 			o := s.sent(&op{id: "b", revoke: 7})

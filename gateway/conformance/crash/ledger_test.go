@@ -107,7 +107,7 @@ func (l *ledger) done(o *op) {
 		atLeast++
 	}
 	if o.rev < atLeast {
-		l.Violation("%v, and before it was sent revision %d was told by %s", o, o.told, o.toldBy)
+		l.Violation("%v is too old: before it was sent, revision %d was reported by %s", o, o.told, o.toldBy)
 	}
 	l.tellLocked(o.rev, o.String)
 	switch {
@@ -120,7 +120,7 @@ func (l *ledger) done(o *op) {
 		l.revokes[o.rev] = append(l.revokes[o.rev], o)
 	case o.changed():
 		if other := l.writes[o.rev]; other != nil {
-			l.Violation("%v and %v were told the same revision", other, o)
+			l.Violation("%v and %v got the same revision", other, o)
 		}
 		l.writes[o.rev] = o
 	default:
@@ -136,7 +136,7 @@ func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Header.Revision < toldBefore {
-		l.Violation("%s of %s is answered at revision %d, and before it was sent revision %d was told by %s",
+		l.Violation("%s of %s returned revision %d, but before it was sent, revision %d was reported by %s",
 			what, req.Key, r.Header.Revision, toldBefore, toldBy)
 	}
 	l.tellLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", what, req.Key) })
@@ -145,7 +145,7 @@ func (l *ledger) looked(what string, req *pb.RangeRequest, r *pb.RangeResponse, 
 		at = r.Header.Revision
 	}
 	if r.Count != int64(len(r.Kvs)) {
-		l.Violation("%s of %s counts %d keys and shows %d", what, req.Key, r.Count, len(r.Kvs))
+		l.Violation("%s of %s has a count of %d, but %d keys", what, req.Key, r.Count, len(r.Kvs))
 	}
 	l.looks = append(l.looks, look{what, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
 }
@@ -303,7 +303,7 @@ func (l *ledger) settleCompactions(rev int64) error {
 	}
 	l.compactions = kept
 	if !asked {
-		return fmt.Errorf("compacted at %d, which nobody has asked for", rev)
+		return fmt.Errorf("the server is compacted at revision %d, which no client requested", rev)
 	}
 	return nil
 }

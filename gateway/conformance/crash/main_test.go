@@ -52,14 +52,14 @@ func TestKill(t *testing.T) {
 	for _, task := range tasks {
 		// With this many kills, each task has had several turns.
 		if s.figures.kills >= 10*len(tasks) && s.figures.amid[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
-			t.Errorf("the server was never killed in a %s", task.name)
+			t.Errorf("the server was never killed during a %s", task.name)
 		}
 	}
 	if n, lines := s.Violations(); n > 0 {
 		for _, line := range lines {
 			t.Error(line)
 		}
-		t.Errorf("%d violations. The load can be had again, though not its timing, by\n"+
+		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
 			"%s=%s %s=%d %s=%d go test ./gateway/conformance/crash -run TestKill -count=1 -v",
 			n, server.TargetVariable, target.Target, seedVariable, seed, killsVariable, kills)
 	}

@@ -43,14 +43,14 @@ func (s *session) report(w io.Writer, seed uint64) {
 		row("kills in a "+task.name, "%d", s.figures.amid[task.name])
 	}
 	row("acknowledged writes", "%d found as they were acknowledged", counts.acknowledged)
-	row("unacknowledged writes", "%d there, %d not", counts.late, counts.lost)
+	row("unacknowledged writes", "%d applied, %d not", counts.late, counts.lost)
 	row("revisions", "%d, %d left out at a kill", s.checker.model.revision, counts.gaps)
-	row("answers to reads", "%d true at their revisions", counts.looks)
+	row("answers to reads", "%d correct", counts.looks)
 	row("events", "%d compared, by %d watches; %d progress notifications", s.checker.history.compared(), len(s.watches), progress)
 	row("revisions read again", "%d", s.figures.replayed)
 	row("compactions", "%d, the last at %d", len(s.ledger.compactions), s.ledger.compactedAtLeast())
 	row("hashes", "%d the same as before", s.figures.hashes)
-	row("leases", "%d asked for, %d looked at, %d ended by themselves", len(s.ledger.leases), s.figures.leases, counts.expired)
+	row("leases", "%d requested, %d checked, %d expired", len(s.ledger.leases), s.figures.leases, counts.expired)
 	row("start-up", "median %v, worst %v, of %d", milliseconds(median(starts)), milliseconds(slices.Max(starts)), len(starts))
 	row("violations", "%d", violations)
 	_ = table.Flush() // To the test's own output.

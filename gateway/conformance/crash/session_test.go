@@ -164,8 +164,8 @@ func (s *session) mark(t *testing.T) {
 		err = s.tryMark(t, fmt.Sprintf("mark%d.%d", life, again))
 	}
 	if err != nil {
-		t.Errorf("the first write after a start: %v", err)
-		t.Fatalf("the server's log ends:\n%s", s.server.LogTail())
+		t.Errorf("the first write after a start failed: %v", err)
+		t.Fatalf("end of the server's log:\n%s", s.server.LogTail())
 	}
 }
 
@@ -257,7 +257,7 @@ func (s *session) kill(ctx context.Context, t *testing.T) {
 	select {
 	case <-s.clk.After(delay):
 	case <-s.server.Exited():
-		s.Violation("the server has ended by itself; its log ends:\n%s", s.server.LogTail())
+		s.Violation("the server exited unexpectedly; end of its log:\n%s", s.server.LogTail())
 	}
 	s.ledger.goingDown()
 	if err := s.server.Kill(); err != nil {
@@ -275,7 +275,7 @@ func (s *session) afterAcks(ctx context.Context, n int) {
 	case <-s.Violated():
 	case <-s.server.Exited():
 	case <-ctx.Done():
-		s.Violation("no %d answers in %v", n, requestTimeout)
+		s.Violation("fewer than %d responses in %v", n, requestTimeout)
 	}
 }
 
@@ -346,7 +346,7 @@ func (s *session) waitForLeases(t *testing.T) {
 			return
 		}
 		if err := s.watches[0].wait(ctx, s.checker.model.revision+1); err != nil {
-			s.Violation("the leases of %v do not end: %v", left, err)
+			s.Violation("the leases of %v did not expire: %v", left, err)
 			return
 		}
 		s.verifyUpTo(t, s.watches[0].at())

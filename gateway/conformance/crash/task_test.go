@@ -78,7 +78,7 @@ func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	case early = <-over:
 	}
 	if early != nil {
-		s.Violation("a %s fails before the kill: %v", task.name, early)
+		s.Violation("a %s failed before the kill: %v", task.name, early)
 	}
 	s.ledger.goingDown()
 	if err := s.server.Kill(); err != nil {
@@ -114,7 +114,7 @@ func (s *session) verifyBackups(ctx context.Context) {
 		return
 	}
 	if err := s.backup(ctx); err != nil {
-		s.Violation("a backup fails: %v", err)
+		s.Violation("the last backup failed: %v", err)
 		return
 	}
 	out, err := exec.CommandContext(ctx, target.Path, "backup", "verify", "--repository="+s.repository()).CombinedOutput()

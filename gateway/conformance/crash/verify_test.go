@@ -122,7 +122,7 @@ func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error
 	defer cancel()
 	r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte(root), Revision: at - 1})
 	if status.Code(err) != codes.OutOfRange || !strings.Contains(err.Error(), "compacted") {
-		return fmt.Errorf("a get at revision %d, compacted at %d, is answered by %v, %w", at-1, at, r, err)
+		return fmt.Errorf("a get at revision %d must fail after a compaction at %d, but returned %v, %w", at-1, at, r, err)
 	}
 	err = replay(ctx, s.conn, at-1, at, func(int64, []event) {})
 	if want := (errCompacted{at}); !errors.Is(err, want) {
@@ -139,7 +139,7 @@ func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error
 		return fmt.Errorf("HashKV up to %d: %w", upTo, err)
 	}
 	if at := s.ledger.compactedAtLeast(); first.compacted != at && (at > 0 || first.compacted > 0) {
-		s.Violation("HashKV says that revision %d is compacted, and %d is", first.compacted, at)
+		s.Violation("HashKV reports compacted revision %d, want %d", first.compacted, at)
 	}
 	s.ledger.hashes = append(s.ledger.hashes, first)
 	before := s.ledger.hashes[max(0, len(s.ledger.hashes)-lastHashes):]
@@ -171,7 +171,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 	for _, l := range r.Leases {
 		there[l.ID] = true
 		if known := s.ledger.leases[l.ID]; known == nil || known.revoked {
-			s.Violation("lease %d is there, and should not: %+v", l.ID, known)
+			s.Violation("lease %d exists, but was revoked or never requested: %+v", l.ID, known)
 		}
 	}
 	var alive []*lease
@@ -181,7 +181,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 			continue
 		}
 		if !there[id] {
-			s.Violation("lease %+v is gone", *l)
+			s.Violation("lease %+v is missing", *l)
 		}
 		alive = append(alive, l)
 	}

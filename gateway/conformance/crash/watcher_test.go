@@ -55,7 +55,7 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 	if len(events) == 0 {
 		w.progress++
 		if header < w.reached {
-			w.ledger.Violation("%s is told of progress to %d after %d", w.name, header, w.reached)
+			w.ledger.Violation("%s received progress to %d after %d", w.name, header, w.reached)
 		}
 		w.reached = max(w.reached, header)
 	}
@@ -80,7 +80,7 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 // REQUIRES: mu.
 func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
 	if rev <= w.reached {
-		w.ledger.Violation("%s is told of revision %d (%v ...) after everything up to %d (last event: %d)",
+		w.ledger.Violation("%s received revision %d (%v ...) after everything up to %d (last event: %d)",
 			w.name, rev, keystate.EventOf(events[0]), w.reached, w.events)
 		return
 	}
@@ -110,7 +110,7 @@ func (w *watcher) wait(ctx context.Context, rev int64) error {
 		select {
 		case <-w.advanced:
 		case <-ctx.Done():
-			return fmt.Errorf("%s has been told everything up to %d only, not up to %d: %w", w.name, w.at(), rev, ctx.Err())
+			return fmt.Errorf("%s has only reached revision %d, want %d: %w", w.name, w.at(), rev, ctx.Err())
 		}
 	}
 	return nil
@@ -143,7 +143,7 @@ func (w *watcher) checkPrev(c *checker, e event, prev *mvccpb.KeyValue) {
 	existed = existed && w.prev
 	switch {
 	case existed != (prev != nil):
-		c.Violation("%s: %v has the previous state %v, want one: %t", w.name, e, prev, existed)
+		c.Violation("%s: %v has the previous state %v; want a previous state: %t", w.name, e, prev, existed)
 	case existed && keystate.ItemOf(prev) != want:
 		c.Violation("%s: %v has the previous state %v, want %v", w.name, e, keystate.ItemOf(prev), want)
 	}

@@ -238,13 +238,13 @@ func (w *writer) watchNew(ctx context.Context) error {
 	}
 	began := r.Header.Revision
 	if !r.Created || began < told {
-		w.ledger.Violation("a new watch begins at revision %d, and before it was asked for revision %d was told by %s", began, told, toldBy)
+		w.ledger.Violation("a new watch begins at revision %d, but before it was created, revision %d was reported by %s", began, told, toldBy)
 	}
 	if r, err = stream.Recv(); err != nil {
 		return err
 	}
 	if len(r.Events) > 0 && r.Events[0].Kv.ModRevision <= began {
-		w.ledger.Violation("a new watch that begins at revision %d is told of revision %d", began, r.Events[0].Kv.ModRevision)
+		w.ledger.Violation("a new watch that begins at revision %d received revision %d", began, r.Events[0].Kv.ModRevision)
 	}
 	return nil
 }

@@ -208,7 +208,7 @@ func (s *session) agree(ctx context.Context) error {
 	slices.Sort(want)
 	slices.Sort(got)
 	if !slices.Equal(want, got) {
-		s.Violation("the members with a vote are %v, want %v", got, want)
+		s.Violation("the voters are %v, want %v", got, want)
 	}
 	return nil
 }

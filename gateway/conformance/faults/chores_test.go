@@ -103,7 +103,7 @@ func (s *statefulSet) renew() {
 			}
 			defer conn.Close()
 			if !conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Equal(want.Leaf) {
-				return fmt.Errorf("%s shows its old certificate", p.name)
+				return fmt.Errorf("%s still presents its old certificate", p.name)
 			}
 			return nil
 		})

@@ -103,7 +103,7 @@ func strange(o *op) bool {
 	return true
 }
 
-var errAnswer = errors.New("the answer does not fit the request")
+var errAnswer = errors.New("the response does not match the request")
 
 func (c *client) send(ctx context.Context, q *request) (answer, error) {
 	switch {

@@ -103,7 +103,7 @@ func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size,
 	err := c.together(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initial(), "new") })
 	if err != nil {
 		if strings.Contains(err.Error(), noClusters) {
-			t.Skipf("%s says that %s", filepath.Base(program.Path), noClusters)
+			t.Skipf("%s cannot form a cluster: %s", filepath.Base(program.Path), noClusters)
 		}
 		t.Fatal(err)
 	}
@@ -244,7 +244,7 @@ func (c *cluster) ensure(ctx context.Context, m *member) error {
 	case !m.up.Load(), m.ended() && m.full.Load():
 		return c.restart(ctx, m)
 	case m.ended():
-		return fmt.Errorf("%s has ended by itself; its log ends:\n%s", m.name, m.srv.LogTail())
+		return fmt.Errorf("%s exited unexpectedly; end of its log:\n%s", m.name, m.srv.LogTail())
 	default:
 		return nil
 	}
@@ -452,7 +452,7 @@ func (c *cluster) tails() string {
 	var b strings.Builder
 	for _, m := range c.members {
 		if m.srv != nil {
-			fmt.Fprintf(&b, "the log of %s ends:\n%s", m.name, m.srv.LogTail())
+			fmt.Fprintf(&b, "end of the log of %s:\n%s", m.name, m.srv.LogTail())
 		}
 	}
 	return b.String()

@@ -155,7 +155,7 @@ func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) 
 	defer s.recorder.mu.Unlock()
 	for i := len(s.recorder.ops) - 1; i >= 0 && s.recorder.ops[i].call > since; i-- {
 		if o := s.recorder.ops[i]; o.ret != 0 && o.outcome == answered && !o.serializable {
-			s.Violation("%v, though only %d of %d members ran", o, some, all)
+			s.Violation("%v, although only %d of %d members were running", o, some, all)
 		}
 	}
 	return nil
@@ -407,7 +407,7 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 	return nil
 }
 
-var errNotMoved = errors.New("the lead was not moved")
+var errNotMoved = errors.New("cannot transfer the leadership")
 
 // move transfers the leadership from one member to another.
 func (s *session) move(ctx context.Context, from, to *member) error {

@@ -124,7 +124,7 @@ func TestDisk(t *testing.T) {
 		require.NoError(t, d.throttle(0))
 		require.Greater(t, sum, 20*time.Second/slowWrites/2)
 	} else {
-		t.Logf("there is no %s here: slow disks will be disks that stop and go", throttleFile)
+		t.Logf("%s does not exist: slow disks will be simulated by freezing and thawing", throttleFile)
 	}
 	require.NoError(t, f.Close())
 }

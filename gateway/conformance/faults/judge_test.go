@@ -167,7 +167,7 @@ func (j *judge) explain(rev int64, events []event) *op {
 		o := j.byID[idIn(e.Value)]
 		switch {
 		case o == nil:
-			j.Violation("revision %d has %v, which nobody asked for", rev, e)
+			j.Violation("revision %d has %v, which no request caused", rev, e)
 		case o.place != 0:
 			j.Violation("revision %d has %v, and so has revision %d: %v", rev, e, o.place, o)
 		case o.outcome != unknown:
@@ -214,10 +214,10 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	switch {
 	case best < 0 && tooLate >= 0:
 		o := j.removers[tooLate]
-		j.Violation("revision %d is %v, which could only be of %v; but %d was known before that was sent", rev, events, o, j.floor(o.call).rev)
+		j.Violation("revision %d has the events %v, which only %v explains; but revision %d was seen before that request was sent", rev, events, o, j.floor(o.call).rev)
 		return nil
 	case best < 0:
-		j.Violation("revision %d is %v, which nobody asked for", rev, events)
+		j.Violation("revision %d has the events %v, which no request caused", rev, events)
 		return nil
 	}
 	o := j.removers[best]
@@ -305,7 +305,7 @@ func (j *judge) answers() {
 			at := o.rev
 			if old := o.then[0].rev; old != 0 {
 				if at = old; old > o.rev {
-					j.Violation("%v: that revision is still to come", o)
+					j.Violation("%v: the requested revision is in the future", o)
 				}
 			}
 			j.compare(o, execute(past{j.model, at}, &o.request, 0))
@@ -330,7 +330,7 @@ func (j *judge) refusal(o *op) {
 			}
 		}
 	}
-	j.Violation("%v: nobody had revoked it", o)
+	j.Violation("%v: no client had revoked the lease", o)
 }
 
 // realTime checks that the order of revisions agrees with real time.
@@ -346,9 +346,9 @@ func (j *judge) realTime() {
 		floor := j.floor(o.call)
 		switch isChange := o.place != 0; {
 		case isChange && o.place <= floor.rev:
-			j.Violation("%v is revision %d, but before it was sent %d was told to %s", o, o.place, floor.rev, floor.who())
+			j.Violation("%v made revision %d, but before it was sent, revision %d was seen by %s", o, o.place, floor.rev, floor.who())
 		case !isChange && at < floor.rev:
-			j.Violation("%v: before it was sent %d was told to %s", o, floor.rev, floor.who())
+			j.Violation("%v: before it was sent, revision %d was seen by %s", o, floor.rev, floor.who())
 		}
 	}
 	j.future()
@@ -373,7 +373,7 @@ func (j *judge) future() {
 	check := func(s sighting) {
 		i := sort.Search(len(j.truth.revs), func(i int) bool { return j.truth.revs[i] > s.rev })
 		if i > 0 && latest[i-1] > s.at {
-			j.Violation("%s was told revision %d at %v, before all that is in it had been sent, at %v", s.who(), s.rev, s.at, latest[i-1])
+			j.Violation("%s saw revision %d at %v, but a request up to that revision was sent only at %v", s.who(), s.rev, s.at, latest[i-1])
 		}
 	}
 	for _, s := range j.sightings {

@@ -20,12 +20,12 @@ import (
 
 // The settings of a run. Flags override environment variables.
 var (
-	durationFlag = flag.Duration("duration", envDuration("PEBBLEDASH_FAULTS_DURATION"), "how long each fault goes on, again and again; 0 is once")
-	membersFlag  = flag.Int("members", int(envNumber("PEBBLEDASH_FAULTS_MEMBERS", 3)), "members of a cluster: 1, 3 or 5")
-	peersFlag    = flag.Bool("peers", envNumber("PEBBLEDASH_FAULTS_PEERS", 0) != 0, "the same with etcd, beside it")
+	durationFlag = flag.Duration("duration", envDuration("PEBBLEDASH_FAULTS_DURATION"), "how long to repeat each fault; 0 runs it once")
+	membersFlag  = flag.Int("members", int(envNumber("PEBBLEDASH_FAULTS_MEMBERS", 3)), "number of members: 1, 3 or 5")
+	peersFlag    = flag.Bool("peers", envNumber("PEBBLEDASH_FAULTS_PEERS", 0) != 0, "also run each fault against etcd")
 	shortFlag    = flag.Bool("short-logs", envNumber("PEBBLEDASH_SHORT_LOGS", 0) != 0, "keep logs so short that a member needs a snapshot after a brief absence")
-	clocksFlag   = flag.Bool("clocks", envNumber("PEBBLEDASH_FAULTS_CLOCKS", 0) != 0, "the members' clocks are apart, and not equally fast; builds Pebbledash of this checkout for it")
-	seedFlag     = flag.Uint64("seed", 0, "of the load; 0 is the usual one")
+	clocksFlag   = flag.Bool("clocks", envNumber("PEBBLEDASH_FAULTS_CLOCKS", 0) != 0, "give the members clocks with different offsets and speeds; builds Pebbledash from this checkout")
+	seedFlag     = flag.Uint64("seed", 0, "random seed of the load; 0 uses the default seed")
 )
 
 func envDuration(name string) time.Duration {
@@ -127,7 +127,7 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	} else {
 		s.judge(t, &r)
 		for _, what := range s.unreached() {
-			t.Errorf("the session has not reached %s", what)
+			t.Errorf("the session did not cover %s", what)
 		}
 	}
 	for _, m := range s.members {
@@ -141,7 +141,7 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 		t.Error(line)
 	}
 	if r.violations = n; n > 0 || err != nil {
-		t.Errorf("%d violations. The load can be had again, though not its timing, by\n"+
+		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
 			"%s=%s go test ./gateway/conformance/faults -run '%s' -count=1 -v -timeout 1h -seed=%d -duration=%v -members=%d",
 			n, server.TargetVariable, p.Target, t.Name(), seed, *durationFlag, *membersFlag)
 	}

@@ -250,7 +250,7 @@ func (s *session) outage(ctx context.Context, leader *member, together bool) (er
 	}
 	for i, m := range order {
 		if m.up.Load() != (i < few) || m.ended() != (i >= few) {
-			return fmt.Errorf("%s has ended by itself, or came back too early; its log ends:\n%s", m.name, m.srv.LogTail())
+			return fmt.Errorf("%s exited unexpectedly, or restarted too early; end of its log:\n%s", m.name, m.srv.LogTail())
 		}
 	}
 	limited, cancel := context.WithTimeout(ctx, electing)

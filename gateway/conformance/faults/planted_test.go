@@ -176,7 +176,7 @@ func TestPlanted(t *testing.T) {
 			o := late(s.do(removing("/a", "")))
 			s.do(putting("/b"))
 			o.call = s.now
-		}, judge: "before that was sent", porcupine: found},
+		}, judge: "before that request was sent", porcupine: found},
 		"of unknown outcome, half": {play: func(s *scene) {
 			late(s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}}))
 			s.truth.at[2] = s.truth.at[2][:1]
@@ -207,7 +207,7 @@ func TestPlanted(t *testing.T) {
 			s.do(putting("/a"))
 			o := s.do(getting("/a"))
 			o.answer = old.answer
-		}, judge: "before it was sent 3 was told to", porcupine: found},
+		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a stale read with a new header": {play: func(s *scene) {
 			s.do(putting("/a"))
 			old := s.do(getting("/a"))
@@ -227,13 +227,13 @@ func TestPlanted(t *testing.T) {
 			old := s.do(getting("/a"))
 			late(s.do(putting("/a")))
 			s.do(getting("/a")).answer = old.answer
-		}, judge: "before it was sent 3 was told to a watch"},
+		}, judge: "before it was sent, revision 3 was seen by a watch"},
 		"a read of the future": {play: func(s *scene) {
 			s.do(putting("/a"))
 			o := s.do(getting("/a"))
 			s.do(putting("/a"))
 			o.answer = s.do(getting("/a")).answer
-		}, judge: "before all that is in it had been sent", porcupine: found},
+		}, judge: "up to that revision was sent only at", porcupine: found},
 		"a wrong read of the past": {play: func(s *scene) {
 			s.do(putting("/a"))
 			s.do(putting("/a"))
@@ -292,11 +292,11 @@ func TestPlanted(t *testing.T) {
 		"a write that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
 			s.reveal(3, []event{{Item: item{Key: "/b", Value: "ghost", Create: 3, Mod: 3, Version: 1}}}, s.now)
-		}, judge: "nobody asked for", porcupine: found},
+		}, judge: "no request caused", porcupine: found},
 		"a removal that nobody asked for": {play: func(s *scene) {
 			s.do(putting("/a"))
 			s.reveal(3, []event{removal("/a", 3)}, s.now)
-		}, judge: "nobody asked for", porcupine: found},
+		}, judge: "no request caused", porcupine: found},
 		"a write that was refused": {play: func(s *scene) {
 			o := s.do(putting("/a"))
 			o.outcome, o.failure = refused, "connection refused"
@@ -331,7 +331,7 @@ func TestPlanted(t *testing.T) {
 		"an order against real time": {play: func(s *scene) {
 			a, b := s.do(putting("/a")), s.do(putting("/b"))
 			a.call, a.ret, b.call, b.ret = b.call, b.ret, a.call, a.ret
-		}, judge: "before it was sent 3 was told to", porcupine: found},
+		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a lease that outlives its end": {play: func(s *scene) {
 			l := s.do(request{grant: true}).lease
 			s.do(request{then: []step{{verb: put, key: "/a", lease: l}}})
@@ -346,7 +346,7 @@ func TestPlanted(t *testing.T) {
 			s.do(request{revoke: l})
 			s.truth.at[3] = s.truth.at[3][:1]
 			s.watch.deliveries[s.of(3)].events = s.truth.at[3]
-		}, judge: "nobody asked for", porcupine: found},
+		}, judge: "no request caused", porcupine: found},
 		"a key with a lease that is gone": {play: func(s *scene) {
 			l := s.do(request{grant: true}).lease
 			s.do(request{then: []step{{verb: put, key: "/a", lease: l}}})
@@ -358,7 +358,7 @@ func TestPlanted(t *testing.T) {
 			o := s.do(request{then: []step{{verb: put, key: "/b", lease: l}}})
 			s.lose(2)
 			o.outcome, o.failure = refused, leaseNotFound
-		}, judge: "nobody had revoked it"},
+		}, judge: "no client had revoked"},
 
 		"an event twice": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -384,7 +384,7 @@ func TestPlanted(t *testing.T) {
 			s.do(putting("/a"))
 			s.do(putting("/b"))
 			s.watch.deliveries = slices.Delete(s.watch.deliveries, s.of(3), s.of(3)+1)
-		}, watch: "never 1 events"},
+		}, watch: "missed 1 events"},
 		"an event of a revision that was lost": {play: func(s *scene) {
 			s.do(putting("/a"))
 			o := late(s.do(putting("/b")))
@@ -422,7 +422,7 @@ func TestPlanted(t *testing.T) {
 		"a revision in two fragments that nobody asked for": {play: func(s *scene) {
 			s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
 			s.split(true)
-		}, watch: "did not ask for that"},
+		}, watch: "did not request them"},
 		"progress ahead of events": {play: func(s *scene) {
 			s.do(putting("/a"))
 			i := s.of(2)
@@ -444,7 +444,7 @@ func TestPlanted(t *testing.T) {
 			s.do(putting("/a"))
 			s.do(putting("/a"))
 			s.watch.deliveries[s.of(3)].prev = nil
-		}, watch: "before there was nothing, want /a=1@2/2/1"},
+		}, watch: "previous state nothing, want /a=1@2/2/1"},
 		"an event from before the start": {play: func(s *scene) {
 			s.do(putting("/a"))
 			s.do(putting("/b"))
@@ -453,7 +453,7 @@ func TestPlanted(t *testing.T) {
 		"an event before it was sent": {play: func(s *scene) {
 			s.do(putting("/a"))
 			s.watch.deliveries[s.of(2)].at = -1
-		}, judge: "before all that is in it had been sent"},
+		}, judge: "up to that revision was sent only at"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene()

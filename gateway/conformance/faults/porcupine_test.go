@@ -116,7 +116,7 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 		case porcupine.Illegal:
 			v.Violation("porcupine finds no order of revisions %d to %d (%d requests)", begin, end, n)
 		default:
-			v.Violation("porcupine has not come to an end in %v with revisions %d to %d (%d requests)", porcupineTimeout, begin, end, n)
+			v.Violation("porcupine timed out after %v on revisions %d to %d (%d requests)", porcupineTimeout, begin, end, n)
 		}
 		if all = all[n:]; len(all) == 0 {
 			return windows

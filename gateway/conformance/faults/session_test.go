@@ -132,7 +132,7 @@ func (s *session) await(ctx context.Context, done <-chan struct{}) error {
 	case <-done:
 		return nil
 	case <-s.clk.After(patience):
-		return fmt.Errorf("there were no answers for %v", patience)
+		return fmt.Errorf("too few requests were answered in %v", patience)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -414,7 +414,7 @@ func (s *session) revision(ctx context.Context) (int64, error) {
 func (s *session) sameTruth(m *member, want, got *truth) {
 	for _, rev := range want.revs {
 		if a, b := want.at[rev], got.at[rev]; !slices.Equal(a, b) {
-			s.Violation("revision %d of %s is, other than of %s: %s", rev, m.name, s.members[0].name, keystate.Difference(a, b, showTold))
+			s.Violation("revision %d differs between %s and %s: %s", rev, m.name, s.members[0].name, keystate.Difference(a, b, showTold))
 			return
 		}
 	}

@@ -107,7 +107,7 @@ func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *mem
 	began := s.recorder.now()
 	if st.under != nil {
 		if err := st.under(ctx); err != nil {
-			return fmt.Errorf("it does not begin: %w", err)
+			return fmt.Errorf("the stage did not begin: %w", err)
 		}
 	}
 	span := s.spans[st.name]
@@ -159,7 +159,7 @@ func (s *session) stages() []string {
 func (s *session) unreached() []string {
 	var all []string
 	if s.fault.outages && s.behind == 0 && s.target == server.Pebbledash && !*shortFlag {
-		all = append(all, "a member that comes back and lacks changes of members on its disk")
+		all = append(all, "a restart of a member whose disk lacks a membership change")
 	}
 	for _, name := range s.stages() {
 		hits, none := 0, []string(nil)
@@ -171,7 +171,7 @@ func (s *session) unreached() []string {
 		}
 		switch {
 		case hits == 0:
-			all = append(all, "anything in a "+name)
+			all = append(all, "any interruption of a "+name)
 		case s.rounds > 2*len(interruptions):
 			all = append(all, none...)
 		}
@@ -357,7 +357,7 @@ func (s *session) caughtUp(ctx context.Context, m *member) error {
 	}
 	for group, index := range pending {
 		if applied := metrics[metricApplied][group]; index == 0 || applied < float64(index) {
-			return fmt.Errorf("%s has applied %.0f in %q, and is given a snapshot at %d", m.name, applied, group, index)
+			return fmt.Errorf("%s has applied index %.0f of group %q, and is still restoring a snapshot at %d", m.name, applied, group, index)
 		}
 	}
 	return nil
@@ -402,7 +402,7 @@ func (s *session) stop(m *member) error {
 		return fmt.Errorf("%s: %v", m.name, state)
 	}
 	if state.Exited() && !state.Success() && !m.full.Load() {
-		s.Violation("%s was stopped, and ended with %v; its log ends:\n%s", m.name, state, m.srv.LogTail())
+		s.Violation("%s failed to stop cleanly: %v; end of its log:\n%s", m.name, state, m.srv.LogTail())
 	}
 	return nil
 }
@@ -527,7 +527,7 @@ func (s *session) snapshot(ctx context.Context, m *member) error {
 		return nil
 	}
 	if out, err := exec.CommandContext(ctx, s.program, "snapshot", "status", path).CombinedOutput(); err != nil {
-		s.Violation("a snapshot that was taken whole can not be read: %v: %s", err, out)
+		s.Violation("cannot read a complete snapshot: %v: %s", err, out)
 	}
 	return nil
 }

@@ -86,7 +86,7 @@ func tooLate(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 			return
 		}
 	}
-	v.Violation("%s is cancelled because %d is compacted; it was at %d, and nobody has asked for more than %d",
+	v.Violation("%s was cancelled as compacted at %d, but it was at %d, and the highest requested compaction is %d",
 		logs[0].name, compacted, logs[0].at(), asked)
 }
 
@@ -124,7 +124,7 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	}
 	i := r.WatchId - 1
 	if i < 0 || i >= int64(len(s.logs)) {
-		s.Violation("a stream with watches 1 to %d is told of watch %d", len(s.logs), r.WatchId)
+		s.Violation("a stream with watches 1 to %d received a response for watch %d", len(s.logs), r.WatchId)
 		return false
 	}
 	if r.Created {

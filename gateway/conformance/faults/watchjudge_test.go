@@ -41,7 +41,7 @@ func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 		}
 	}
 	if left := t.in(w.key, w.end, j.next, until); w.whole && len(left) > 0 {
-		j.Violation("%s was told up to %d only, and never %d events from %v on", w.name, j.next-1, len(left), left[0].Value())
+		j.Violation("%s only reached revision %d, and missed %d events from %v on", w.name, j.next-1, len(left), left[0].Value())
 	}
 	return j.right
 }
@@ -49,7 +49,7 @@ func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 // delivery checks the next delivery. Checking stops at the first wrong one.
 func (j *watchJudge) delivery(d delivery) bool {
 	if d.rev > j.truth.last() && d.kind != opened {
-		j.Violation("%s is told revision %d at %v; the history ends at %d", j.name, d.rev, d.at, j.truth.last())
+		j.Violation("%s received revision %d at %v; the history ends at %d", j.name, d.rev, d.at, j.truth.last())
 		return false
 	}
 	switch d.kind {
@@ -73,15 +73,15 @@ func (j *watchJudge) delivery(d delivery) bool {
 
 func (j *watchJudge) progressed(d delivery) bool {
 	if d.rev < j.stream && !j.library {
-		j.Violation("%s is told of progress to %d at %v, after %d", j.name, d.rev, d.at, j.stream)
+		j.Violation("%s received progress to %d at %v, after %d", j.name, d.rev, d.at, j.stream)
 		return false
 	}
 	if len(j.parts) > 0 {
-		j.Violation("%s is told of progress to %d at %v amid the fragments of %v", j.name, d.rev, d.at, j.parts[0].Value())
+		j.Violation("%s received progress to %d at %v amid the fragments of %v", j.name, d.rev, d.at, j.parts[0].Value())
 		return false
 	}
 	if left := j.truth.in(j.key, j.end, j.next, d.rev); len(left) > 0 {
-		j.Violation("%s is told of progress to %d at %v, ahead of %d events from %v on", j.name, d.rev, d.at, len(left), left[0].Value())
+		j.Violation("%s received progress to %d at %v, ahead of %d events from %v on", j.name, d.rev, d.at, len(left), left[0].Value())
 		return false
 	}
 	j.stream = max(j.stream, d.rev)
@@ -98,7 +98,7 @@ func (j *watchJudge) happened(d delivery) bool {
 	j.prevs = append(j.prevs, prev...)
 	if d.fragment {
 		if !j.fragment {
-			j.Violation("%s is told in fragments at %v, and did not ask for that", j.name, d.at)
+			j.Violation("%s received fragments at %v, but did not request them", j.name, d.at)
 			return false
 		}
 		return true
@@ -108,17 +108,17 @@ func (j *watchJudge) happened(d delivery) bool {
 	from, to := got[0].Value().Mod, got[len(got)-1].Value().Mod
 	switch {
 	case !slices.IsSortedFunc(got, func(a, b told) int { return int(a.Value().Mod - b.Value().Mod) }):
-		j.Violation("%s is told out of order at %v: revisions %d to %d", j.name, d.at, from, to)
+		j.Violation("%s received events out of order at %v: revisions %d to %d", j.name, d.at, from, to)
 		return false
 	case from < j.next:
-		j.Violation("%s is told of %v at %v, after everything up to %d", j.name, got[0].Value(), d.at, j.next-1)
+		j.Violation("%s received %v at %v, after everything up to %d", j.name, got[0].Value(), d.at, j.next-1)
 		return false
 	case d.rev < to:
-		j.Violation("%s is told of revision %d at %v in a response of revision %d", j.name, to, d.at, d.rev)
+		j.Violation("%s received revision %d at %v in a response of revision %d", j.name, to, d.at, d.rev)
 		return false
 	}
 	if want := j.truth.in(j.key, j.end, j.next, to); !slices.Equal(want, got) {
-		j.Violation("%s is told of revisions %d to %d at %v: %s", j.name, j.next, to, d.at, keystate.Difference(want, got, showTold))
+		j.Violation("%s received revisions %d to %d at %v: %s", j.name, j.next, to, d.at, keystate.Difference(want, got, showTold))
 		return false
 	}
 	for i, e := range got {
@@ -146,6 +146,6 @@ func (j *watchJudge) before(e event, got stored) bool {
 		}
 		return s.Value().String()
 	}
-	j.Violation("%s is told of %v that before there was %s, want %s", j.name, e, show(got), show(want))
+	j.Violation("%s received %v with the previous state %s, want %s", j.name, e, show(got), show(want))
 	return false
 }

@@ -109,7 +109,7 @@ func (w *watchLog) wait(ctx context.Context, rev int64) error {
 		select {
 		case <-w.advanced:
 		case <-ctx.Done():
-			return fmt.Errorf("%s waits for revision %d, with %d to come: %w", w.name, w.at(), rev, ctx.Err())
+			return fmt.Errorf("%s is still waiting for revision %d, and must reach %d: %w", w.name, w.at(), rev, ctx.Err())
 		}
 	}
 	return nil

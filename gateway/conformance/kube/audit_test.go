@@ -200,7 +200,7 @@ func (c *audited) testTwoWriters(t *testing.T) {
 	}
 	records := c.wantAuthors(t, 1, "configmaps/turns", want...)
 	require.Less(t, len(slices.CompactFunc(records[1:], func(a, b *historyclient.Record) bool { return a.Time.Equal(*b.Time) })), 10,
-		"no two writes were in one second")
+		"no two writes have the same timestamp")
 
 	// The audit events of Secrets have no bodies.
 	for i, client := range clients {
@@ -263,7 +263,7 @@ func (c *audited) testWebhookOutage(t *testing.T) {
 	for member := 1; member < len(c.store); member++ {
 		c.wantAuthors(t, member, "deployments/api", "carol with kubectl-create", "alice with kubectl(scale)", "bob with kubectl-set", "carol")
 	}
-	require.Contains(t, c.versionsAt(t, 0, "deployments/web"), "admin as bob [dev]", "the older names have survived kill -9")
+	require.Contains(t, c.versionsAt(t, 0, "deployments/web"), "admin as bob [dev]", "earlier authors must survive kill -9")
 }
 
 func (c *audited) testNoBodies(t *testing.T) {
@@ -278,6 +278,6 @@ func (c *audited) testNoBodies(t *testing.T) {
 			return err
 		}))
 		require.Equal(t, []bool{true, false}, []bool{strings.Contains(string(all), `"user":"alice"`), strings.Contains(string(all), confidential)},
-			"%s has the user, and not the body", m.name)
+			"the logs of %s must contain the user, and must not contain the request body", m.name)
 	}
 }

@@ -75,7 +75,7 @@ func parseRevision(t *testing.T, s string) int64 {
 	t.Helper()
 	rev, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || rev <= 0 {
-		t.Fatalf("resourceVersion %q is no positive number", s)
+		t.Fatalf("resourceVersion %q is not a positive number", s)
 	}
 	return rev
 }

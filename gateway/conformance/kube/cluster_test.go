@@ -216,7 +216,7 @@ func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string
 		t.Fatalf("kubectl %s succeeded: %s", strings.Join(args, " "), out)
 	}
 	if !strings.Contains(err.Error(), text) {
-		t.Fatalf("kubectl %s: %v; want it to say %q", strings.Join(args, " "), err, text)
+		t.Fatalf("kubectl %s: %v; want an error that contains %q", strings.Join(args, " "), err, text)
 	}
 }
 

@@ -94,7 +94,7 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	c.kubectl(t, "patch", "stone", "stone-03", "-n", nsSession, "--type=merge", "--subresource=status", "-p", `{"status":{"laid":true}}`)
 	status := w.nextOf(t, "MODIFIED", "stone-03").Object
 	if !strings.Contains(string(status.Spec), "40") || status.revision(t) <= spec.revision(t) {
-		t.Fatalf("the change of the status shows spec %s at %d, after %s at %d",
+		t.Fatalf("the status update has spec %s at revision %d, after spec %s at revision %d",
 			status.Spec, status.revision(t), spec.Spec, spec.revision(t))
 	}
 	c.kubectl(t, "delete", "stone", "stone-04", "-n", nsSession)

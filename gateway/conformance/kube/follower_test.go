@@ -85,7 +85,7 @@ func (f *follower) read(w *watch, revision string, see func(event) error) (strin
 	}
 }
 
-var errOrder = errors.New("resourceVersions of a watch have to rise")
+var errOrder = errors.New("the resourceVersions of a watch must not decrease")
 
 // goesBack reports whether revision next is before last.
 func goesBack(last, next string) (bool, error) {
@@ -115,7 +115,7 @@ func (l *ledger) note(o *object) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if earlier, ok := l.noted[o.Metadata.Name]; ok {
-		return fmt.Errorf("%s came at %s, and again at %s", o.Metadata.Name, earlier, o.Metadata.ResourceVersion)
+		return fmt.Errorf("%s was recorded at revision %s, and again at %s", o.Metadata.Name, earlier, o.Metadata.ResourceVersion)
 	}
 	l.noted[o.Metadata.Name] = o.Metadata.ResourceVersion
 	l.changed.Broadcast()
@@ -151,7 +151,7 @@ func (l *ledger) wait(ctx context.Context, enough func(noted map[string]string) 
 	defer l.mu.Unlock()
 	for !enough(l.noted) {
 		if err := context.Cause(ctx); err != nil {
-			return fmt.Errorf("with %d objects noted: %w", len(l.noted), err)
+			return fmt.Errorf("with %d objects recorded: %w", len(l.noted), err)
 		}
 		l.changed.Wait()
 	}

@@ -49,10 +49,10 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	change()
 	asked, err := c.tryHistory(t, "n\n", "apply", "deployments,configmaps", "-n", nsShop, good)
 	if err == nil || !strings.Contains(err.Error(), "Create 0 objects and change 2 at "+apiURL) || !strings.Contains(asked, "-  size: large\n") {
-		t.Errorf("it asks wrongly: %v\n%s", err, asked)
+		t.Errorf("unexpected confirmation prompt: %v\n%s", err, asked)
 	}
 	if got := in("get", "configmap", "settings", "-o", "jsonpath={.data}"); got != `{"colour":"green","size":"large"}` {
-		t.Errorf("it was told not to, and the config map is %s", got)
+		t.Errorf("the undo was declined, but the config map changed to %s", got)
 	}
 	c.history(t, "apply", "deployments,configmaps", "-n", nsShop, good, "--yes")
 	c.wantShop(t)
@@ -90,7 +90,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	}
 	c.wantShop(t)
 	if got := in("get", "secret", "password", "-o", "jsonpath={.data.p}"); got != "aGlkZGVu" {
-		t.Errorf("the secret is back with %s", got)
+		t.Errorf("the restored secret has the value %s", got)
 	}
 
 	c.testHistoryByKubeconfig(t, changed, good)
@@ -116,7 +116,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	as := "--kubeconfig=" + c.creds.kubeconfig(t, viewer, apiURL, c.viewer)
 	var out string
 	var err error
-	poll(t, slow, "the viewer's rights to be known", func(context.Context) bool {
+	poll(t, slow, "the viewer's permissions to take effect", func(context.Context) bool {
 		out, err = c.runHistory(t, "", "changes", "-n", nsShop, "--from="+changed, as)
 		return err == nil
 	})
@@ -130,12 +130,12 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 		{"changes", "-A", as},
 	} {
 		if out, err := c.runHistory(t, "", secret...); err == nil || !strings.Contains(err.Error(), "forbidden") {
-			t.Errorf("%s: %v, and the viewer sees:\n%s", secret, err, out)
+			t.Errorf("%s: got %v, want a forbidden error; output:\n%s", secret, err, out)
 		}
 	}
 	found, err := exec.CommandContext(t.Context(), c.bin.store, "find", "-n", nsShop, as).CombinedOutput()
 	if err != nil || !strings.Contains(string(found), "configmaps/settings") || strings.Contains(string(found), "secrets/") {
-		t.Errorf("%v, and the viewer finds:\n%s", err, found)
+		t.Errorf("find as the viewer: error %v, want config maps and no secrets:\n%s", err, found)
 	}
 	c.refuseKubectl(t, "forbidden", "", "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "--as="+viewer)
 	if out := c.kubectl(t, "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "-o", "yaml"); !strings.Contains(out, "p: aGlkZGVu") {

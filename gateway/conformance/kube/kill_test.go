@@ -72,7 +72,7 @@ func (c *cluster) testKill(t *testing.T) {
 				waitFor(t, "readyz to fail", func() bool { return c.api.status(t.Context(), "/readyz") != http.StatusOK })
 			})
 		} else {
-			c.killOnce(t, "kill -9, restart when the others have gone on", acked, seen, func() {
+			c.killOnce(t, "kill -9, restart after writes without the member", acked, seen, func() {
 				target := acked.len() + killAfter
 				waitFor(t, "writes without the leader", func() bool { return acked.len() >= target })
 			})
@@ -146,7 +146,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 		return len(back) == killWriters
 	})
 	if err != nil {
-		t.Fatalf("not every writer came back: %v", err)
+		t.Fatalf("not every writer has resumed: %v", err)
 	}
 	c.waitSeen(t, acked, seen)
 	c.touchEverything(t)
@@ -278,7 +278,7 @@ func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 		}
 	}
 	if back, err := goesBack(slices.MaxFunc(slices.Collect(maps.Values(told)), byRevision), whole.Metadata.ResourceVersion); err != nil || back {
-		t.Errorf("the list is at %s, before an acknowledged creation (%v)", whole.Metadata.ResourceVersion, err)
+		t.Errorf("the list has revision %s, which is older than an acknowledged creation (%v)", whole.Metadata.ResourceVersion, err)
 	}
 	for _, query := range [][]string{
 		{"resourceVersion", "0"},
@@ -416,7 +416,7 @@ func (c *cluster) verifyCensus(t *testing.T, before []map[string]object) {
 			case to < from:
 				t.Errorf("%s: %s went back from %d to %d", collection.path, was.Metadata.Name, from, to)
 			case to != from && collection.still:
-				t.Errorf("%s: %s went from %d to %d, and nobody wrote it", collection.path, was.Metadata.Name, from, to)
+				t.Errorf("%s: %s changed from revision %d to %d without a write", collection.path, was.Metadata.Name, from, to)
 			}
 		}
 	}

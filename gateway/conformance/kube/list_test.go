@@ -82,7 +82,7 @@ func (c *cluster) testPaging(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(selected.Items) != 10 || selected.Metadata.RemainingItemCount != nil || selected.Metadata.Continue == "" {
-		t.Fatalf("a selected page of 10 has %d, %v left, continues: %t", len(selected.Items),
+		t.Fatalf("a page with limit 10 and a selector has %d items, remainingItemCount %v, continue token: %t", len(selected.Items),
 			selected.Metadata.RemainingItemCount, selected.Metadata.Continue != "")
 	}
 }
@@ -96,13 +96,13 @@ func (c *cluster) wantPage(t *testing.T, page, first *object, left int) {
 	remaining := page.Metadata.RemainingItemCount
 	switch {
 	case left == 0 && (remaining != nil || page.Metadata.Continue != ""):
-		t.Fatalf("the last page says that %v are left, and continues: %t", *remaining, page.Metadata.Continue != "")
+		t.Fatalf("the last page has remainingItemCount %v, continue token: %t", *remaining, page.Metadata.Continue != "")
 	case left > 0 && (len(page.Items) != pageSize || page.Metadata.Continue == ""):
-		t.Fatalf("a page of %d, with %d left, continues: %t", len(page.Items), left, page.Metadata.Continue != "")
+		t.Fatalf("a page has %d items with %d remaining, continue token: %t", len(page.Items), left, page.Metadata.Continue != "")
 	case left > 0 && remaining == nil:
-		t.Fatalf("a page does not say that %d are left", left)
+		t.Fatalf("a page has no remainingItemCount, want %d", left)
 	case left > 0 && *remaining != int64(left):
-		t.Fatalf("a page says that %d are left, want %d", *remaining, left)
+		t.Fatalf("a page has remainingItemCount %d, want %d", *remaining, left)
 	}
 }
 

@@ -72,7 +72,7 @@ func moduleRoot() (string, error) {
 		return "", err
 	}
 	if _, err := os.Stat(filepath.Join(root, "go.mod")); err != nil {
-		return "", fmt.Errorf("this test runs from its own folder: %w", err)
+		return "", fmt.Errorf("the test must run in its package's folder: %w", err)
 	}
 	return root, nil
 }
@@ -117,10 +117,10 @@ func findBinaries() (binaries, error) {
 		return binaries{}, err
 	}
 	if _, err := os.Stat(b.store); err != nil {
-		return binaries{}, fmt.Errorf("the store's binary (run `make build`, or set %s): %w", envBinary, err)
+		return binaries{}, fmt.Errorf("cannot find the store's binary (run `make build`, or set %s): %w", envBinary, err)
 	}
 	if b.kubectl, err = exec.LookPath("kubectl"); err != nil {
-		return binaries{}, fmt.Errorf("kubectl has to be in PATH: %w", err)
+		return binaries{}, fmt.Errorf("kubectl is not in PATH: %w", err)
 	}
 	return b, nil
 }

@@ -204,7 +204,7 @@ func (c *cluster) testServiceAccounts(t *testing.T) {
 
 	// The authorizer learns of the binding through its watch.
 	c.kubectl(t, "create", "rolebinding", "mason", "-n", nsSession, "--clusterrole=view", "--serviceaccount="+nsSession+":mason")
-	waitFor(t, "the role binding to count", func() bool {
+	waitFor(t, "the role binding to take effect", func() bool {
 		_, err := mason.get(t.Context(), configMaps(nsSession)+"/counter")
 		if err != nil && !refused(err, http.StatusForbidden) {
 			t.Fatal(err)

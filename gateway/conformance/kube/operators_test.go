@@ -64,7 +64,7 @@ func (c *cluster) testOperators(t *testing.T) {
 
 	var out string
 	var err error
-	poll(t, slow, "the viewer's rights to be known", func(context.Context) bool {
+	poll(t, slow, "the viewer's permissions to take effect", func(context.Context) bool {
 		out, err = c.tryKubectl(t, "", "get", "clustermembers,raftgroups,storedresources", "--as=viewer")
 		return err == nil
 	})
@@ -73,7 +73,7 @@ func (c *cluster) testOperators(t *testing.T) {
 		"storedresource.pebbledash.github.io/configmaps", "storedresource.pebbledash.github.io/apiservices.apiregistration.k8s.io",
 	} {
 		if !strings.Contains(out, want) {
-			t.Errorf("there is no %s: %s", want, out)
+			t.Errorf("the output lacks %s: %s", want, out)
 		}
 	}
 	t.Run("rights", c.testOperatorsRights)
@@ -94,7 +94,7 @@ func (c *cluster) testOperators(t *testing.T) {
 func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	const member = "https://127.0.0.1:" + operatorsPort
 	if code := newAPI(member, "", c.creds.ca).status(t.Context(), operatorsPath+"clustermembers"); code != http.StatusUnauthorized {
-		t.Errorf("a request that goes around kube-apiserver gets %d", code)
+		t.Errorf("a request that bypasses kube-apiserver got status %d, want 401", code)
 	}
 	proxy, err := transport.New(&transport.Config{TLS: transport.TLSConfig{
 		CAFile: c.creds.path("ca.crt"), CertFile: c.creds.path("proxy.crt"), KeyFile: c.creds.path("proxy.key"),
@@ -156,7 +156,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 	}
 	for _, resource := range discovery.Resources {
 		if !slices.Contains(covered, resource.Name) {
-			t.Errorf("%s needs a row", resource.Name)
+			t.Errorf("the table has no row for the resource %s", resource.Name)
 		}
 	}
 }
@@ -202,10 +202,10 @@ func (c *cluster) testOperatorsRevocation(t *testing.T) {
 	var last event
 	for last.Type != "ERROR" {
 		if last, err = w.next(); err != nil {
-			t.Fatalf("the watch has not ended with a refusal: %v", err)
+			t.Fatalf("the watch ended without a Forbidden error: %v", err)
 		}
 	}
 	if last.Object.Code != http.StatusForbidden {
-		t.Errorf("the watch has ended with %v", last)
+		t.Errorf("the watch ended with %v, want status 403", last)
 	}
 }

@@ -61,7 +61,7 @@ func (p *process) check(t *testing.T) {
 	select {
 	case <-p.gone:
 		if !p.expected.Load() {
-			t.Fatalf("%s ended by itself (%v); the end of its log:\n%s", p.name, p.err, p.tail(20))
+			t.Fatalf("%s exited unexpectedly (%v); end of its log:\n%s", p.name, p.err, p.tail(20))
 		}
 	default:
 	}
@@ -90,7 +90,7 @@ func (p *process) stop(t *testing.T, grace time.Duration) {
 	select {
 	case <-p.gone:
 	case <-ctx.Done():
-		t.Logf("%s did not end within %s of SIGTERM", p.name, grace)
+		t.Logf("%s did not exit within %s of SIGTERM", p.name, grace)
 		p.kill(t)
 	}
 }
@@ -139,7 +139,7 @@ func poll(t *testing.T, within time.Duration, what string, ready func(context.Co
 	for !ready(ctx) {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("waited %s for %s", within, what)
+			t.Fatalf("timed out after %s waiting for %s", within, what)
 		case <-tick.C:
 		}
 	}

@@ -202,7 +202,7 @@ func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what strin
 		}
 		before, ok := strings.CutSuffix(keys[o.revision(t)], "/"+name)
 		if !ok {
-			t.Errorf("%s has %s at %s; the store has %q there", what, name, o.Metadata.ResourceVersion, keys[o.revision(t)])
+			t.Errorf("%s has %s at revision %s, but the store has the key %q at that revision", what, name, o.Metadata.ResourceVersion, keys[o.revision(t)])
 			return
 		}
 		folder, found[before+"/"+name] = before+"/", true

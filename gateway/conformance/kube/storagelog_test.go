@@ -122,7 +122,7 @@ func readBaseline(path string) (baseline, error) {
 			section = line
 		default:
 			if b[section] == nil {
-				return b, fmt.Errorf("%s: %q stands in no known section", path, line)
+				return b, fmt.Errorf("%s: %q is not in a known section", path, line)
 			}
 			b[section][line] = line
 		}
@@ -255,10 +255,10 @@ func (c *cluster) explain(t *testing.T) {
 	unknown := b.unknown(c.readStorageLog(t, c.apiserver.logSize(t)))
 	const most = 20
 	for _, line := range unknown[:min(most, len(unknown))] {
-		t.Logf("etcd does not make kube-apiserver say:\n%s", line)
+		t.Logf("kube-apiserver logged a message that does not occur with etcd:\n%s", line)
 	}
 	if len(unknown) > most {
-		t.Logf("and %d more of the kind", len(unknown)-most)
+		t.Logf("%d more such messages are omitted", len(unknown)-most)
 	}
 }
 
@@ -266,13 +266,13 @@ func (c *cluster) explain(t *testing.T) {
 func (c *cluster) testStorageLog(t *testing.T) {
 	c.begin(t)
 	always, away := c.readStorageLog(t, c.logged)
-	c.report.add("kube-apiserver's complaints about storage", fmt.Sprintf("%d kinds, %d more while the store was away",
+	c.report.add("kube-apiserver's complaints about storage", fmt.Sprintf("%d kinds, %d more while the store was down",
 		len(always), len(away)))
 
 	b, err := readBaseline(baselinePath)
 	if os.Getenv(envRewrite) == "1" {
 		if !targetIsEtcd() {
-			t.Fatalf("%s=1 goes with %s=etcd only", envRewrite, envTarget)
+			t.Fatalf("%s=1 requires %s=etcd", envRewrite, envTarget)
 		}
 		if err != nil && !os.IsNotExist(err) {
 			t.Fatal(err)
@@ -288,6 +288,6 @@ func (c *cluster) testStorageLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, line := range b.unknown(always, away) {
-		t.Errorf("etcd does not make kube-apiserver say:\n%s", line)
+		t.Errorf("kube-apiserver logged a message that does not occur with etcd:\n%s", line)
 	}
 }

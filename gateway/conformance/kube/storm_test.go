@@ -68,27 +68,27 @@ func TestStorm(t *testing.T) {
 	if _, err := c.api.delete(t.Context(), stormPath("pods"), nil); err != nil {
 		t.Fatalf("delete all pods: %v", err)
 	}
-	waitFor(t, "the end of all pods", func() bool { return c.countOf(t, "pods") == 0 })
+	waitFor(t, "all pods to be deleted", func() bool { return c.countOf(t, "pods") == 0 })
 	r.measure("pods: deletion", now().Sub(began))
-	beside.end(t, r, "while pods come and go")
-	c.wantNoFailures(t, "while pods come and go", before, c.countStoreRequests(t))
+	beside.end(t, r, "while pods are created and deleted")
+	c.wantNoFailures(t, "while pods are created and deleted", before, c.countStoreRequests(t))
 	if left := c.countOf(t, "events"); left < int64(events) {
-		t.Errorf("%d of %d events have ended before the pods had", int64(events)-left, events)
+		t.Errorf("%d of %d events expired before the pods were deleted", int64(events)-left, events)
 	}
 
 	before, beside = c.countStoreRequests(t), c.beginBeside(t)
 	var first time.Time
-	poll(t, l.eventTTL+10*time.Minute, "the end of all events", func(context.Context) bool {
+	poll(t, l.eventTTL+10*time.Minute, "all events to expire", func(context.Context) bool {
 		left := c.countOf(t, "events")
 		if first.IsZero() && left < int64(events) {
 			first = now()
 		}
 		return left == 0
 	})
-	r.measure("events: restart to the first end", first.Sub(restarted))
-	r.measure("events: first to last end", now().Sub(first))
-	beside.end(t, r, "while events end")
-	c.wantNoFailures(t, "while events end", before, c.countStoreRequests(t))
+	r.measure("events: restart to first expiry", first.Sub(restarted))
+	r.measure("events: first to last expiry", now().Sub(first))
+	beside.end(t, r, "while events expire")
+	c.wantNoFailures(t, "while events expire", before, c.countStoreRequests(t))
 	c.check(t)
 	c.logged = c.apiserver.logSize(t)
 	c.stop(t)
@@ -98,7 +98,7 @@ func stormSize(t *testing.T, variable string, usual int) int {
 	t.Helper()
 	n, err := strconv.Atoi(cmp.Or(os.Getenv(variable), strconv.Itoa(usual)))
 	if err != nil || n <= 0 {
-		t.Fatalf("%s is no number of objects: %v", variable, err)
+		t.Fatalf("%s is not a positive number: %v", variable, err)
 	}
 	return n
 }
@@ -182,7 +182,7 @@ func (c *cluster) beginBeside(t *testing.T) *besideStorm {
 			case ctx.Err() != nil:
 				return
 			case err != nil:
-				t.Errorf("somebody else's change: %v", err)
+				t.Errorf("the other client's patch failed: %v", err)
 				return
 			}
 			b.calls.Add(1)
@@ -200,7 +200,7 @@ func (c *cluster) beginBeside(t *testing.T) *besideStorm {
 			return nil
 		})
 		if err != nil && ctx.Err() == nil {
-			t.Errorf("somebody else's watch: %v", err)
+			t.Errorf("the other client's watch failed: %v", err)
 		}
 	})
 	return b
@@ -212,7 +212,7 @@ func (b *besideStorm) end(t *testing.T, r *report, when string) {
 	b.stop()
 	b.all.Wait()
 	if b.calls.Load() == 0 || b.events.Load() == 0 {
-		t.Errorf("%s somebody else has made %d changes, and seen %d", when, b.calls.Load(), b.events.Load())
+		t.Errorf("%s, the other client made %d changes and received %d events; want at least one of each", when, b.calls.Load(), b.events.Load())
 	}
 	r.measure("longest change of another object "+when, b.longest)
 	r.measure("longest time between two events of it "+when, b.silent)

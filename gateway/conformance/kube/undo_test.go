@@ -300,5 +300,5 @@ func (c *cluster) testUndoRequests(t *testing.T) {
 	counted, requests := c.countRequests(t)
 	c.history(t, "apply", "-A", good, "--yes", counted)
 	require.Equal(t, "good", c.field(t, "configmap/one", ".data.a"))
-	require.EqualValues(t, 4, requests.Load(), "the cluster's identity, the object, a dry run, and the write")
+	require.EqualValues(t, 4, requests.Load(), "want 4 requests: for the cluster's identity, the object, a dry run, and the write")
 }

@@ -128,7 +128,7 @@ func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 			break
 		}
 		if e.Type != "BOOKMARK" || e.Object.revision(t) < behind {
-			t.Fatalf("got %s, want a bookmark at %d or behind", e, behind)
+			t.Fatalf("got %s, want a bookmark at revision %d or later", e, behind)
 		}
 		behind = e.Object.revision(t)
 		seen++
@@ -255,7 +255,7 @@ func (x *expiry) test(t *testing.T) {
 	case err := <-x.failed:
 		t.Fatal(err)
 	case <-ctx.Done():
-		t.Fatalf("the event %s is still there %s after its creation", x.name, now().Sub(x.created))
+		t.Fatalf("the event %s still exists %s after its creation", x.name, now().Sub(x.created))
 	case at := <-x.gone:
 		lived := at.Sub(x.created)
 		x.cluster.report.measure("event "+x.name+": lived, of a TTL of "+eventTTL.String(), lived)
@@ -268,7 +268,7 @@ func (x *expiry) test(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Contains(strings.Join(names(list), " "), x.name) {
-		t.Fatalf("the event %s is listed after it was seen to be deleted", x.name)
+		t.Fatalf("the event %s is listed after the watch reported its deletion", x.name)
 	}
 	x.cluster.report.verified.Add(1)
 }

@@ -121,7 +121,7 @@ func (c *cluster) serves(members ...*member) {
 		select {
 		case <-m.srv.Serving():
 		case <-m.srv.Exited():
-			c.t.Fatalf("%s has ended", m.name)
+			c.t.Fatalf("%s has exited", m.name)
 		case <-late:
 			c.t.Fatalf("%s does not serve", m.name)
 		}
@@ -214,7 +214,7 @@ func (c *cluster) add(ctx context.Context, by []*member, m *member, learner bool
 				return nil
 			}
 		}
-		return fmt.Errorf("%s was added, and is no member", m.name)
+		return fmt.Errorf("%s was added, but is not in the member list", m.name)
 	})
 }
 

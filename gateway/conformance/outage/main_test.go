@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	rounds   = flag.Int("rounds", 2, "how many rounds there are with each program; -short has one")
-	programs = flag.String("programs", "today,upgraded", "which programs are run: today, released, upgraded")
+	rounds   = flag.Int("rounds", 2, "number of rounds for each program; at most 1 with -short")
+	programs = flag.String("programs", "today,upgraded", "comma-separated programs to run: today, released, upgraded")
 )
 
 func TestMain(m *testing.M) {
@@ -56,7 +56,7 @@ func TestOutages(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, today.Close()) })
 	if today.Target != server.Pebbledash {
-		t.Skip("is about Pebbledash alone")
+		t.Skip("does not apply to etcd")
 	}
 	n := *rounds
 	if testing.Short() {
@@ -69,7 +69,7 @@ func TestOutages(t *testing.T) {
 			before, after := today.Path, today.Path
 			if name != "today" {
 				if testing.Short() {
-					t.Skip("builds the released version where it is not cached")
+					t.Skip("may have to build the released version")
 				}
 				released, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
 				require.NoError(t, err)
@@ -80,7 +80,7 @@ func TestOutages(t *testing.T) {
 			case "released":
 				after = before
 			default:
-				t.Fatalf("-programs has %q", name)
+				t.Fatalf("unknown program %q in -programs", name)
 			}
 			all[name] = &figures{}
 			for seed := seeds.First(); n > all[name].rounds; seed++ {
@@ -97,7 +97,7 @@ func TestOutages(t *testing.T) {
 // report prints the closing table.
 func report(w io.Writer, names []string, all map[string]*figures) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(table, "program\trounds\tbad rounds\tkills\tacknowledged writes\tlost writes\tmajority without leader\tminority with leader\tmembers that ended\t")
+	fmt.Fprintln(table, "program\trounds\tbad rounds\tkills\tacknowledged writes\tlost writes\tmajority without leader\tminority with leader\tunexpected exits\t")
 	for _, name := range names {
 		f := all[name]
 		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t\n", name, f.rounds, f.bad, f.kills, f.acknowledged, f.lost,

@@ -147,7 +147,7 @@ func (r *round) amid(ctx context.Context, change func(context.Context) error, no
 	if <-changed == nil {
 		r.voters = r.voters[1:]
 	}
-	r.say("%s was being made a voter; that this was done is known: %t", with[len(with)-1].name, len(r.voters) == 1)
+	r.say("%s was becoming a voter; change acknowledged: %t", with[len(with)-1].name, len(r.voters) == 1)
 }
 
 func (r *round) count() int {
@@ -218,7 +218,7 @@ func (r *round) comeBack() {
 		// members.
 		enough = len(order)
 	}
-	r.start(order[few:enough], "a majority is there")
+	r.start(order[few:enough], "now a majority")
 	if !r.look(order[:enough]) {
 		return
 	}
@@ -229,7 +229,7 @@ func (r *round) comeBack() {
 	if len(rest) == 0 {
 		return
 	}
-	r.start(rest, "too")
+	r.start(rest, "further members")
 	r.look(r.running())
 }
 
@@ -238,7 +238,7 @@ func (r *round) start(members []*member, what string) {
 	for _, m := range members {
 		r.begin(m, r.members, "existing")
 	}
-	r.say("%s start again: %s", names(members), what)
+	r.say("restarted %s (%s)", names(members), what)
 }
 
 // waitInVain requires that a minority has no leader and answers no request.
@@ -250,7 +250,7 @@ func (r *round) waitInVain(some []*member) {
 			select {
 			case <-r.clk.After(poll):
 			case <-m.srv.Exited():
-				r.wrong(&r.ended, "%s has ended by itself", m.name)
+				r.wrong(&r.ended, "%s exited unexpectedly", m.name)
 				return
 			case <-ctx.Done():
 				r.t.Fatalf("%s does not start", m.name)
@@ -285,7 +285,7 @@ func (r *round) waitInVain(some []*member) {
 		return false
 	})
 	if led != "" {
-		r.wrong(&r.withoutQuorum, "%s has a leader, and only %s run, a minority", led, names(some))
+		r.wrong(&r.withoutQuorum, "%s has a leader, although only a minority is running: %s", led, names(some))
 	}
 }
 
@@ -302,9 +302,9 @@ func (r *round) look(some []*member) bool {
 		if err != nil {
 			select {
 			case <-m.srv.Exited():
-				r.wrong(&r.ended, "%s has ended by itself", m.name)
+				r.wrong(&r.ended, "%s exited unexpectedly", m.name)
 			default:
-				r.wrong(&r.withoutLeader, "%s does not answer within %v, and %s run, a majority: %v", m.name, patience, names(some), err)
+				r.wrong(&r.withoutLeader, "%s did not answer within %v, although a majority (%s) is running: %v", m.name, patience, names(some), err)
 			}
 			return false
 		}

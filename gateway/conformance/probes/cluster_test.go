@@ -115,9 +115,9 @@ func (c *cluster) until(m *member, done func() bool) {
 		select {
 		case <-clock.Real{}.After(pace):
 		case <-m.Exited():
-			c.t.Fatal("the member has ended")
+			c.t.Fatal("the member has exited")
 		case <-c.ctx.Done():
-			c.t.Fatal("the state was not reached")
+			c.t.Fatal("timed out waiting for the member's state")
 		}
 	}
 }

@@ -161,7 +161,7 @@ func TestProbesWithAlarms(t *testing.T) {
 func TestWritesAtPausedLeader(t *testing.T) {
 	c := newCluster(t, 3)
 	if c.program.Target == server.Etcd {
-		t.Skip("etcd loses the writes that it takes before it hears of its successor")
+		t.Skip("etcd loses the writes that it accepts before it learns of the new leader")
 	}
 	leader, other := c.roles()
 	c.shown(leader) // The client is connected.

@@ -35,15 +35,15 @@ func (c *cache) await(t *testing.T, revision int64) {
 	t.Helper()
 	for c.revision < revision {
 		r, ok := <-c.watch
-		require.True(t, ok, "the watch stands at %d, and a read at %d", c.revision, revision)
+		require.True(t, ok, "the watch ended at revision %d, before the read's revision %d", c.revision, revision)
 		require.NoError(t, r.Err())
 		if r.IsProgressNotify() {
-			require.Greater(t, r.Header.Revision, c.revision, "a notification without news")
+			require.Greater(t, r.Header.Revision, c.revision, "a progress notification did not advance the revision")
 			c.revision = r.Header.Revision
 			c.notifications++
 		}
 		for _, e := range r.Events {
-			require.Greater(t, e.Kv.ModRevision, c.revision, "progress was ahead of this event")
+			require.Greater(t, e.Kv.ModRevision, c.revision, "a progress notification was ahead of this event")
 			require.Equal(t, c.version+1, e.Kv.Version)
 			c.revision, c.version = e.Kv.ModRevision, e.Kv.Version
 		}

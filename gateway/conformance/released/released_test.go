@@ -27,13 +27,13 @@ import (
 func eachRelease(t *testing.T, test func(t *testing.T, old release, today string)) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("builds the released version where it is not cached")
+		t.Skip("may have to build the released versions")
 	}
 	ours, err := server.Resolve(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, ours.Close()) })
 	if ours.Target != server.Pebbledash {
-		t.Skip("is about Pebbledash alone")
+		t.Skip("does not apply to etcd")
 	}
 	server.EachRelease(t, func(t *testing.T, name string, old *server.Binary) {
 		t.Helper()

@@ -35,7 +35,7 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	tb.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		if <-exited; tb.Failed() {
-			tb.Logf("the log %s ends:\n%s", logPath, logTail(logPath))
+			tb.Logf("end of the log %s:\n%s", logPath, logTail(logPath))
 		}
 	})
 	return exited

@@ -150,7 +150,7 @@ func (s *Server) Restart(ctx context.Context) error {
 	case <-ctx.Done():
 		err = errors.Join(ctx.Err(), p.kill())
 	}
-	return fmt.Errorf("server: %s was not ready: %w; its log ends:\n%s",
+	return fmt.Errorf("server: %s did not become ready: %w; end of its log:\n%s",
 		s.cfg.Binary, err, logTail(s.cfg.LogPath))
 }
 
@@ -173,7 +173,7 @@ func (s *Server) launch() (*process, error) {
 		select {
 		case <-s.proc.exited:
 		default:
-			return nil, fmt.Errorf("process %d still runs", s.proc.cmd.Process.Pid)
+			return nil, fmt.Errorf("process %d is still running", s.proc.cmd.Process.Pid)
 		}
 	}
 	if err := os.MkdirAll(s.cfg.DataDir, 0o700); err != nil {
@@ -247,7 +247,7 @@ func (s *Server) Stop() (*os.ProcessState, error) {
 	case <-p.exited:
 		return p.state, nil
 	case <-ctx.Done():
-		err := errors.Join(fmt.Errorf("server: process %d still runs %v after SIGTERM",
+		err := errors.Join(fmt.Errorf("server: process %d is still running %v after SIGTERM",
 			p.cmd.Process.Pid, stopTimeout), p.kill())
 		return p.state, err
 	}

@@ -89,13 +89,13 @@ func TestReadyLine(t *testing.T) {
 func TestLifecycle(t *testing.T) {
 	s := Run(t, fake(t, "says it on stdout"))
 	endpoint, first := s.Endpoint(), s.Pid()
-	require.ErrorContains(t, s.Restart(t.Context()), "still runs")
+	require.ErrorContains(t, s.Restart(t.Context()), "is still running")
 
 	require.NoError(t, s.Kill())
 	<-s.Exited()
-	require.ErrorIs(t, syscall.Kill(first, 0), syscall.ESRCH, "it is gone")
-	require.NoError(t, s.Kill(), "to kill twice is no error")
-	require.NoError(t, s.Signal(syscall.SIGSTOP), "nor is a signal to what is gone")
+	require.ErrorIs(t, syscall.Kill(first, 0), syscall.ESRCH, "the process still exists")
+	require.NoError(t, s.Kill(), "a second Kill must succeed")
+	require.NoError(t, s.Signal(syscall.SIGSTOP), "Signal must succeed after the process has exited")
 
 	require.NoError(t, s.Restart(t.Context()))
 	require.NotEqual(t, first, s.Pid())
@@ -103,7 +103,7 @@ func TestLifecycle(t *testing.T) {
 
 	state, err := s.Stop()
 	require.NoError(t, err)
-	require.Equal(t, 5, state.ExitCode(), "it saw SIGTERM")
+	require.Equal(t, 5, state.ExitCode(), "the process did not handle SIGTERM")
 }
 
 func TestExitedTellsOfItsOwnEnd(t *testing.T) {

@@ -92,7 +92,7 @@ func End(tb testing.TB, s *Server) {
 		tb.Error(err)
 	}
 	if tb.Failed() {
-		tb.Logf("the log of %s ends:\n%s", s.cfg.Name, s.LogTail())
+		tb.Logf("end of the log of %s:\n%s", s.cfg.Name, s.LogTail())
 	}
 }
 

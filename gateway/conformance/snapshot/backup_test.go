@@ -29,7 +29,7 @@ func ours(t *testing.T) string {
 	b, err := server.Resolve(t.Context())
 	require.NoError(t, err)
 	if b.Target != server.Pebbledash {
-		t.Skip("is about Pebbledash alone")
+		t.Skip("does not apply to etcd")
 	}
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	return b.Path
@@ -315,7 +315,7 @@ func TestBackupIsIncremental(t *testing.T) {
 		}
 	}
 	require.Equal(t, last.NewBytes, added)
-	require.Less(t, added, int64(1000), "whatever LSM compactions have rewritten meanwhile")
+	require.Less(t, added, int64(1000), "the second backup is too large: tables rewritten by LSM compactions must not be copied again")
 	stop(t, source)
 
 	run(t, binary, "backup", "prune", "--keep=1", "--repository="+repository)
@@ -325,7 +325,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	for _, size := range stored(t, repository) {
 		total += size
 	}
-	require.LessOrEqual(t, total, last.TotalBytes, "nothing that is not needed is left")
+	require.LessOrEqual(t, total, last.TotalBytes, "prune left files that no backup needs")
 	fromRepository(t, binary, repository, "latest", filepath.Join(folder, "restored"), ps, 0)
 	restored := start(t, binary, filepath.Join(folder, "restored"), ps, 0)
 	r, err := client(t, ps[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
@@ -479,7 +479,7 @@ func TestBackupDamage(t *testing.T) {
 				require.Contains(t, said, c, args)
 			}
 		}
-		require.NoDirExists(t, filepath.Join(folder, "restored"), "nothing half-made is left")
+		require.NoDirExists(t, filepath.Join(folder, "restored"), "a failed restore left its data directory")
 		require.NoError(t, os.WriteFile(path, content, 0o600))
 		run(t, binary, "backup", "verify", "--repository="+repository)
 	}

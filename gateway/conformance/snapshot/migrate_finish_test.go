@@ -90,7 +90,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.NoError(t, err)
 	require.Empty(t, left.Kvs)
 	do(t, source, clientv3.OpPut("late", "1"))
-	require.NoError(t, <-done, "a change after the end is no failure of the mirror")
+	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
 }
 
 // TestFinishNeedsRoom migrates into quotas that are too small. The mirror warns while clients still use the

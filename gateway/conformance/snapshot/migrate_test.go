@@ -55,12 +55,12 @@ func (m *migration) start() (kill func(), done <-chan error) {
 	go func() { ended <- errors.Join(cmd.Wait(), log.Close()) }()
 	m.t.Cleanup(func() {
 		if text, err := os.ReadFile(m.output); err == nil && m.t.Failed() {
-			m.t.Logf("the migration said:\n%s", text)
+			m.t.Logf("output of the migration:\n%s", text)
 		}
 	})
 	return func() {
 		_ = cmd.Process.Kill()
-		require.Error(m.t, <-ended, "it has ended by itself")
+		require.Error(m.t, <-ended, "the migration exited before it was killed")
 	}, ended
 }
 
@@ -287,7 +287,7 @@ func TestMigration(t *testing.T) {
 	out, err = m.try(append([]string{"finish"}, m.flags...)...)
 	require.NoError(t, err, out)
 	require.Contains(t, out, "finished: both clusters are at revision")
-	require.NoError(t, <-done, "the mirror finds out that it is not needed any more")
+	require.NoError(t, <-done, "the mirror must exit cleanly after finish")
 	want := look(t, from[0].client)
 	require.NotEmpty(t, want.Leases)
 	for _, p := range to {
@@ -304,7 +304,7 @@ func TestMigration(t *testing.T) {
 	require.Contains(t, out, "there is nothing to mirror any more")
 	entries, err := os.ReadDir(filepath.Dir(m.output))
 	require.NoError(t, err)
-	require.Len(t, entries, 1, "the snapshot is left: %v", entries)
+	require.Len(t, entries, 1, "the snapshot was not removed: %v", entries)
 }
 
 // TestMigrationIsRefused checks the conditions under which a migration does not start or finish.

@@ -92,7 +92,7 @@ const (
 func requireRefusal(t *testing.T, s *server.Server) {
 	t.Helper()
 	log := waitForText(t, s.LogPath(), refusalText, readyText)
-	require.NotContains(t, log, readyText, "the member serves")
+	require.NotContains(t, log, readyText, "the member serves, but must be refused")
 }
 
 // TestDifferentRestoresMakeNoCluster starts pairs of members whose initial states differ.

@@ -79,7 +79,7 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 // with the current version on the same data.
 func TestReleasedDataAfterKill(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds the released versions where they are not cached")
+		t.Skip("may have to build the released versions")
 	}
 	today := ours(t)
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
@@ -224,7 +224,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 		there[string(kv.Key)] = true
 	}
 	for _, key := range acknowledged {
-		require.True(t, there[key], "%s was acknowledged, and is gone", key)
+		require.True(t, there[key], "%s was acknowledged, but is missing", key)
 	}
 	var hashes []uint32
 	for _, p := range ps {
@@ -242,7 +242,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 // round: backups, and a migration.
 func TestReleasedCommands(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds the released version where it is not cached")
+		t.Skip("may have to build the released version")
 	}
 	today, old := ours(t), released(t)
 	for _, c := range []struct{ name, command, member string }{{"released", old, today}, {"today's", today, old}} {

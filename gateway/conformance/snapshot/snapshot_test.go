@@ -37,7 +37,7 @@ func resolve(t *testing.T) binaries {
 	ours, err := server.Resolve(t.Context())
 	require.NoError(t, err)
 	if ours.Target != server.Pebbledash {
-		t.Skip("is about Pebbledash beside etcd")
+		t.Skip("compares Pebbledash with etcd, so the target must be Pebbledash")
 	}
 	t.Cleanup(func() { require.NoError(t, ours.Close()) })
 	b := binaries{pebbledash: ours.Path}

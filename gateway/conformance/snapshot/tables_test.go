@@ -86,7 +86,7 @@ func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool 
 // it, even after the current version has written and merged tables.
 func TestReleasedReadsTables(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds the released version where it is not cached")
+		t.Skip("may have to build the released version")
 	}
 	today, old := ours(t), released(t)
 	ps, folder := places(t, 2), filepath.Join(t.TempDir(), "m")
@@ -111,7 +111,7 @@ func TestReleasedReadsTables(t *testing.T) {
 	text := strings.Repeat("Kubernetes' objects compress well. ", 3000)
 	const folders = 7
 	for i := 0; i < folders || compactedBytes(t, ps[1].client) == 0; i++ {
-		require.Less(t, i, 1000, "nothing was merged")
+		require.Less(t, i, 1000, "no LSM compaction has run")
 		var some []clientv3.Op
 		for j := range 10 {
 			key := fmt.Sprint(families[j%len(families)], i%folders, "/", j)
