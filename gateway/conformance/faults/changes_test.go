@@ -71,7 +71,7 @@ func (s *session) perform(ctx context.Context, acts []act) error {
 	for _, a := range acts {
 		if a.change != "" && s.target == server.Pebbledash {
 			up := slices.IndexFunc(s.voters, func(m *member) bool { return m.up.Load() })
-			metrics, err := s.groupMetrics(ctx, s.voters[max(up, 0)])
+			metrics, err := readMember(ctx, s.cluster, s.voters[max(up, 0)], s.groupMetrics)
 			if err != nil {
 				return err
 			}

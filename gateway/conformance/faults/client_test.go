@@ -46,7 +46,7 @@ type client struct {
 
 // do sends a request, waits for its outcome, and records it.
 func (c *client) do(ctx context.Context, q request) *op {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.recorder.timeout)
 	defer cancel()
 	o := c.recorder.begin(c.name, q)
 	a, err := c.send(ctx, &o.request)

@@ -330,7 +330,7 @@ func (c *cluster) others(some ...*member) []*member {
 func (c *cluster) replace(ctx context.Context, old *member, removed func()) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	r, err := c.status(ctx, old)
+	r, err := readMember(ctx, c, old, c.status)
 	if err != nil {
 		return err
 	}
@@ -377,9 +377,31 @@ func (c *cluster) joining(ctx context.Context, m *member, via pb.ClusterClient) 
 	return strings.Join(all, ","), id, nil
 }
 
+// awaitJoining is like joining, but retries, because the cluster may be electing a leader.
+func (c *cluster) awaitJoining(ctx context.Context, m *member, via pb.ClusterClient) (string, uint64, error) {
+	var id uint64
+	initial, err := readMember(ctx, c, m, func(ctx context.Context, m *member) (initial string, err error) {
+		initial, id, err = c.joining(ctx, m, via)
+		return initial, err
+	})
+	return initial, id, err
+}
+
+// readMember retries read for at most patience. On a busy machine a running member may miss requestTimeout.
+func readMember[R any](ctx context.Context, c *cluster, m *member, read func(context.Context, *member) (R, error)) (R, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	var result R
+	err := c.retry(ctx, func(ctx context.Context) (err error) {
+		result, err = read(ctx, m)
+		return err
+	})
+	return result, err
+}
+
 // join starts a member that has been added, and promotes it.
 func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) error {
-	initial, id, err := c.joining(ctx, m, via)
+	initial, id, err := c.awaitJoining(ctx, m, via)
 	if err != nil {
 		return err
 	}

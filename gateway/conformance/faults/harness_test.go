@@ -41,31 +41,32 @@ func TestNetwork(t *testing.T) {
 	})
 	there, err := l.Accept()
 	require.NoError(t, err)
-	say := func(from, to net.Conn, words string) bool {
+	// say reports whether words arrive within the timeout. Only data that must not arrive gets a short one.
+	say := func(from, to net.Conn, words string, timeout time.Duration) bool {
 		_, err := from.Write([]byte(words))
 		require.NoError(t, err)
-		require.NoError(t, to.SetReadDeadline(clock.Real{}.Now().Add(300*time.Millisecond)))
+		require.NoError(t, to.SetReadDeadline(clock.Real{}.Now().Add(timeout)))
 		heard := make([]byte, len(words))
 		_, err = io.ReadFull(to, heard)
 		return err == nil && string(heard) == words
 	}
-	require.True(t, say(here, there, "hello"))
-	require.True(t, say(there, here, "hello"))
+	require.True(t, say(here, there, "hello", patience))
+	require.True(t, say(there, here, "hello", patience))
 
 	require.NoError(t, n.cut(2, 1))
-	require.True(t, say(here, there, "still here"))
-	require.False(t, say(there, here, "nobody hears this"))
+	require.True(t, say(here, there, "still here", patience))
+	require.False(t, say(there, here, "nobody hears this", moment))
 	require.NoError(t, n.mend(2, 1))
-	require.NoError(t, here.SetReadDeadline(clock.Real{}.Now().Add(10*time.Second)))
+	require.NoError(t, here.SetReadDeadline(clock.Real{}.Now().Add(patience)))
 	heard := make([]byte, len("nobody hears this"))
 	_, err = io.ReadFull(here, heard)
 	require.NoError(t, err)
 	require.Equal(t, "nobody hears this", string(heard))
 
 	require.NoError(t, n.split(2))
-	require.False(t, say(here, there, "lost"))
+	require.False(t, say(here, there, "lost", moment))
 	// Clients are not cut off.
-	conn, err := net.DialTimeout("tcp", l.Addr().String(), 5*time.Second)
+	conn, err := net.DialTimeout("tcp", l.Addr().String(), patience)
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
 	require.NoError(t, n.isolate(2))
@@ -99,11 +100,13 @@ func TestDisk(t *testing.T) {
 	}
 
 	require.NoError(t, d.freeze())
-	done := make(chan time.Duration)
+	done := make(chan time.Duration, 1)
 	go func() { done <- sync() }()
-	<-clk.After(300 * time.Millisecond)
+	<-clk.After(moment)
+	blocked := len(done) == 0
 	require.NoError(t, d.thaw())
-	require.Greater(t, <-done, 250*time.Millisecond)
+	<-done
+	require.True(t, blocked, "a write to a frozen disk did not block")
 
 	require.NoError(t, d.fill())
 	g, err := os.Create(filepath.Join(d.folder, "other"))
@@ -137,9 +140,12 @@ func TestClear(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(d.folder, "file"), []byte("x"), 0o600))
 	cmd := exec.Command("nsenter", "--net=/run/netns/"+n.namespace(1), "--",
-		"sh", "-c", fmt.Sprintf("while :; do echo x > %s/file; sleep 0.05; done", d.folder))
+		"sh", "-c", fmt.Sprintf("echo; while :; do echo x > %s/file; sleep 0.05; done", d.folder))
+	stdout, err := cmd.StdoutPipe()
+	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
-	<-clock.Real{}.After(200 * time.Millisecond)
+	_, err = io.ReadFull(stdout, make([]byte, 1)) // The shell is in the namespace once it has printed.
+	require.NoError(t, err)
 	require.NoError(t, d.freeze())
 	require.NoError(t, n.clear())
 	require.Error(t, cmd.Wait())

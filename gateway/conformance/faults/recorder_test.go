@@ -12,6 +12,8 @@ import (
 type recorder struct {
 	clk   clock.Clock
 	start time.Time
+	// timeout is how long clients wait for a response.
+	timeout time.Duration
 	// compacting is the highest revision whose compaction was requested.
 	compacting atomic.Int64
 
@@ -27,7 +29,7 @@ type recorder struct {
 }
 
 func newRecorder(clk clock.Clock) *recorder {
-	return &recorder{clk: clk, start: clk.Now(), failures: map[string]int{}}
+	return &recorder{clk: clk, start: clk.Now(), timeout: requestTimeout, failures: map[string]int{}}
 }
 
 // now is the time since the session began.

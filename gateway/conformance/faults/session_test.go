@@ -79,6 +79,9 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	}
 	s.electorate = electorate{voters: s.members[:size], before: s.members[:size]}
 	s.recorder = newRecorder(s.clk)
+	if f.calm {
+		s.recorder.timeout = patience // Every request must be answered, even on a busy machine.
+	}
 	var err error
 	if s.all, err = dial(s.endpoints()...); err != nil {
 		t.Fatal(err)
@@ -106,7 +109,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	// A fault that is made only once takes a random variant.
 	first := s.random.IntN(6)
 	// A stage may end before its interruption begins. Then more rounds follow.
-	const most = 6
+	const most = 12
 	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < most && len(s.unreached()) > 0); n++ {
 		s.rounds++
 		err = s.fault.once(ctx, s, first+n)

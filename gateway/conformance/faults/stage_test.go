@@ -238,7 +238,7 @@ func (s *session) lacking(ctx context.Context, m *member) (func(context.Context)
 			return nil
 		}, nil
 	}
-	metrics, err := s.groupMetrics(ctx, m)
+	metrics, err := readMember(ctx, s.cluster, m, s.groupMetrics)
 	if err != nil {
 		return nil, err
 	}
@@ -413,7 +413,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.status(ctx, old)
+	r, err := readMember(ctx, s.cluster, old, s.status)
 	if err != nil {
 		return err
 	}
@@ -454,7 +454,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 	}); err != nil {
 		return err
 	}
-	initial, id, err := s.joining(ctx, old, pb.NewClusterClient(others[0].lib.ActiveConnection()))
+	initial, id, err := s.awaitJoining(ctx, old, pb.NewClusterClient(others[0].lib.ActiveConnection()))
 	if err != nil {
 		return err
 	}

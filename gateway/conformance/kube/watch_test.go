@@ -33,11 +33,12 @@ func (c *cluster) testWatch(t *testing.T) {
 		return w
 	}
 	live := open("resourceVersion", start.Metadata.ResourceVersion)
-	// kube-apiserver sends a bookmark shortly before it ends a watch.
-	ending := open("resourceVersion", start.Metadata.ResourceVersion, "allowWatchBookmarks", "true", "timeoutSeconds", "6")
 
 	written := c.writeWatched(t, path)
 	c.wantChanges(t, "a live watch", live, written)
+	// kube-apiserver sends a bookmark shortly before it ends a watch. Open this watch after the writes,
+	// which may take longer than its timeout.
+	ending := open("resourceVersion", start.Metadata.ResourceVersion, "allowWatchBookmarks", "true", "timeoutSeconds", "6")
 	c.wantChanges(t, "a watch from a past revision", open("resourceVersion", start.Metadata.ResourceVersion), written)
 	half := len(written) / 2
 	c.wantChanges(t, "a watch from a revision in the middle", open("resourceVersion", written[half-1].revision), written[half:])

@@ -60,7 +60,9 @@ func TestProgress(t *testing.T) {
 	}
 	for _, n := range []int{1, 3} {
 		t.Run(fmt.Sprint(n, " members"), func(t *testing.T) {
-			members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: []string{"--watch-progress-notify-interval=1h"}}, n)
+			// An election would fail writes, so a busy machine must not cause one.
+			args := []string{"--watch-progress-notify-interval=1h", "--election-timeout=5000"}
+			members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: args}, n)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			var writers sync.WaitGroup
 			defer writers.Wait()
