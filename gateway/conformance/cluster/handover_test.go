@@ -49,7 +49,7 @@ func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	require.NoError(s.t, old.srv.Signal(syscall.SIGTERM))
 	var all sync.WaitGroup
 	for i, m := range others {
-		all.Go(func() { took[i], errs[i] = s.untilLed(m, before, began) })
+		all.Go(func() { took[i], errs[i] = s.awaitNewLeader(m, before, began) })
 	}
 	<-old.srv.Exited()
 	gone = s.clk.Since(began)
@@ -60,8 +60,8 @@ func (s *session) handOver(old *member) (elected, gone time.Duration) {
 	return slices.Max(took), gone
 }
 
-// untilLed waits until m reports a new leader in a later term, and returns the time since began.
-func (s *session) untilLed(m *member, before *pb.StatusResponse, began time.Time) (time.Duration, error) {
+// awaitNewLeader waits until m reports a new leader in a later term, and returns the time since began.
+func (s *session) awaitNewLeader(m *member, before *pb.StatusResponse, began time.Time) (time.Duration, error) {
 	conn, err := grpc.NewClient("passthrough:///"+strings.TrimPrefix(m.client, "http://"),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {

@@ -201,15 +201,15 @@ func (s *session) start(names []string, state string, flags []string, says strin
 		}
 	}
 	if says != "" {
-		return s.startInVain(s.named(names[0]), strings.Join(initial, ","), state, flags, says)
+		return s.startExpectingRefusal(s.named(names[0]), strings.Join(initial, ","), state, flags, says)
 	}
 	return s.each(names, "serves", func(m *member) error {
 		return s.launch(s.t.Context(), m, strings.Join(initial, ","), state, flags...)
 	})
 }
 
-// startInVain starts a member that must refuse to serve, and returns its reason.
-func (s *session) startInVain(m *member, initial, state string, flags []string, says string) string {
+// startExpectingRefusal starts a member that must refuse to serve, and returns its reason.
+func (s *session) startExpectingRefusal(m *member, initial, state string, flags []string, says string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 	defer cancel()

@@ -294,7 +294,7 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 		if err := s.kill(first...); err != nil {
 			return nil, err
 		}
-		s.recorder.goOn()
+		s.recorder.resumeWorkers()
 		if _, err := s.write(ctx); err != nil {
 			return nil, err
 		}
@@ -313,7 +313,7 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 	// Also kill removed members that are still running.
 	up := slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.up.Load() })
 	err := s.kill(up...)
-	s.recorder.goOn()
+	s.recorder.resumeWorkers()
 	return append(first, rest...), err
 }
 
@@ -329,7 +329,7 @@ func (s *session) starting(ctx context.Context, members ...*member) <-chan error
 // fail to write it to disk.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
-		s.recorder.lull()
+		s.recorder.pauseWorkers()
 	}
 }
 

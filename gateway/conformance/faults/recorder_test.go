@@ -35,8 +35,8 @@ func newRecorder(clk clock.Clock) *recorder {
 // now is the time since the session began.
 func (r *recorder) now() time.Duration { return r.clk.Since(r.start) }
 
-// lull pauses the workers until goOn is called.
-func (r *recorder) lull() {
+// pauseWorkers pauses the workers until resumeWorkers is called.
+func (r *recorder) pauseWorkers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.quiet == nil {
@@ -44,8 +44,8 @@ func (r *recorder) lull() {
 	}
 }
 
-// goOn resumes the workers if they are paused.
-func (r *recorder) goOn() {
+// resumeWorkers resumes the workers if they are paused.
+func (r *recorder) resumeWorkers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.quiet != nil {

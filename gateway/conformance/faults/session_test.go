@@ -113,7 +113,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < most && len(s.unreached()) > 0); n++ {
 		s.rounds++
 		err = s.fault.once(ctx, s, first+n)
-		s.recorder.goOn()
+		s.recorder.resumeWorkers()
 		if err == nil {
 			err = s.whole(ctx)
 		}
@@ -342,11 +342,11 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	stopWatching()
 	s.running.Wait()
 	s.verifyBackups(ctx)
-	return s.lookAround(ctx, c)
+	return s.readAtAllMembers(ctx, c)
 }
 
-// lookAround reads everything through every member.
-func (s *session) lookAround(ctx context.Context, c *client) error {
+// readAtAllMembers reads everything through every member.
+func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 	look := request{then: []step{{verb: get, key: everything, end: everything}}}
 	for _, m := range s.members {
 		own := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}

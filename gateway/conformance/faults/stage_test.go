@@ -179,10 +179,10 @@ func (s *session) unreached() []string {
 	return all
 }
 
-// outrun makes a member unreachable until the others have truncated the entries that it lacks in core's log (or
-// etcd's only log). n selects whether the member is cut off, paused or killed. outrun returns a function that
+// forceSnapshot makes a member unreachable until the others have truncated the entries that it lacks in core's log (or
+// etcd's only log). n selects whether the member is cut off, paused or killed. forceSnapshot returns a function that
 // brings the member back.
-func (s *session) outrun(ctx context.Context, m *member, n int) (back func(context.Context) error, err error) {
+func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back func(context.Context) error, err error) {
 	lacks, err := s.lacking(ctx, m)
 	if err != nil {
 		return nil, err
@@ -268,7 +268,7 @@ func inRestore(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	for i := range calmRestores {
-		back, err := s.outrun(ctx, m, i)
+		back, err := s.forceSnapshot(ctx, m, i)
 		if err != nil {
 			return err
 		}
@@ -279,7 +279,7 @@ func inRestore(ctx context.Context, s *session, n int) error {
 			return fmt.Errorf("restore of %s: %w", m.name, err)
 		}
 	}
-	back, err := s.outrun(ctx, m, n)
+	back, err := s.forceSnapshot(ctx, m, n)
 	if err != nil {
 		return err
 	}
@@ -476,7 +476,7 @@ func inCopy(ctx context.Context, s *session, n int) error {
 	if err != nil {
 		return err
 	}
-	at, err := s.dispensable(ctx)
+	at, err := s.compactableRevision(ctx)
 	if err != nil {
 		return err
 	}
@@ -561,9 +561,9 @@ func (s *session) verifyBackups(ctx context.Context) {
 // succeed.
 const margin = 400
 
-// dispensable waits until there is something to compact. It returns a revision that all lasting watchers have
+// compactableRevision waits until there is something to compact. It returns a revision that all lasting watchers have
 // passed by margin.
-func (s *session) dispensable(ctx context.Context) (int64, error) {
+func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	for {
 		at := s.told() - margin
 		if at > s.recorder.compacting.Load() {

@@ -46,13 +46,13 @@ func play(t *testing.T, before, after string, seed uint64) *figures {
 	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
 	stop := r.ledger.write(t.Context(), r.clk, r.members, seed, load)
 	defer stop()
-	r.goOn(50)
+	r.awaitWrites(50)
 	r.grow()
 	r.end()
 	stop()
 	r.acknowledged = len(r.ledger.written)
 	r.program, r.isUpgrade = after, before != after
-	r.comeBack()
+	r.restartAndVerify()
 	r.lost = len(r.lostKeys)
 	return &r.figures
 }
@@ -81,8 +81,8 @@ func names(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// goOn waits for a random number of further acknowledged writes, less than n.
-func (r *round) goOn(n int) {
+// awaitWrites waits for a random number of further acknowledged writes, less than n.
+func (r *round) awaitWrites(n int) {
 	n = r.rng.IntN(n)
 	select {
 	case <-r.ledger.more(n):
@@ -105,7 +105,7 @@ func (r *round) grow() {
 			require.NoError(r.t, r.add(ctx, now, m, true))
 			r.begin(m, with, "existing")
 			r.serves(m)
-			r.goOn(20)
+			r.awaitWrites(20)
 		}
 		change := func(ctx context.Context) error {
 			if learner {
@@ -129,7 +129,7 @@ func (r *round) grow() {
 			r.serves(m)
 		}
 		if !isLast || r.rng.IntN(2) == 0 {
-			r.goOn(50)
+			r.awaitWrites(50)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func (r *round) amid(ctx context.Context, change func(context.Context) error, no
 	defer cancel()
 	changed := make(chan error, 1)
 	go func() { changed <- change(ctx) }()
-	r.goOn(5)
+	r.awaitWrites(5)
 	r.killNow(r.running())
 	cancel()
 	r.voters = [][]*member{now, with}
@@ -184,13 +184,13 @@ func (r *round) end() {
 	}
 	if len(r.early) > 0 {
 		r.killNow(r.early)
-		r.goOn(100)
+		r.awaitWrites(100)
 	}
 	r.killNow(r.running())
 }
 
-// comeBack restarts members, and checks their answers.
-func (r *round) comeBack() {
+// restartAndVerify restarts members, and checks their answers.
+func (r *round) restartAndVerify() {
 	// Leave out members that were never started: they cannot join without a running cluster.
 	order := slices.DeleteFunc(slices.Clone(r.members), func(m *member) bool { return m.srv == nil })
 	r.rng.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
@@ -208,7 +208,7 @@ func (r *round) comeBack() {
 	}
 	if len(r.early) > 1 || r.rng.IntN(3) > 0 {
 		r.start(order[:few], "a minority")
-		r.waitInVain(order[:few])
+		r.requireNoLeader(order[:few])
 	} else {
 		few = 0
 		enough += r.rng.IntN(len(order) - enough + 1)
@@ -241,8 +241,8 @@ func (r *round) start(members []*member, what string) {
 	r.say("restarted %s (%s)", names(members), what)
 }
 
-// waitInVain requires that a minority has no leader and answers no request.
-func (r *round) waitInVain(some []*member) {
+// requireNoLeader requires that a minority has no leader and answers no request.
+func (r *round) requireNoLeader(some []*member) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
 	defer cancel()
 	for _, m := range some {

@@ -38,7 +38,7 @@ func Run(tb testing.TB, cfg Config) *Server {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	attend(tb, s)
+	killOnCleanup(tb, s)
 	return s
 }
 
@@ -51,7 +51,7 @@ func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 		tb.Fatal(err)
 	}
 	for _, s := range members {
-		attend(tb, s)
+		killOnCleanup(tb, s)
 	}
 	return members
 }
@@ -75,8 +75,8 @@ func place(tb testing.TB, cfg *Config) {
 	}
 }
 
-// attend kills a member when the test ends.
-func attend(tb testing.TB, s *Server) {
+// killOnCleanup kills a member when the test ends.
+func killOnCleanup(tb testing.TB, s *Server) {
 	tb.Helper()
 	tb.Cleanup(func() { End(tb, s) })
 }
