@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
@@ -330,10 +331,12 @@ func TestManifestsAreShort(t *testing.T) {
 	}
 	require.Greater(t, written, 5<<20)
 	require.Greater(t, len(names), 3)
-	all, err := fs.List("db")
-	require.NoError(t, err)
-	all = slices.DeleteFunc(all, func(name string) bool { return !strings.HasPrefix(name, "MANIFEST-") })
-	require.LessOrEqual(t, len(all), 3)
+	// Pebble deletes old manifests in the background.
+	require.Eventually(t, func() bool {
+		all, err := fs.List("db")
+		all = slices.DeleteFunc(all, func(name string) bool { return !strings.HasPrefix(name, "MANIFEST-") })
+		return err == nil && len(all) <= 3
+	}, time.Minute, time.Millisecond, "old manifests were not deleted")
 }
 
 // TestFilesDoNotPileUp: however often a database is opened and flushed, it has few files besides its tables.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -231,6 +232,14 @@ func TestTablesAreAsPebbles(t *testing.T) {
 	require.Equal(t, seen[0], seen[1])
 }
 
+// awaitZombies waits until exactly n flushed memtables remain allocated. Pebble's background work, such as
+// collecting table statistics, may pin others for a while.
+func awaitZombies(t *testing.T, db *engine.DB, n int64) {
+	t.Helper()
+	require.Eventually(t, func() bool { return db.Metrics().MemTable.ZombieCount == n }, time.Minute, time.Millisecond,
+		"the number of flushed memtables did not become %d", n)
+}
+
 // TestFileIter: the view of a file iterator does not change, and pins no memtables.
 func TestFileIter(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
@@ -249,7 +258,7 @@ func TestFileIter(t *testing.T) {
 		require.NoError(t, db.Flush())
 	}
 	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}, false))
-	require.EqualValues(t, kept, db.Metrics().MemTable.ZombieCount)
+	awaitZombies(t, db, kept)
 	require.Equal(t, map[string]int{"old": 100}, values(t, it))
 	require.NoError(t, it.Close())
 
@@ -261,7 +270,7 @@ func TestFileIter(t *testing.T) {
 		set(t, db, 'a', i, 1, "y")
 		require.NoError(t, db.Flush())
 	}
-	require.EqualValues(t, kept+1, db.Metrics().MemTable.ZombieCount)
+	awaitZombies(t, db, kept+1)
 	require.NoError(t, it.Close())
 
 	// An empty span has nothing to flush and nothing to read.
