@@ -155,7 +155,7 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / leastRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 		if cfg.Log {
-			leaveAsIs(opts)
+			disableCompression(opts)
 		}
 	}
 	// Pebble can queue ingested tables like memtables and report success. Without a write-ahead log

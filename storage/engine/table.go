@@ -52,9 +52,9 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// leaveAsIs disables compression. Open uses it for a database with a write-ahead log. It does not affect the
+// disableCompression disables compression. Open uses it for a database with a write-ahead log. It does not affect the
 // tables of a TableWriter.
-func leaveAsIs(opts *pebble.Options) {
+func disableCompression(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.NoCompression }
 	}

@@ -117,14 +117,14 @@ func (r *request) mayList() int {
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
-// hurried is a context that aborts a scan with errMany after a fixed number of calls of Err.
-type hurried struct {
+// boundedContext is a context that aborts a scan with errMany after a fixed number of calls of Err.
+type boundedContext struct {
 	context.Context
 	steps int
 }
 
 // Err implements context.Context.
-func (h *hurried) Err() error {
+func (h *boundedContext) Err() error {
 	if h.steps--; h.steps < 0 {
 		return errMany
 	}
@@ -182,7 +182,7 @@ func (r *request) countFirst() error {
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
-		kvs, err := r.listSome(&hurried{r.patient(), maxDeadSteps}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
+		kvs, err := r.listSome(&boundedContext{r.scanContext(), maxDeadSteps}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
 		if errors.Is(err, errMany) {
 			return false, nil
 		}
@@ -257,7 +257,7 @@ func (r *request) recount(c *counted) (ok bool, err error) {
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
 	}
-	if ok, err = c.store.ChangedSince(r.patient(), c.Span, c.At, maxRecounted, keys); !ok || err != nil {
+	if ok, err = c.store.ChangedSince(r.scanContext(), c.Span, c.At, maxRecounted, keys); !ok || err != nil {
 		return false, err
 	}
 	for name := range keys {

@@ -182,7 +182,7 @@ func (e *Evaluator) mayRevoke(id int64) error {
 // change implements scope.
 func (e *Evaluator) change(c *change) {
 	if e.main == 0 && e.cfg.Time != nil {
-		e.tellTime()
+		e.recordTime()
 	}
 	if e.main != c.main {
 		e.main = c.main
@@ -194,9 +194,9 @@ func (e *Evaluator) change(c *change) {
 // timeStep is the minimum interval between two recorded times, in milliseconds.
 const timeStep = 1000
 
-// tellTime records the current time in the entry, unless the last recorded time is recent and not
+// recordTime records the current time in the entry, unless the last recorded time is recent and not
 // in the future.
-func (e *Evaluator) tellTime() {
+func (e *Evaluator) recordTime() {
 	now := e.cfg.Time()
 	if now != 0 && (now >= e.told+timeStep || now < e.told) {
 		e.told = now

@@ -163,7 +163,7 @@ func (r *request) mirrorRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil
 	}
-	keys, err := r.leaseKeys(r.patient(), id, -1)
+	keys, err := r.leaseKeys(r.scanContext(), id, -1)
 	if err != nil || len(keys) > 0 {
 		return err
 	}

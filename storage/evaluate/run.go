@@ -27,7 +27,7 @@ func (r *request) run(op Op, res *Result) error {
 		if err := r.checkRange(op); err != nil {
 			return err
 		}
-		return r.rang(op, res)
+		return r.readRange(op, res)
 	case *Txn:
 		return r.txn(op, res)
 	case *Compact:
@@ -136,13 +136,13 @@ func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	if most := r.mayList(); most >= 0 && !d.PrevKV {
 		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, the keys are known to be too many.
 		if countsOf(r.ctx) == nil {
-			kvs, err = r.listSome(&hurried{r.patient(), maxDeadSteps}, d, span, most)
+			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxDeadSteps}, d, span, most)
 		}
 		if !errors.Is(err, errMany) || !r.mustList(span) {
 			return kvs, err
 		}
 	}
-	return r.listSome(r.patient(), d, span, math.MaxInt)
+	return r.listSome(r.scanContext(), d, span, math.MaxInt)
 }
 
 func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, most int) (kvs []*mvccpb.KeyValue, err error) {
@@ -227,7 +227,7 @@ func checkRange(g *Range, head, compacted int64) error {
 	return nil
 }
 
-func (r *request) rang(g *Range, res *Result) error {
+func (r *request) readRange(g *Range, res *Result) error {
 	var src source = &r.s.w
 	if g.Revision > 0 {
 		src = snapshot{r.s.state, g.Revision}
@@ -236,7 +236,7 @@ func (r *request) rang(g *Range, res *Result) error {
 		r.limited = append(r.limited, limited{g, res})
 		g = r.loosen(g)
 	}
-	out, err := runRange(r.patient(), src, g)
+	out, err := runRange(r.scanContext(), src, g)
 	if err != nil {
 		return err
 	}
@@ -333,11 +333,11 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	most := r.mayList()
 	switch {
 	case most < 0:
-		return r.leaseKeys(r.patient(), id, most)
+		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
 		return nil, errMany // On a retry, the keys are known to be too many.
 	default:
-		return r.leaseKeys(&hurried{r.patient(), maxDeadSteps}, id, most)
+		return r.leaseKeys(&boundedContext{r.scanContext(), maxDeadSteps}, id, most)
 	}
 }
 

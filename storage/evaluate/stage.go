@@ -362,21 +362,21 @@ func (r *request) gone() *version {
 	return r.deleted
 }
 
-// patient returns the request's context for a long scan. Its Err method also calls Config.Meanwhile.
-func (r *request) patient() context.Context {
+// scanContext returns the request's context for a long scan. Its Err method also calls Config.Meanwhile.
+func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
 	}
-	return patient{r.ctx, r.s.cfg.Meanwhile}
+	return yieldingContext{r.ctx, r.s.cfg.Meanwhile}
 }
 
-type patient struct {
+type yieldingContext struct {
 	context.Context
 	meanwhile func()
 }
 
 // Err implements context.Context.
-func (p patient) Err() error {
+func (p yieldingContext) Err() error {
 	p.meanwhile()
 	return p.Context.Err()
 }

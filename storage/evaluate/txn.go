@@ -97,7 +97,7 @@ func (r *request) holds(c *Compare) (bool, error) {
 		}
 		return err == nil && relation(compareHead(h, c), c.Result), err
 	}
-	return holds(r.patient(), &r.s.w, r.s.w.head, c)
+	return holds(r.scanContext(), &r.s.w, r.s.w.head, c)
 }
 
 func (r *request) checkTxn(t *Txn, b *branches) error {
@@ -132,7 +132,7 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 		case *DeleteRange:
 			err = r.deleteRange(op, &res.Responses[i])
 		case *Range:
-			err = r.rang(op, &res.Responses[i])
+			err = r.readRange(op, &res.Responses[i])
 		case *Txn:
 			err = r.runTxn(op, &nested[0], &res.Responses[i])
 			nested = nested[1:]

@@ -83,7 +83,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if rev > a.cfg.Closed() {
 		return false, errBehind
 	}
-	since, err := a.madeUpTo(rev)
+	since, err := a.latestTimeUpTo(rev)
 	if err != nil || rev == 0 || since.IsZero() {
 		return false, err
 	}
@@ -278,8 +278,8 @@ func (a *Store) findReplacing(last *replacedRow, rows []replacedRow) error {
 	return nil
 }
 
-// madeUpTo returns the latest time of the revisions up to rev, or the zero time if that is unknown.
-func (a *Store) madeUpTo(rev int64) (t time.Time, err error) {
+// latestTimeUpTo returns the latest time of the revisions up to rev, or the zero time if that is unknown.
+func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	for _, s := range a.stores {
 		last, ok, err := s.MomentOf(rev)
 		if err != nil {

@@ -177,7 +177,7 @@ func (a *Store) Run(ctx context.Context) {
 	defer ticker.Stop()
 	for {
 		for !a.tryTrim(ctx) {
-			soon := a.cfg.Clock.NewTimer(againBehind)
+			soon := a.cfg.Clock.NewTimer(behindRetryDelay)
 			select {
 			case <-ctx.Done():
 				soon.Stop()
@@ -196,8 +196,8 @@ func (a *Store) Run(ctx context.Context) {
 // errBehind means that the state is behind the history, and so lacks the times of its revisions.
 var errBehind = errors.New("history: the state is behind the history")
 
-// againBehind is the delay before the next attempt after errBehind.
-const againBehind = 100 * time.Millisecond
+// behindRetryDelay is the delay before the next attempt after errBehind.
+const behindRetryDelay = 100 * time.Millisecond
 
 // tryTrim calls Trim. It returns false if the state is behind, and the caller must try again.
 func (a *Store) tryTrim(ctx context.Context) bool {

@@ -86,7 +86,7 @@ func (a *Store) Trim(ctx context.Context) error {
 			a.writing.Lock()
 			defer a.writing.Unlock()
 			if c, err = a.trim(ctx, wholly); err == nil {
-				err = a.lookForSlots()
+				err = a.refreshSlots()
 			}
 			return err
 		})
@@ -140,8 +140,8 @@ func (a *Store) trim(ctx context.Context, wholly bool) (*cut, error) {
 	return a.trimAll(ctx, slots, until, wholly)
 }
 
-// lookForSlots refreshes a.present from the database.
-func (a *Store) lookForSlots() error {
+// refreshSlots refreshes a.present from the database.
+func (a *Store) refreshSlots() error {
 	slots, err := a.slots()
 	if err != nil {
 		return err

@@ -323,7 +323,7 @@ func (b *Batch) detach(lease int64, key []byte) error {
 		return nil
 	}
 	b.keyBuf = b.store.group.attachKey(b.keyBuf[:0], lease, key)
-	if b.bulk.goesBy(lease, key) || b.store.pending().goesBy(lease, key) {
+	if b.bulk.mayUseRow(lease, key) || b.store.pending().mayUseRow(lease, key) {
 		if b.kept == nil {
 			b.kept = map[string]struct{}{}
 		}

@@ -117,12 +117,12 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// goesBy reports whether a BulkDelete may use the 'a' row of lease and key to find the key.
-func (l bulkDeletes) goesBy(lease int64, key []byte) bool {
+// mayUseRow reports whether a BulkDelete may use the 'a' row of lease and key to find the key.
+func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs is like goesBy, but ignores BulkDeletes that have already passed key. REQUIRES: Store.committing is held.
+// needs is like mayUseRow, but ignores BulkDeletes that have already passed key. REQUIRES: Store.committing is held.
 func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
 		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.at) > 0
@@ -180,8 +180,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 	}
 }
 
-// awaitBulk adds the BulkDeletes of an upcoming ingest to the pending list, without duplicates.
-func (s *Store) awaitBulk(more bulkDeletes) {
+// addIngestedBulk adds the BulkDeletes of an upcoming ingest to the pending list, without duplicates.
+func (s *Store) addIngestedBulk(more bulkDeletes) {
 	s.noteBulk(more...)
 	l := append(slices.Clone(s.pending()), more...)
 	slices.SortFunc(l, func(a, b *bulkDelete) int {

@@ -304,7 +304,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	s.scrubbing.Lock()
 	defer s.scrubbing.Unlock()
 	s.Compact(in.scrubbed)
-	s.awaitBulk(in.bulk)
+	s.addIngestedBulk(in.bulk)
 	s.replaced.Add(1)
 	lower, upper := in.group.span()
 	if err := engine.Replace(ctx, in.db, lower, upper, in.paths); err != nil {

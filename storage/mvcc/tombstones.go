@@ -176,14 +176,14 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if d.Lease == 0 {
 		// Scan before taking committing, because any number of deleted keys may lie between two
 		// live ones.
-		keys, all, err = s.lackTombstones(ctx, d, n)
+		keys, all, err = s.nextBulkKeys(ctx, d, n)
 	}
 	s.committing.Lock()
 	defer s.committing.Unlock()
 	if d.Lease != 0 {
 		// NB: scan while holding committing. A batch that detaches a key keeps the 'a' row only if the
 		// BulkDelete has not passed that key yet (bulkDeletes.needs).
-		keys, all, err = s.lackTombstones(ctx, d, n)
+		keys, all, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
 		return true, err
@@ -212,9 +212,9 @@ type bulkKey struct {
 	other bool
 }
 
-// lackTombstones returns the next n keys of d, which must be the first pending BulkDelete. all reports whether
+// nextBulkKeys returns the next n keys of d, which must be the first pending BulkDelete. all reports whether
 // they are its last keys. REQUIRES: scrubbing is held.
-func (s *Store) lackTombstones(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
+func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, all bool, err error) {
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -274,7 +274,7 @@ func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey
 // detachDeleted deletes the 'a' rows of keys, except for keys that were put again with the same
 // lease, and rows that a later BulkDelete needs.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
-	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.goesBy(k.lease, k.key) })
+	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
 	if len(keys) == 0 {
 		return nil
 	}
