@@ -35,7 +35,7 @@ var (
 	errNoEventList   = errors.New("the body is not an EventList of audit.k8s.io/v1 in JSON")
 	errEventTooLarge = fmt.Errorf("an event is larger than %d MiB; set kube-apiserver's --audit-webhook-truncate-enabled", maxEventBytes>>20)
 	errBusy          = errors.New("too many batches of audit events at once")
-	errFuture        = errors.New("an event is from the future; synchronise the clocks of kube-apiserver and this member")
+	errFuture        = errors.New("an event's timestamp is in the future; synchronise the clocks of kube-apiserver and this member")
 )
 
 // Sink stores the requests that the webhook receives. *auditlog.Log implements it.
@@ -81,7 +81,7 @@ func (h *Webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if r.Method != http.MethodPost {
 		w.Header().Set("Allow", http.MethodPost)
-		http.Error(w, "audit events are sent with POST", http.StatusMethodNotAllowed)
+		http.Error(w, "audit events must be sent with POST", http.StatusMethodNotAllowed)
 		return
 	}
 	if code, err := h.receive(w, r); err != nil {

@@ -106,7 +106,7 @@ func (r *runner) compact(ctx context.Context) {
 	err := r.Compact(ctx, target)
 	if err != nil && !errors.Is(err, mvcc.ErrCompacted) {
 		// The next tick tries again.
-		r.Logger.Warn("the store could not be compacted", slog.Int64("revision", target), slog.Any("error", err))
+		r.Logger.Warn("cannot compact the store", slog.Int64("revision", target), slog.Any("error", err))
 		return
 	}
 	r.last, r.done = now, target

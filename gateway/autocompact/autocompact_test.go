@@ -58,7 +58,7 @@ func TestPeriodic(t *testing.T) {
 	// History older than the period is compacted, once per period.
 	r := newRig(10*time.Minute, 0)
 	require.Empty(t, r.pass(t, 9*time.Minute))
-	require.Empty(t, r.pass(t, time.Minute), "the first revision is none to compact at")
+	require.Empty(t, r.pass(t, time.Minute), "revision 1 is never compacted")
 	require.Equal(t, []int64{11, 111, 211}, r.pass(t, 30*time.Minute))
 
 	// With a long period, the store is compacted every hour.
@@ -87,7 +87,7 @@ func TestFailures(t *testing.T) {
 	r.fails = errors.New("no leader")
 	require.Empty(t, r.pass(t, 30*time.Minute))
 	r.fails = nil
-	require.Equal(t, []int64{211}, r.pass(t, time.Minute), "it does not try again at once")
+	require.Equal(t, []int64{211}, r.pass(t, time.Minute), "the next tick must retry")
 
 	// A revision that a client has already compacted counts as done.
 	r.fails = mvcc.ErrCompacted

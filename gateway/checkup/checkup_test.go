@@ -155,7 +155,7 @@ func TestFindings(t *testing.T) {
 					alarm.Alarm{Kind: alarm.Corrupt, Member: 3}.Row(): nil,
 				}
 			},
-			"bad [] The data of member m3 differs from that of the others.\nbad [] The quota of the store is reached: it takes no new data.",
+			"bad [] The data of member m3 differs from that of the others.\nbad [] The quota of the store is reached: it accepts no new data.",
 		},
 	} {
 		all := newCluster()

@@ -119,7 +119,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 func (m *Monitor) ask(ctx context.Context, other *Member) {
 	if !m.cfg.Source.IsConnected(other.ID) {
 		other.absent("not connected", "The member is down, or cannot be reached from this one.",
-			"The cluster works only while more than half of its members do. Start the member, or check the network. "+
+			"The cluster works only while a majority of its members is available. Start the member, or check the network. "+
 				"If its data is lost, remove it and add it again.")
 		return
 	}
@@ -194,7 +194,7 @@ func (m *Monitor) quota() []Finding {
 	}
 	return []Finding{{
 		Level: Warn, What: fmt.Sprintf("%d%% of the quota is used.", used),
-		Advice: "At 100% the store takes no new data. See what fills it, or raise --quota-backend-bytes.",
+		Advice: "At 100% the store accepts no new data. Check what fills it, or raise --quota-backend-bytes.",
 	}}
 }
 
@@ -209,7 +209,7 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 			continue
 		}
 		f := Finding{
-			Level: Bad, What: "The quota of the store is reached: it takes no new data.",
+			Level: Bad, What: "The quota of the store is reached: it accepts no new data.",
 			Advice: "Delete keys or raise the quota, compact, and run etcdctl alarm disarm.",
 		}
 		switch {
@@ -221,7 +221,7 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 			f.What = "The data of member " + name + " differs from that of the others."
 			f.Advice = "Remove the member, add it again with an empty data directory, and run etcdctl alarm disarm."
 		case a.Group != "":
-			f.What = "The quota of group " + a.Group + " is reached: it takes no new data."
+			f.What = "The quota of group " + a.Group + " is reached: it accepts no new data."
 		}
 		if !slices.ContainsFunc(all, func(other Finding) bool { return other.What == f.What }) {
 			all = append(all, f)

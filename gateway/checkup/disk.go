@@ -74,6 +74,6 @@ func (d *diskLog) note(ctx context.Context, now time.Time, left, total uint64) {
 	if level == Bad {
 		severity = slog.LevelError
 	}
-	d.logger.Log(ctx, severity, "the disk of --data-dir is filling up, and the member stops when it is full; enlarge it or free space",
+	d.logger.Log(ctx, severity, "the disk of --data-dir is filling up; enlarge it or free space, or the member will stop",
 		"free_bytes", left, "total_bytes", total, "free_percent", left*100/total)
 }

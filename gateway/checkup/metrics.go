@@ -42,7 +42,7 @@ type rule struct {
 	Finding
 }
 
-const fasterDisk = "Give the member a faster disk, or one of its own, and check what else uses it."
+const fasterDisk = "Give the member a faster or dedicated disk, and check what else uses the disk."
 
 // rules follow the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
@@ -83,7 +83,7 @@ var rules = []rule{
 	}},
 }
 
-const whoseRequests = "/debug/flowcontrol/ on --listen-metrics-urls shows whose they are. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
+const whoseRequests = "/debug/flowcontrol/ on --listen-metrics-urls shows which client sends them. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
 
 // sample holds the values of the metrics at one time.
 type sample struct {

@@ -112,7 +112,7 @@ func HasForeignOrigin(r *http.Request) bool {
 
 func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
 	if skipped, ok := p.refusedHosts.Allow(p.clock.Now()); ok {
-		p.log.Warn("refused an HTTP request for a host that --host-whitelist does not name",
+		p.log.Warn("refused an HTTP request for a host that is not in --host-whitelist",
 			slog.String("host", host), slog.Int("suppressed", skipped))
 	}
 	http.Error(w, "pebbledash: without TLS the server does not accept this host name; --host-whitelist names the accepted ones",
@@ -121,7 +121,7 @@ func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
 
 func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
 	if skipped, ok := p.refusedOrigins.Allow(p.clock.Now()); ok {
-		p.log.Warn("refused a request from a web page whose origin --cors does not name",
+		p.log.Warn("refused a request from a web page whose origin is not in --cors",
 			slog.String("origin", origin), slog.Int("suppressed", skipped))
 	}
 	http.Error(w, "pebbledash: web pages of this origin may not use the server; --cors names the accepted origins", http.StatusForbidden)

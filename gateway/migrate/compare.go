@@ -38,7 +38,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	case max(got.CompactRevision, 1) != max(want.CompactRevision, 1): // -1 and 1 both mean that nothing is compacted
 		return 0, 0, errCompactedMeanwhile
 	case got.Hash != want.Hash:
-		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d, compacted at %d, its hash is %x, and the source's %x; do not switch to it; empty it and start again",
+		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d, compacted at %d, its hash is %x, but the source's is %x; do not switch to it; empty it and start again",
 			revision, m.compacted, got.Hash, want.Hash)
 	}
 	return got.Hash, max(got.CompactRevision, 0), nil
@@ -83,7 +83,7 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 			return 0, fmt.Errorf("source: %w", err)
 		}
 		if wanted > 0 && wanted != has {
-			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s, and at the destination of %d s)", ErrStillWritten, id, wanted, has)
+			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s at the source, but %d s at the destination)", ErrStillWritten, id, wanted, has)
 		}
 	}
 	return len(ids), nil

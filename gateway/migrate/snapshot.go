@@ -74,7 +74,7 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 	part := path + ".part"
 	file, err := os.OpenFile(part, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("cannot keep the snapshot: %w", err)
+		return fmt.Errorf("cannot save the snapshot: %w", err)
 	}
 	defer func() {
 		if err != nil {

@@ -146,7 +146,7 @@ func watchEnded(r *pb.WatchResponse) error {
 	case r.GetCompactRevision() > 0:
 		return errLeftBehind
 	case r.GetCanceled():
-		return fmt.Errorf("the source has ended the watch: %s", r.CancelReason)
+		return fmt.Errorf("the source canceled the watch: %s", r.CancelReason)
 	}
 	return nil
 }

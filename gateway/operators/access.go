@@ -51,7 +51,7 @@ func (d direct) identify(r *http.Request) (gateway.Caller, error) {
 func (d direct) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
-			http.Error(w, "pages of other sites may not ask", http.StatusForbidden)
+			http.Error(w, "requests from pages of other sites are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
 			next.ServeHTTP(w, r)
 		}
@@ -85,7 +85,7 @@ func (d direct) AuthenticateRequest(r *http.Request) (*authenticator.Response, b
 func readOnly(others authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
-			return authorizer.DecisionDeny, "nothing can be changed here", nil
+			return authorizer.DecisionDeny, "this API is read-only", nil
 		}
 		if _, ok := what.GetUser().(*caller); ok {
 			return authorizer.DecisionAllow, "", nil

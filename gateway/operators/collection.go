@@ -113,7 +113,7 @@ func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, 
 		return nil, 0, err
 	}
 	if version < c.oldest || version > c.version {
-		return nil, 0, apierrors.NewResourceExpired("the resource version is too old, or another member's")
+		return nil, 0, apierrors.NewResourceExpired("the resource version is too old, or belongs to another member")
 	}
 	var events []watch.Event
 	for _, o := range c.objects {

@@ -53,7 +53,7 @@ func TestCount(t *testing.T) {
 	c := &counter{source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
 	all, err := c.look(t.Context())
 	require.NoError(t, err)
-	require.Len(t, all, 1, "of secrets there is nothing but what is freed")
+	require.Len(t, all, 1, "all versions of secrets are compacted")
 	got, ok := all[0].(*v1alpha1.StoredResource)
 	require.True(t, ok)
 	require.Equal(t, "configmaps", got.Name)

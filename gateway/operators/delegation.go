@@ -62,7 +62,7 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	if err != nil {
 		return nil, err
 	}
-	logger.Info("the operators' API asks a kube-apiserver what its users may see", "server", config.Host)
+	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
 		// kube-aggregator requests OpenAPI without groups, and RBAC grants it to system:authenticated, so add that
 		// group.

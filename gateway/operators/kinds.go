@@ -43,9 +43,9 @@ func clusterMembers() kind {
 			nameColumn("The member's id."),
 			column("Member", "string", "The member's name."),
 			column("Role", "string", "Leader, Voter or Learner."),
-			column("Connected", "boolean", "Whether the member that answers is connected to it."),
-			column("Clients", "string", "Where clients reach it."),
-			wide("Peers", "string", "Where the other members reach it."),
+			column("Connected", "boolean", "Whether the responding member is connected to this member."),
+			column("Clients", "string", "The member's client URLs."),
+			wide("Peers", "string", "The member's peer URLs."),
 		},
 		cells: func(o object) []any {
 			m, _ := o.(*v1alpha1.ClusterMember)
@@ -92,8 +92,8 @@ func raftGroups() kind {
 			column("Leader", "string", "The member that leads it."),
 			column("Size", "string", "The size of its keys, values and their history."),
 			column("Committed", "integer", "The last committed entry of its log."),
-			column("Lag", "integer", "How many of those this member has still to apply."),
-			wide("Log", "integer", "How many entries this member keeps in the log."),
+			column("Lag", "integer", "The number of committed entries that the responding member has not applied yet."),
+			wide("Log", "integer", "The number of entries in the responding member's log."),
 			wide("Term", "integer", "The raft term."),
 		},
 		cells: func(o object) []any {
@@ -144,9 +144,9 @@ func storedResources() kind {
 			column("Size", "string", "The size of its objects."),
 			column("History", "string", "The size of old versions, which compactions free."),
 			column("Writes", "integer", "The number of changes since the last compaction."),
-			column("No-Ops", "integer", "The number of those that changed nothing."),
-			wide("Largest Namespace", "string", "The namespace whose objects take most room."),
-			wide("Busiest Manager", "string", "The field manager with most writes."),
+			column("No-Ops", "integer", "The number of writes that changed nothing."),
+			wide("Largest Namespace", "string", "The namespace whose objects take the most space."),
+			wide("Busiest Manager", "string", "The field manager with the most writes."),
 		},
 		cells: func(o object) []any {
 			r, _ := o.(*v1alpha1.StoredResource)

@@ -59,7 +59,7 @@ func (r *rights) check(ctx context.Context, q *query) (visible func(key []byte) 
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("objects are shown only to this machine while the store has no users: switch authentication on, or have clients show certificates"))
+				errors.New("objects are shown only to this machine while the store has no users: enable authentication, or require client certificates"))
 		}
 		visible, allowed = by.Visible, allowed || by.MayRead(named.keys(r.prefix))
 	} else {

@@ -37,7 +37,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	}
 	after, err := base64.RawURLEncoding.DecodeString(options.Continue)
 	if err != nil {
-		return nil, apierrors.NewBadRequest("the continue token is not that of a search")
+		return nil, apierrors.NewBadRequest("the continue token does not belong to a search")
 	}
 	scope := search.Query{Namespace: request.NamespaceValue(ctx)}
 	if options.LabelSelector != nil {
@@ -65,7 +65,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	case found.Incomplete:
 		return nil, apierrors.NewTimeoutError("the search ran out of time: name a kind or a namespace", 0)
 	case found.Unreadable > 0:
-		warning.AddWarning(ctx, "", fmt.Sprintf("values that are encrypted or damaged could not be searched: %d", found.Unreadable))
+		warning.AddWarning(ctx, "", fmt.Sprintf("encrypted or damaged values that could not be searched: %d", found.Unreadable))
 	}
 	return listOf(found, len(after) == 0), nil
 }

@@ -203,7 +203,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		return errors.New("objectName needs resource, and cannot contain a slash")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
-		return errors.New("the resource is in no namespace: ask for all namespaces")
+		return errors.New("the resource is not namespaced: ask for all namespaces")
 	}
 	if options.Continue == "" {
 		return nil
@@ -222,7 +222,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 func (q *query) fields(all fields.Requirements, now time.Time) error {
 	for _, r := range all {
 		if r.Operator != selection.Equals && r.Operator != selection.DoubleEquals {
-			return fmt.Errorf("%s: only = is possible", r.Field)
+			return fmt.Errorf("%s: only the operator = is supported", r.Field)
 		}
 		var err error
 		switch r.Field {
@@ -238,7 +238,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 			q.changed, err = strconv.ParseBool(r.Value)
 		case "metadata.namespace":
 			if r.Value != q.namespace {
-				err = errors.New("the namespace is in the request's path")
+				err = errors.New("the value must match the namespace in the request's path")
 			}
 		default:
 			err = errors.New("versions cannot be selected by this field")
@@ -314,7 +314,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	}
 	done, err := s.turn(ctx)
 	if err != nil {
-		return nil, apierrors.NewTooManyRequests("too many histories are read at once", 1)
+		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 	}
 	defer done()
 	p := &page{versions: s, query: q, may: may, past: historyclient.Past{Authors: s.authors, Plain: func(_, value []byte) string {

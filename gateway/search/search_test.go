@@ -150,7 +150,7 @@ func TestCountsAndPages(t *testing.T) {
 	s := newStore(t)
 	found, got := find(t, s, &searchpb.FindRequest{Query: "kind:pods", Limit: 1, After: []byte("/registry/pods/bank/web-2")}, everything)
 	require.Equal(t, "pods/shop/db-1", got)
-	require.Equal(t, []string{"/registry/pods/shop/db-1"}, s.read, "the keys decide")
+	require.Equal(t, []string{"/registry/pods/shop/db-1"}, s.read, "only the listed value is read")
 	require.True(t, found.More)
 	require.EqualValues(t, 3, found.Count)
 	require.Equal(t, []any{"pods", "shop", "db-1", int64(1e12)}, []any{found.Objects[0].Resource, found.Objects[0].Namespace, found.Objects[0].Name, found.Objects[0].Created})

@@ -57,11 +57,11 @@ func (t *TLS) sayExpired() {
 		s := &t.sources[i]
 		if end := expirationOf(s.pair); !end.IsZero() && t.clock.Now().After(end) && !end.Equal(s.expired) {
 			s.expired = end
-			t.logger.Error("a certificate has expired, and others refuse to connect: renew the file", "file", s.file, "expired", end)
+			t.logger.Error("a certificate has expired, so TLS connections will fail; renew it", "file", s.file, "expired", end)
 		}
 		if from := validFrom(s.pair); t.clock.Now().Before(from) && !from.Equal(s.premature) {
 			s.premature = from
-			t.logger.Error("a certificate is not valid yet, and others refuse to connect: check the clocks of this machine and of the issuer",
+			t.logger.Error("a certificate is not valid yet, so TLS connections will fail; check the clocks of this machine and of the issuer",
 				"file", s.file, "valid_from", from)
 		}
 	}

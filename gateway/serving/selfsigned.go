@@ -35,7 +35,7 @@ func SelfSigned(folder string, hosts []string, years int, now time.Time) (certFi
 		err = os.WriteFile(certFile, cert, 0o600)
 	}
 	if err != nil {
-		return "", "", false, fmt.Errorf("cannot make a certificate: %w", err)
+		return "", "", false, fmt.Errorf("cannot create a self-signed certificate: %w", err)
 	}
 	return certFile, keyFile, true, nil
 }

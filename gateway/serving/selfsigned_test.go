@@ -41,7 +41,7 @@ func TestSelfSigned(t *testing.T) {
 	require.True(t, again(now))
 	require.False(t, again(now))
 	_, _, _, err = SelfSigned(filepath.Join(cert, "below"), nil, 1, now)
-	require.ErrorContains(t, err, "cannot make a certificate")
+	require.ErrorContains(t, err, "cannot create a self-signed certificate")
 }
 
 // Two members with self-signed certificates can connect without trusting each other's certificate.

@@ -291,7 +291,7 @@ func (t *TLS) Verify(r *http.Request) error {
 	}
 	shown := r.TLS.PeerCertificates
 	if len(shown) == 0 {
-		return errors.New("the client has shown no certificate")
+		return errors.New("the client presented no certificate")
 	}
 	opts, ok := t.ca.VerifyOptions()
 	if !ok {
@@ -337,7 +337,7 @@ func (t *TLS) Dial() *tls.Config {
 // admit checks a verified chain, leaf first, against the allowed names and the revocation lists.
 func (t *TLS) admit(shown []*x509.Certificate) error {
 	if len(shown) == 0 {
-		return errors.New("the other side has shown no certificate")
+		return errors.New("the other side presented no certificate")
 	}
 	own := shown[0]
 	isFor := func(host string) bool { return own.VerifyHostname(host) == nil }
@@ -382,5 +382,5 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 			return nil
 		}
 	}
-	return fmt.Errorf("the certificate is for %v and %q, and was shown by %s", cert.IPAddresses, cert.DNSNames, host)
+	return fmt.Errorf("the certificate is for %v and %q, but was presented by %s", cert.IPAddresses, cert.DNSNames, host)
 }

@@ -238,7 +238,7 @@ func TestFilesAreFollowed(t *testing.T) {
 	s.folder.put(t, "server", renewed)
 	require.Eventually(t, func() bool {
 		shown, _, err := greet(t, s.addr, &tls.Config{RootCAs: s.ca.pool(), Certificates: []tls.Certificate{alice}})
-		require.NoError(t, err, "the old one serves until the new one does")
+		require.NoError(t, err, "the old certificate must be served until the new one is loaded")
 		return shown.Subject.CommonName == "renewed"
 	}, soon, often)
 
@@ -337,7 +337,7 @@ func TestWhoMayComeIn(t *testing.T) {
 		{"another host", func(c *TLSConfig) { c.AllowedHosts = []string{"h"} }, []string{"a.example"}, "names none of the allowed hosts"},
 		{"from its address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "127.0.0.1"}, ""},
 		{"from a name's address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "localhost"}, ""},
-		{"from another address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1"}, "was shown by 127.0.0.1"},
+		{"from another address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1"}, "was presented by 127.0.0.1"},
 		{"from anywhere", func(c *TLSConfig) { c.CheckAddress = true }, nil, ""},
 		{"address not checked", func(*TLSConfig) {}, []string{"192.0.2.1"}, ""},
 	} {

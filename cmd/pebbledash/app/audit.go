@@ -29,11 +29,11 @@ func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 		if err := m.RemoveAuditLog(); err != nil {
 			env.Logger.Warn("cannot delete the audit log of an earlier run", "error", err)
 		}
-		return refuse(http.StatusNotFound, "this member takes no audit events; set --audit-webhook-allowed-cn")
+		return refuse(http.StatusNotFound, "this member does not accept audit events; set --audit-webhook-allowed-cn")
 	}
 	log, err := m.OpenAuditLog(metrics)
 	if err != nil {
-		env.Logger.Error("cannot open the audit log; the history shows no users", "error", err)
+		env.Logger.Error("cannot open the audit log; the history will not show users", "error", err)
 		return refuse(http.StatusServiceUnavailable, "the member cannot open its audit log")
 	}
 	return audit{log: log, authors: authors.Finder{Source: log}.Authors, webhook: authors.NewWebhook(authors.WebhookConfig{

@@ -11,7 +11,7 @@ const codeInterval = time.Minute
 func (j *joined) forgetUnusedCode() {
 	p, err := ownProgram()
 	if err != nil {
-		j.env.Logger.Debug("unused code stays in memory", "error", err)
+		j.env.Logger.Debug("cannot release unused code pages", "error", err)
 		return
 	}
 	j.background.Go(func() {
@@ -26,7 +26,7 @@ func (j *joined) forgetUnusedCode() {
 			case <-ticker.C():
 			}
 			if err := p.forget(); err != nil {
-				j.env.Logger.Debug("unused code stays in memory", "error", err)
+				j.env.Logger.Debug("cannot release unused code pages", "error", err)
 			}
 		}
 	})

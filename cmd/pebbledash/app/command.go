@@ -85,7 +85,7 @@ func within(ctx context.Context, c clock.Clock, fn func() error) error {
 	case err := <-done:
 		return err
 	case <-limit.C():
-		return fmt.Errorf("gave up waiting after %v: a call has not returned, perhaps to a stalled disk", stopLimit)
+		return fmt.Errorf("gave up waiting after %v: a call has not returned; the disk may be stalled", stopLimit)
 	}
 }
 
@@ -116,7 +116,7 @@ func NewCommand(run runFunc, environ []string) *cobra.Command {
 kube-apiserver's --etcd-servers at it.
 
 The flags are etcd's. Each flag has a variable: --data-dir can be set as
-ETCD_DATA_DIR. A flag wins over its variable.`,
+ETCD_DATA_DIR. A flag overrides its variable.`,
 		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
 			if cmd.HasParent() {
 				createPrivately()
@@ -215,7 +215,7 @@ func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings
 	if warnings, err = o.ApplyFile(flags, data); err != nil {
 		return nil, configError{err}
 	}
-	return append([]string{"the configuration is that of " + path + ": other flags and the environment are ignored"}, warnings...), nil
+	return append([]string{"using the configuration file " + path + ": other flags and the environment are ignored"}, warnings...), nil
 }
 
 // hostAddress returns the address of the default route's interface, or "".

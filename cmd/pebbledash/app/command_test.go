@@ -104,11 +104,11 @@ func TestErrors(t *testing.T) {
 			stderr: "error: unknown flag: --data-dri; --data-dir is probably meant\nsee pebbledash --help\n",
 		},
 		{
-			name: "a misspelt flag behind one dash", args: []string{"-data-dri=x"}, code: exitUsage,
+			name: "a misspelt flag with one dash", args: []string{"-data-dri=x"}, code: exitUsage,
 			stderr: "error: unknown shorthand flag: 'd' in -data-dri=x; --data-dir is probably meant\nsee pebbledash --help\n",
 		},
 		{
-			name: "a short flag that there is not", args: []string{"-x"}, code: exitUsage,
+			name: "an unknown short flag", args: []string{"-x"}, code: exitUsage,
 			stderr: "error: unknown shorthand flag: 'x' in -x\nsee pebbledash --help\n",
 		},
 		{
@@ -120,11 +120,11 @@ func TestErrors(t *testing.T) {
 			stderr: "error: unknown flag: --data-dri; --data-dir is probably meant\nsee pebbledash --help\n",
 		},
 		{
-			name: "a command that there is not", args: []string{"snapshot", "save", "x.db"}, code: exitUsage,
-			stderr: "error: pebbledash snapshot has no command \"save\"; etcdctl snapshot save takes a snapshot\nsee pebbledash --help\n",
+			name: "an unknown command", args: []string{"snapshot", "save", "x.db"}, code: exitUsage,
+			stderr: "error: pebbledash snapshot has no command \"save\"; use etcdctl snapshot save to take a snapshot\nsee pebbledash --help\n",
 		},
 		{
-			name: "a command that there is not, with a flag", args: []string{"backup", "--repository=x"}, code: exitUsage,
+			name: "an unknown command, with a flag", args: []string{"backup", "--repository=x"}, code: exitUsage,
 			stderr: "error: unknown flag: --repository; pebbledash backup create takes a backup\nsee pebbledash --help\n",
 		},
 		{
@@ -140,11 +140,11 @@ func TestErrors(t *testing.T) {
 			stderr: "error: \"start\" is not a flag\nsee pebbledash --help\n",
 		},
 		{
-			name: "flags of etcd that can't be left out", code: exitUsage,
+			name: "flags of etcd that cannot be ignored", code: exitUsage,
 			args: []string{"-proxy=on", "--discovery=https://discovery.etcd.io/x", "--initial-cluster=default=http://localhost:2380"},
-			stderr: "error: --proxy: on is not possible: a member is not a proxy; run etcd's own " +
+			stderr: "error: --proxy: on is not supported: a member is not a proxy; run etcd's own " +
 				"(etcd grpc-proxy start --endpoints=...)\n" +
-				"error: --discovery is not possible: the v2 discovery service no longer exists; " +
+				"error: --discovery is not supported: the v2 discovery service no longer exists; " +
 				"use --initial-cluster, --discovery-srv or --discovery-endpoints\n",
 		},
 		{
@@ -153,7 +153,7 @@ func TestErrors(t *testing.T) {
 				"run etcd gateway start --endpoints=HOST:2379,... --listen-addr=127.0.0.1:23790\n",
 		},
 		{
-			name: "a configuration file that is not there", args: []string{"-config-file=/nowhere/etcd.yml"}, code: exitFailed,
+			name: "a missing configuration file", args: []string{"-config-file=/nowhere/etcd.yml"}, code: exitFailed,
 			stderr: "error: --config-file: open /nowhere/etcd.yml: no such file or directory\n",
 		},
 		{
@@ -161,7 +161,7 @@ func TestErrors(t *testing.T) {
 			args: []string{"-config-file=/nowhere/etcd.yml"}, stderr: "error: --config-file: open /nowhere/etcd.yml: no such file or directory\n",
 		},
 		{
-			name: "everything that is wrong", args: []string{"--max-txn-ops=0", "--log-level=loud"}, code: exitUsage,
+			name: "several errors", args: []string{"--max-txn-ops=0", "--log-level=loud"}, code: exitUsage,
 			stderr: "error: --max-txn-ops must be between 1 and 2147483647, not 0\n" +
 				"error: --log-level must be debug, info, warn, error, panic or fatal, not \"loud\"\n",
 		},
@@ -233,7 +233,7 @@ func TestCommandReadsAFile(t *testing.T) {
 		require.Equal(t, 128, got.MaxTxnOps)
 		require.Len(t, got.ListenClientURLs, 2)
 		require.Len(t, got.Warnings, 1)
-		require.Contains(t, got.Warnings[0], "the configuration is that of "+path)
+		require.Contains(t, got.Warnings[0], "using the configuration file "+path)
 		name := got.Flags.FlagSets["member"].Lookup("name")
 		require.Equal(t, "of-file", name.Value.String(), "/flagz shows the file's values")
 	}
@@ -251,7 +251,7 @@ func TestOldMemberIgnoresDiscovery(t *testing.T) {
 		return cfg, err
 	}
 	_, err := start()
-	require.ErrorContains(t, err, "--discovery is not possible")
+	require.ErrorContains(t, err, "--discovery is not supported")
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "VERSION"), nil, 0o600))
 	cfg, err := start()
 	require.NoError(t, err)

@@ -38,8 +38,8 @@ func (f *clientFlags) add(to *pflag.FlagSet) {
 	fs.StringVar(&f.key, "key", "", "Key of --cert.")
 	fs.StringVar(&f.serverName, "tls-server-name", "", "Name in the server's certificate, if it differs from the endpoint's.")
 	fs.BoolVar(&f.insecureSkipTLSVerify, "insecure-skip-tls-verify", false, "Do not verify the server's certificate. For tests only.")
-	fs.StringVar(&f.user, "user", "", "User, as name[:password]. Without a password, the terminal asks for it.")
-	fs.StringVar(&f.password, "password", "", "Password of --user, if that does not contain it.")
+	fs.StringVar(&f.user, "user", "", "User, as name[:password]. Prompts for the password if none is given.")
+	fs.StringVar(&f.password, "password", "", "Password of --user, unless it is given as name:password.")
 	fs.DurationVar(&f.dialTimeout, "dial-timeout", 5*time.Second, "Timeout for connecting to an endpoint.")
 	fs.VisitAll(func(flag *pflag.Flag) {
 		flag.Usage += " [$" + clientEnv + envName(flag.Name) + "]"

@@ -52,7 +52,7 @@ Secrets are never searched. It fails if nothing matches.`
 		case err != nil:
 			return usageError{err}
 		case q.String() == "":
-			return usageError{errors.New("name what to find, such as nginx, kind:pods or app=web")}
+			return usageError{errors.New("a query is required, such as nginx, kind:pods or app=web")}
 		case *limit < 1 || *limit > search.MaxLimit:
 			return usageError{fmt.Errorf("--limit must be between 1 and %d", search.MaxLimit)}
 		case f.consistency != "l" && f.consistency != "s":
@@ -99,9 +99,9 @@ func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*s
 	err := k.client.Get().NamespaceIfScoped(q.Namespace, q.Namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 	switch {
 	case apierrors.IsNotFound(err), apierrors.IsServiceUnavailable(err):
-		return nil, fmt.Errorf("kube-apiserver does not reach the operators' API (manifests/operators installs it); --endpoints asks members directly: %w", err)
+		return nil, fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 	case apierrors.IsBadRequest(err) && strings.HasPrefix(err.Error(), strconv.Quote(v1alpha1.FieldSearch)):
-		return nil, errors.New("the member that has answered is too old to search; name another with --endpoints")
+		return nil, errors.New("the member that answered is too old to search; name another with --endpoints")
 	case err != nil:
 		return nil, err
 	}
@@ -162,10 +162,10 @@ func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
 // the search timed out.
 func summarize(notes io.Writer, found *searchpb.FindResponse) error {
 	if found.Unreadable > 0 {
-		fmt.Fprintf(notes, "note: values that are encrypted or damaged could not be searched: %d\n", found.Unreadable)
+		fmt.Fprintf(notes, "note: encrypted or damaged values that could not be searched: %d\n", found.Unreadable)
 	}
 	if shown := int64(len(found.Objects)); shown < found.Count {
-		fmt.Fprintf(notes, "note: these are %d of %d matches; narrow the query, or raise --limit\n", shown, found.Count)
+		fmt.Fprintf(notes, "note: showing %d of %d matches; narrow the query, or raise --limit\n", shown, found.Count)
 	}
 	switch {
 	case found.Incomplete:

@@ -14,7 +14,7 @@ func newFrontCommands() []*cobra.Command {
 		{"gateway", "etcd gateway start --endpoints=HOST:2379,... --listen-addr=127.0.0.1:23790"},
 		{"grpc-proxy", "etcd grpc-proxy start --endpoints=http://HOST:2379,... --listen-addr=127.0.0.1:23790"},
 	} {
-		cmd := newOffline(c.use, "Is etcd's: "+c.instead)
+		cmd := newOffline(c.use, "Use etcd's command instead: "+c.instead)
 		cmd.Hidden = true
 		cmd.DisableFlagParsing = true
 		cmd.RunE = func(*cobra.Command, []string) error {

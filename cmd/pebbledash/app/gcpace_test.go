@@ -21,23 +21,23 @@ func TestPacer(t *testing.T) {
 		}
 		return percent
 	}
-	require.Equal(t, 800, look(1, 1, mib), "nothing is known of one collection")
+	require.Equal(t, 800, look(1, 1, mib), "one collection does not show a rate")
 	look(2, 2, 20*mib)
-	require.EqualValues(t, 128*mib, p.headroom, "five within a second")
+	require.EqualValues(t, 128*mib, p.headroom, "five collections within a second")
 	look(2, 3, 20*mib)
-	require.EqualValues(t, 148*mib, p.headroom, "no more than the extra and what is live")
+	require.EqualValues(t, 148*mib, p.headroom, "capped at the live heap plus extraHeadroom")
 	look(3, 1, 400*mib)
 	require.EqualValues(t, 296*mib, p.headroom)
 	look(190, 0, 400*mib)
-	require.EqualValues(t, 296*mib, p.headroom, "two of so much in 50 s would not be calm")
+	require.EqualValues(t, 296*mib, p.headroom, "the marking rate of this heap may still exceed calmMarking")
 	look(10, 0, 400*mib)
 	require.EqualValues(t, 148*mib, p.headroom)
 	look(101, 0, 400*mib)
 	require.EqualValues(t, 74*mib, p.headroom)
 	look(101, 0, 400*mib)
-	require.EqualValues(t, 50*mib, p.headroom, "an eighth of what is live")
+	require.EqualValues(t, 50*mib, p.headroom, "an eighth of the live heap")
 	require.Equal(t, 12, look(1, 0, 400*mib))
-	require.Equal(t, 12, look(1, 0, 8000*mib), "also before it has changed")
+	require.Equal(t, 12, look(1, 0, 8000*mib), "the minimum applies even before the headroom is adjusted")
 
 	// Few collections of a large live heap count as busy too.
 	for range 6 {

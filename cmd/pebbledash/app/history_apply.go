@@ -20,7 +20,7 @@ import (
 
 // newHistoryApply returns the "history apply" command.
 func newHistoryApply(environ []string) *cobra.Command {
-	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Put declared objects back as they were at a moment, through kube-apiserver")
+	cmd := newOffline("apply [RESOURCE|OBJECT]...", "Restore declared objects to their state at an earlier moment, through kube-apiserver")
 	cmd.Long = `Puts objects back as they were at a moment, through kube-apiserver. It first shows a plan with a
 reason for each object, and asks for confirmation. It deletes nothing.
 
@@ -36,7 +36,7 @@ at all.`
 	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
 	labelled := selectorFlag(cmd)
-	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Further field managers that write on behalf of people, such as your deployment script. * matches any text.")
+	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Additional field managers that write on behalf of people, such as your deployment script. * matches any text.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
@@ -175,7 +175,7 @@ func readLine(ctx context.Context, in io.Reader) (string, error) {
 func (u *undoing) do(plan *undo.Plan) error {
 	stderr := u.cmd.ErrOrStderr()
 	if plan.Count(undo.Update) > 0 {
-		fmt.Fprintf(stderr, "note: the objects as they are now stay in the history at --at=%d\n", u.history.head.To)
+		fmt.Fprintf(stderr, "note: the current state of the objects remains in the history at --at=%d\n", u.history.head.To)
 	}
 	bar := newObjectBar(stderr)
 	defer bar.erase()

@@ -39,9 +39,9 @@ type historyFlags struct {
 func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
 	fs := cmd.Flags()
 	f.environ, f.set = environ, fs
-	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace. For named objects and resources the default is \"default\".")
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace. Defaults to \"default\" if objects or resources are named.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.")
-	fs.StringVar(&f.consistency, "consistency", "l", "l (linearizable), or s (serializable) to read the member's own state, also without a quorum.")
+	fs.StringVar(&f.consistency, "consistency", "l", "l (linearizable), or s (serializable) to read the member's local state, even without a quorum.")
 	f.client.add(fs)
 	f.kube.add(fs)
 }
@@ -364,7 +364,7 @@ func (a *askHistory) define(f *historyFlags, t *target) error {
 		for _, c := range all {
 			names = append(names, c.String())
 		}
-		return usageError{fmt.Errorf("%s may be %s", t.resource, strings.Join(names, " or "))}
+		return usageError{fmt.Errorf("%s is ambiguous: it may be %s", t.resource, strings.Join(names, " or "))}
 	}
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -497,7 +497,7 @@ func (a *askHistory) lacks() string {
 	if h.SinceTime > 0 {
 		text += ", " + formatTime(h.SinceTime)
 	}
-	return text + "; others may have more (--endpoints)"
+	return text + "; other members may have more (--endpoints)"
 }
 
 // formatTime formats milliseconds since 1970 as local time.

@@ -54,7 +54,7 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 // newHistoryVersions returns the "history versions" command.
 func newHistoryVersions(environ []string) *cobra.Command {
 	cmd := newOffline("versions OBJECT", "List the versions of an object: when, by whom, and what changed")
-	cmd.Long = `Lists the versions of an object, also those that compactions have freed.
+	cmd.Long = `Lists the versions of an object, including compacted versions.
 
     pebbledash history versions deployments/web -n shop
     pebbledash history versions widgets.example.com/w -w yaml`
@@ -69,7 +69,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			return err
 		}
 		if len(targets) != 1 || targets[0].end != "" {
-			return usageError{errors.New("history versions takes one object, as deployments/web, or its key; \"history changes\" is for more")}
+			return usageError{errors.New("history versions takes one object, such as deployments/web, or its key; use \"history changes\" for several objects")}
 		}
 		a, err := f.open(cmd, *from, *to, targets)
 		if err != nil {
@@ -127,7 +127,7 @@ func keyValue(v *historypb.Version) *mvccpb.KeyValue {
 
 // newHistoryChanges returns the "history changes" command.
 func newHistoryChanges(environ []string) *cobra.Command {
-	cmd := newOffline("changes [RESOURCE|OBJECT]...", "List what changed between two moments, in a namespace or of some resources")
+	cmd := newOffline("changes [RESOURCE|OBJECT]...", "List what changed between two moments, by namespace or resource")
 	cmd.Long = `Lists what changed between two moments.
 
     pebbledash history changes -n shop --from="10 minutes ago"

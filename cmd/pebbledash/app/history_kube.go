@@ -87,7 +87,7 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 // versions calls head once, and fn for the versions of a target.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, head func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.named {
-		return usageError{fmt.Errorf("%s is a key: kube-apiserver knows objects, as deployments/web; members know keys (--endpoints)", t.key)}
+		return usageError{fmt.Errorf("%s is a key, which kube-apiserver cannot look up: name an object, such as deployments/web, or set --endpoints", t.key)}
 	}
 	chosen := fields.Set{}
 	for name, value := range map[string]string{
@@ -106,7 +106,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		var list v1alpha1.ObjectVersionList
 		err := k.client.Get().NamespaceIfScoped(t.in, t.in != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 		if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) {
-			return fmt.Errorf("kube-apiserver does not reach the operators' API (manifests/operators installs it); --endpoints asks members directly: %w", err)
+			return fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 		}
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
 			return fmt.Errorf("the members are older than this program; ask them directly with --endpoints: %w", err)

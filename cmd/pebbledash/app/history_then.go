@@ -23,7 +23,7 @@ import (
 // newHistoryDiff returns the "history diff" command.
 func newHistoryDiff(environ []string) *cobra.Command {
 	cmd := newOffline("diff [RESOURCE|OBJECT]...", "Show how objects differ between two moments, as a diff of YAML")
-	cmd.Long = `Shows how objects differ between two moments. Of the data of Secrets it shows only whether it
+	cmd.Long = `Shows how objects differ between two moments. For the data of Secrets it shows only whether it
 differs.
 
     pebbledash history diff deployments/web -n shop --from="10 minutes ago"
@@ -79,7 +79,7 @@ differs.
 				}
 			}
 			if a.head != nil && a.head.To <= 1 {
-				fmt.Fprintln(cmd.ErrOrStderr(), "note: nothing had been written to the store by then")
+				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
 			}
 			if note := a.lacks(); note != "" {
 				return errors.New(note) // An empty diff would be wrong.
@@ -167,7 +167,7 @@ func diffLine(line string, coloured bool) string {
 func newHistoryManifests(environ []string) *cobra.Command {
 	cmd := newOffline("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
 	cmd.Long = `Prints objects as they were at a moment, in an order in which kubectl can apply them. It leaves
-out fields that the server sets, and objects that controllers make, unless you name the object.
+out fields that the server sets, and objects that controllers create, unless you name the object.
 To undo an accident use "history apply", which checks much more.
 
     pebbledash history manifests -n shop --at="10 minutes ago" > shop.yaml
@@ -254,7 +254,7 @@ func (a *askHistory) then(targets []target, selector labels.Selector) (all []*un
 			return nil, nil, err
 		}
 		if !found && t.end == "" {
-			missing = append(missing, fmt.Sprintf("%s: it was not there at revision %d", &t, a.head.From))
+			missing = append(missing, fmt.Sprintf("%s: it did not exist at revision %d", &t, a.head.From))
 		}
 	}
 	if len(all)+len(unreadable) == 0 {

@@ -40,7 +40,7 @@ func newLook(
 	cmd := newOffline(name+" "+strings.Join(args, " "), short)
 	cmd.Args = func(_ *cobra.Command, given []string) error {
 		if len(given) != len(args) {
-			return usageError{fmt.Errorf("pebbledash %s takes %s; there are %d arguments", name, strings.Join(args, " and "), len(given))}
+			return usageError{fmt.Errorf("pebbledash %s takes %s, but got %d arguments", name, strings.Join(args, " and "), len(given))}
 		}
 		return nil
 	}
@@ -90,7 +90,7 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	if len(behind) == 0 {
 		return nil
 	}
-	_, err = fmt.Fprintf(w, "note: the member did not stop cleanly, so the state lacks the last entries of the logs (%s): start the member and stop it again to see those that are committed\n",
+	_, err = fmt.Fprintf(w, "note: the member did not stop cleanly, so the state lacks the last entries of the logs (%s): start the member and stop it again to apply the committed entries\n",
 		strings.Join(behind, ", "))
 	return err
 }

@@ -33,7 +33,7 @@ func newDump() *cobra.Command {
   simple  a line with the key, and a line with the value
   json    an object for each key, as in the output of "etcdctl get -w json"
   table   revisions, version, lease and size of each key, without the value
-  yaml    Kubernetes' objects as YAML, also those that are stored as protobuf`
+  yaml    Kubernetes' objects as YAML, including those stored as protobuf`
 	fs := cmd.Flags()
 	fs.StringVar(&prefix, "prefix", "", "Print only keys with this prefix.")
 	fs.Int64Var(&revision, "revision", 0, "Print the keys as they were at this revision; 0 for the newest.")

@@ -16,7 +16,7 @@ import (
 // newHistory returns the command "history". It reads a data directory, and its subcommands ask a
 // running member.
 func newHistory(environ []string) *cobra.Command {
-	cmd := newLook("history", "Show what changed, when and by whom, and write objects as they were",
+	cmd := newLook("history", "Show what changed, when and by whom, and restore earlier versions of objects",
 		[]string{"DATA_DIR", "KEY"}, []string{formatTable, formatSimple, formatJSON, formatYAML},
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error {
 			if err := noteUnapplied(cmd.ErrOrStderr(), dir); err != nil {
@@ -33,7 +33,7 @@ func newHistory(environ []string) *cobra.Command {
 			}
 			return errors.Join(err, w.flush())
 		})
-	cmd.Long = `Shows what changed, when and by whom, also after compactions, and writes objects as they were.
+	cmd.Long = `Shows what changed, when and by whom, even after compactions, and restores earlier versions of objects.
 The commands below ask a running member. With a data directory and a key it prints every version
 of the key that a stopped member has.`
 	args, run := cmd.Args, cmd.RunE

@@ -87,7 +87,7 @@ func verifyHistory(ctx context.Context, dir *inspect.Dir, line func(string, ...a
 	case v.Versions == 0:
 		line("history: no versions: ok")
 	default:
-		line("history: %d versions since %s, %d bytes in %d: ok", v.Versions, v.Oldest.UTC().Format(time.RFC3339), v.Bytes, v.Disk)
+		line("history: %d versions since %s, %d bytes, %d on disk: ok", v.Versions, v.Oldest.UTC().Format(time.RFC3339), v.Bytes, v.Disk)
 	}
 	return damaged, err
 }

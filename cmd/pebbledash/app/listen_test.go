@@ -22,7 +22,7 @@ func TestListenUnix(t *testing.T) {
 	_, err = listen([]url.URL{*u}, nil)
 	require.ErrorContains(t, err, "is in use")
 	conn, err := net.Dial("unix", path)
-	require.NoError(t, err, "the one that is in use has been left alone")
+	require.NoError(t, err, "the socket in use must stay open")
 	conn.Close()
 
 	// A process that is killed leaves its socket behind.

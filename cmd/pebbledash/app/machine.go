@@ -27,7 +27,7 @@ func shareProcessors(logger *slog.Logger) {
 	if n != before {
 		runtime.GOMAXPROCS(n)
 	}
-	logger.Info("threads that run goroutines", "threads", n, "processors", runtime.NumCPU(), "reason", why)
+	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
 // threads returns the value for GOMAXPROCS, and the reason. now is Go's choice: the number of
@@ -39,11 +39,11 @@ func threads(processors, now int, given bool) (n int, why string) {
 	case now < processors:
 		// More threads would use up the quota sooner. The kernel would then stop the whole process,
 		// heartbeats too, for the rest of the period.
-		return now, "the control group has a quota of processor time"
+		return now, "the control group has a CPU quota"
 	case now < crowded:
-		return 2 * now, "threads share few processors better than goroutines do"
+		return 2 * now, "extra threads reduce latency on few processors"
 	}
-	return now, "one for each processor"
+	return now, "one thread per processor"
 }
 
 // The default of each memory flag is capped at the memory limit divided by its share. The caps have no effect if

@@ -44,7 +44,7 @@ func TestFitMemory(t *testing.T) {
 		{"little", 320 * mib, nil, 40, 5, 40, 288 - outside(40+6*5)},
 		{"hardly any", 40 * mib, nil, 8, 4, 8, max(10, 36-outside(8+6*4))},
 		{"flags stay", 640 * mib, []string{"--block-cache-mib=200", "--memtable-mib=32", "--watch-cache-max-mib=256"}, 200, 32, 256, max(160, 576-outside(200+6*32))},
-		{"a limit that is none", 1 << 63, nil, 256, 8, 256, 0},
+		{"no limit", 1 << 63, nil, 256, 8, 256, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cfg := testConfig(t, c.args...)

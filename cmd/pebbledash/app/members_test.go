@@ -49,7 +49,7 @@ func start(t *testing.T, resolver *net.Resolver, args ...string) *process {
 		case err := <-p.done:
 			t.Logf("the member has stopped: %v", err)
 		case <-time.After(time.Minute):
-			t.Error("a member does not stop")
+			t.Error("a member did not stop")
 		}
 		if t.Failed() {
 			t.Log(p.log.String())
@@ -66,9 +66,9 @@ func (p *process) ready(t *testing.T) {
 		select {
 		case err := <-p.done:
 			p.done <- err
-			t.Fatal("the member has ended: ", err)
+			t.Fatal("the member exited: ", err)
 		case <-deadline:
-			t.Fatal("the member does not get ready")
+			t.Fatal("the member did not become ready")
 		case <-time.After(5 * time.Millisecond):
 		}
 	}

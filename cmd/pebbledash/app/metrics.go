@@ -36,7 +36,7 @@ func (cs *certificates) register(reg prometheus.Registerer) {
 	for side, files := range map[string]*serving.TLS{"clients": cs.clients, "members": cs.members} {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "pebbledash", Subsystem: "serving", Name: "certificate_expiration_timestamp_seconds",
-			Help:        "Time at which the first certificate for clients, or for other members, expires; +Inf if there is none.",
+			Help:        "Earliest expiry time of the certificates used for clients or for other members; +Inf if there is none.",
 			ConstLabels: prometheus.Labels{"side": side},
 		}, func() float64 {
 			first, shown := files.Expiration()

@@ -39,7 +39,7 @@ func (f *sideFlags) add(fs *pflag.FlagSet, side, what, fallback string) {
 	fs.StringVar(&f.certFile, side+"-cert", "", "Client certificate for --"+side+".")
 	fs.StringVar(&f.keyFile, side+"-key", "", "Key of --"+side+"-cert.")
 	fs.BoolVar(&f.insecureSkipVerify, side+"-insecure-skip-tls-verify", false, "Do not verify the server of --"+side+".")
-	fs.StringVar(&f.user, side+"-user", "", "Administrator at --"+side+", as name:password, if users are enabled there.")
+	fs.StringVar(&f.user, side+"-user", "", "Administrator of the --"+side+" cluster, as name:password. Required if authentication is enabled.")
 }
 
 func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
@@ -152,7 +152,7 @@ over 90% of a quota of the new one. Expiring leases do not count as writes.`
 			"finished: both clusters are at revision %d, compacted at %d, with hash %x at revision %d and %d leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them back\n",
 			done.Revision, done.Compacted, done.Hash, done.Compared, done.Leases, users, strings.Join(f.to.urls, ","))
 		if done.Lost > 0 {
-			return errors.Join(err, fmt.Errorf("the old cluster was written to after that: %d revisions are lost", done.Lost))
+			return errors.Join(err, fmt.Errorf("the old cluster received writes after the comparison: %d revisions are lost", done.Lost))
 		}
 		return err
 	}
@@ -207,8 +207,8 @@ func newMigrateStatus() *cobra.Command {
 }
 
 func newMigrateAbort() *cobra.Command {
-	return newMigrateAsk("abort", "Give up a migration. The new cluster keeps what it has", func(ctx context.Context, to migrate.Endpoint) (string, error) {
-		return "the migration was given up; empty the new cluster to begin another", migrate.Abort(ctx, to)
+	return newMigrateAsk("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+		return "the migration was aborted; empty the new cluster before you start another", migrate.Abort(ctx, to)
 	})
 }
 

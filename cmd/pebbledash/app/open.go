@@ -380,7 +380,7 @@ func (j *joined) sayWhoIsMissing() {
 		}
 	}
 	if len(missing) > 0 {
-		j.env.Logger.Warn("not serving clients yet: more than half of the cluster's members must run and reach each other",
+		j.env.Logger.Warn("not serving clients yet: a majority of the members must be running and connected",
 			"members", len(members), "not_reached", missing)
 	}
 }
@@ -395,7 +395,7 @@ func (j *joined) checkSelf() error {
 		return nil // the member was stopped during the comparison
 	}
 	if err != nil {
-		return fmt.Errorf("the member could not be compared with the others (--feature-gates=InitialCorruptCheck=true): %w", err)
+		return fmt.Errorf("cannot compare this member's data with the other members (--feature-gates=InitialCorruptCheck=true): %w", err)
 	}
 	self := j.member.Status().MemberID
 	if slices.Contains(c.Different, self) {

@@ -123,7 +123,7 @@ func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Wri
 func pagerError(name string, err error) error {
 	const notFound = 127
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == notFound {
-		return fmt.Errorf("there is no pager %q: set PAGER, or PAGER=cat for none", name)
+		return fmt.Errorf("cannot find the pager %q: set PAGER, or set PAGER=cat to disable paging", name)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ func TestPager(t *testing.T) {
 		{"a pager", "paged \x1b[32m+new\x1b[0m\r\n", []string{"PAGER=sed 's/^/paged /'"}},
 		{"its settings", "FRX\r\n", []string{`PAGER=cat >/dev/null; echo $LESS`}},
 		{"none", "\x1b[32m+new\x1b[0m\r\n", []string{"PAGER=cat"}},
-		{"none either", "\x1b[32m+new\x1b[0m\r\n", []string{"PAGER="}},
+		{"an empty PAGER", "\x1b[32m+new\x1b[0m\r\n", []string{"PAGER="}},
 	} {
 		cmd.SetOut(terminal)
 		require.NoError(t, output(cmd, c.environ, write), c.name)
@@ -53,7 +53,7 @@ func TestPager(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, c.want, got, c.name)
 	}
-	require.ErrorContains(t, output(cmd, []string{"PAGER=/there/is/none"}, write), "PAGER=cat for none")
+	require.ErrorContains(t, output(cmd, []string{"PAGER=/there/is/none"}, write), "PAGER=cat to disable paging")
 	// The user quits the pager early.
 	require.NoError(t, output(cmd, []string{"PAGER=exit"}, func(out io.Writer) error {
 		_, err := out.Write(make([]byte, 1<<20))

@@ -144,7 +144,7 @@ func withRemedy(err error, dir string) error {
 	var denied *fs.PathError
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("the file system of --data-dir=%s is full; make room, and start again: %w", dir, err)
+		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
 	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
 		return fmt.Errorf("this process runs as user %d, who may not use --data-dir=%s; make that user the owner, or choose another directory: %w", os.Geteuid(), dir, err)
 	}
@@ -225,7 +225,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 				failure = errors.New("the server stopped unexpectedly")
 				fallthrough
 			default:
-				env.Logger.Error("stopping, because serving has failed", "error", failure)
+				env.Logger.Error("serving failed; stopping", "error", failure)
 			}
 			served <- nil
 			running = false
@@ -280,7 +280,7 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 	}
 	if !cfg.NewCluster {
 		if len(initial.Members) == 1 {
-			return fmt.Errorf("--initial-cluster-state=existing, and %s holds no member, but --initial-cluster names only this one: also name the members of the cluster to join",
+			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): %s holds no member, and --initial-cluster names only this member; add the existing members to it",
 				cfg.DataDir)
 		}
 		return nil

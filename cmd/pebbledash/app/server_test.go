@@ -221,7 +221,7 @@ func TestRunFailsOfAFullDisk(t *testing.T) {
 	r.server.stopErr = full
 	r.server.fail <- full
 	require.EqualError(t, <-r.done,
-		"the file system of --data-dir="+r.cfg.DataDir+" is full; make room, and start again: write x: no space left on device")
+		"the file system of --data-dir="+r.cfg.DataDir+" is full; free some space and restart: write x: no space left on device")
 }
 
 // Only errors of the data directory get advice about its owner.
@@ -251,7 +251,7 @@ func TestRunDoesNotStart(t *testing.T) {
 		{"port in use", []string{"--listen-metrics-urls=http://" + taken.Addr().String()}, "stop the process that uses it, or choose another address"},
 		{"no directory", []string{"--data-dir=" + file}, "--data-dir: stat "},
 		{"a directory of others", []string{"--data-dir=" + crowded, "--auto-tls"}, "--data-dir: " + crowded + " is full of other files ("},
-		{"no cluster to join", []string{"--initial-cluster-state=existing"}, "--initial-cluster names only this one"},
+		{"no cluster to join", []string{"--initial-cluster-state=existing"}, "--initial-cluster names only this member"},
 		{
 			"URLs of others",
 			[]string{"--initial-cluster=default=http://10.0.0.1:2380,a=http://10.0.0.2:2380"},

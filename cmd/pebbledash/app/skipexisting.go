@@ -21,7 +21,7 @@ const restoringSuffix = ".restoring"
 func addSkipExisting(cmd *cobra.Command) {
 	flags, restore := cmd.Flags(), cmd.RunE
 	skip := flags.Bool("skip-existing", false,
-		"Succeed without a restore if --data-dir holds a member, as an init container must. Restores into ${data-dir}"+restoringSuffix+", and renames it.")
+		"Do nothing if --data-dir already holds a member; useful in an init container. Otherwise restore into ${data-dir}"+restoringSuffix+" and rename it.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*skip {
 			return restore(cmd, args)

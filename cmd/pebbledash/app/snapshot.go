@@ -24,7 +24,7 @@ import (
 func newSnapshotCommand() *cobra.Command {
 	cmd := newOffline("snapshot", "Restore snapshots of etcd or Pebbledash, and show what they contain")
 	cmd.AddCommand(newSnapshotRestore(), newSnapshotStatus())
-	refuseOthers(cmd, "etcdctl snapshot save takes a snapshot")
+	refuseOthers(cmd, "use etcdctl snapshot save to take a snapshot")
 	return cmd
 }
 
@@ -163,7 +163,7 @@ type restoreFlags struct {
 }
 
 func (f *restoreFlags) add(fs *pflag.FlagSet) {
-	fs.StringVar(&f.dataDir, "data-dir", "", "Data directory to make. It must not exist, or be empty. (default ${name}.etcd)")
+	fs.StringVar(&f.dataDir, "data-dir", "", "Data directory to create. It must be missing or empty. (default ${name}.etcd)")
 	fs.StringVar(&f.walDir, "wal-dir", "", "Must be below --data-dir, which always contains the log.")
 	fs.StringVar(&f.cluster, "initial-cluster", "default=http://localhost:2380", "Members of the new cluster, as name=url,name=url.")
 	fs.StringVar(&f.token, "initial-cluster-token", "etcd-cluster", "Name of the cluster; distinguishes clusters that were started with the same URLs.")
@@ -197,8 +197,8 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 }
 
 func newSnapshotRestore() *cobra.Command {
-	cmd := newOffline("restore <filename>", "Make the data directory of a member of a new cluster from a snapshot")
-	cmd.Long = `Makes the data directory of a member of a new cluster from a snapshot that
+	cmd := newOffline("restore <filename>", "Create a data directory for a member of a new cluster from a snapshot")
+	cmd.Long = `Creates a data directory for a member of a new cluster from a snapshot that
 "etcdctl snapshot save" has taken from etcd or Pebbledash. The file may be a .zip or
 .gz. The new cluster has the snapshot's keys with their revisions, leases, users and
 roles. For a cluster of several members restore each one from the same file, with the
@@ -210,8 +210,8 @@ same --initial-cluster and --initial-cluster-token.`
 	f.add(fs)
 	fs.BoolVar(&skipHash, "skip-hash-check", false, "Do not check the hash at the end of the file. Needed for a file that was copied from etcd's data directory.")
 	fs.Uint64("initial-memory-map-size", 0, "No effect.")
-	fs.StringVar(&f.resourceGroups, "resource-groups", route.DefaultResourceGroups, "Kubernetes resources with a raft group of their own, as in the server's flag. Fixed from then on.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix, as in the server's flag. Fixed from then on.")
+	fs.StringVar(&f.resourceGroups, "resource-groups", route.DefaultResourceGroups, "Kubernetes resources that get their own raft group; see the server's flag. Cannot be changed later.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix; see the server's flag. Cannot be changed later.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return restore(cmd, &f, skipHash, args[0]) }
 	return cmd
 }

@@ -66,7 +66,7 @@ func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options
 		return err
 	}
 	if made {
-		logger.Warn("made a self-signed certificate", "file", config.CertFile, "hosts", hosts, "years", c.SelfSignedYears)
+		logger.Warn("created a self-signed certificate", "file", config.CertFile, "hosts", hosts, "years", c.SelfSignedYears)
 	}
 	return nil
 }

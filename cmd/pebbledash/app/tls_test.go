@@ -165,7 +165,7 @@ func TestPeerTLS(t *testing.T) {
 	_, err = greet(t, address, &tls.Config{RootCAs: trust(cert)})
 	require.Error(t, err, "a member without a certificate is refused")
 	_, err = greet(t, address, &tls.Config{RootCAs: trust(cert), Certificates: []tls.Certificate{mallory}})
-	require.Error(t, err, "one with another authority's is refused")
+	require.Error(t, err, "a certificate from another CA is refused")
 
 	// The dialing side verifies the server.
 	ls, err := listen([]url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}, &tls.Config{Certificates: []tls.Certificate{mallory}})
@@ -242,7 +242,7 @@ func TestAutoTLS(t *testing.T) {
 		}
 		got, err := greet(t, r.server.env.PeerListeners[0].Addr().String(), r.server.env.PeerDialTLS())
 		require.NoError(t, err)
-		require.False(t, got.Equal(pair.Leaf), "members have another one")
+		require.False(t, got.Equal(pair.Leaf), "peers must use a different certificate")
 		r.cancel()
 		require.NoError(t, <-r.done)
 		return got

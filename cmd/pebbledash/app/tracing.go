@@ -104,7 +104,7 @@ func readTracingConfig(path string) (*tracingapi.TracingConfiguration, error) {
 	group, version, _ := strings.Cut(file.APIVersion, "/")
 	if group != "apiserver.config.k8s.io" || file.Kind != "TracingConfiguration" ||
 		version != "v1" && version != "v1beta1" && version != "v1alpha1" {
-		return nil, fmt.Errorf("--tracing-config-file %s: it is %s of %s, and must be TracingConfiguration of apiserver.config.k8s.io/v1, v1beta1 or v1alpha1",
+		return nil, fmt.Errorf("--tracing-config-file %s: found %s of %s, expected TracingConfiguration of apiserver.config.k8s.io/v1, v1beta1 or v1alpha1",
 			path, orNothing(file.Kind), orNothing(file.APIVersion))
 	}
 	errs := tracingapi.ValidateTracingConfiguration(&file.TracingConfiguration, nil, nil)
@@ -124,6 +124,6 @@ func orNothing(s string) string {
 // logTracing sends OpenTelemetry's errors to logger. It affects the whole process.
 func logTracing(logger *slog.Logger) {
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) {
-		logger.Warn("traces were not sent", "error", err.Error())
+		logger.Warn("cannot send traces", "error", err.Error())
 	}))
 }

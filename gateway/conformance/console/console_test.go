@@ -146,7 +146,7 @@ func TestConsole(t *testing.T) {
 	b.click("configmaps/", "This is the state at")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: red")
-	b.see("Bring it back")
+	b.see("Restore this version")
 	b.click("Back to now", "colour: green")
 
 	// Live changes. kube-apiserver renews its leases meanwhile.

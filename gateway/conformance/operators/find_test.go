@@ -67,7 +67,7 @@ func TestFind(t *testing.T) {
 	out, notes, err := find("image", "-l", "app=web", "nginx")
 	require.NoError(t, err, notes)
 	require.Regexp(t, `^NAMESPACE +OBJECT +SIZE +AGE +MATCH\none +deployments/web +\d+ B `, out)
-	require.Contains(t, notes, "encrypted or damaged could not be searched: 1")
+	require.Contains(t, notes, "encrypted or damaged values that could not be searched: 1")
 	_, notes, err = find("--kind=deploy", "--limit=1")
 	require.NoError(t, err)
 	require.Contains(t, notes, "1 of 2 matches")

@@ -47,7 +47,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case service.scheme:
 				found.Self = host
 			default:
-				return Cluster{}, fmt.Errorf("--discovery-srv=%s has this member at %s://%s, and --initial-advertise-peer-urls has %s there",
+				return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member as %s://%s, but --initial-advertise-peer-urls uses %s for that address",
 					cfg.SRV, service.scheme, host, scheme)
 			}
 		}
@@ -59,7 +59,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	found.Members = strings.Join(slices.Compact(members), ",")
 	cfg.Logger.Info("found the members of the cluster in DNS", "domain", cfg.SRV, "members", found.Members)
 	if found.Self == "" {
-		return Cluster{}, fmt.Errorf("--discovery-srv=%s has the members %s, and none of them is at --initial-advertise-peer-urls", cfg.SRV, found.Members)
+		return Cluster{}, fmt.Errorf("--discovery-srv=%s lists the members %s, but none of them matches --initial-advertise-peer-urls", cfg.SRV, found.Members)
 	}
 	return found, nil
 }

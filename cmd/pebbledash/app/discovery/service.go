@@ -53,7 +53,7 @@ func findAtService(ctx context.Context, cfg Config) (Cluster, error) {
 	defer s.client.Close()
 	members, err := s.join(ctx)
 	if err != nil {
-		return Cluster{}, fmt.Errorf("the cluster could not be found at the discovery service (--discovery-endpoints): %w", err)
+		return Cluster{}, fmt.Errorf("cannot find the cluster at the discovery service (--discovery-endpoints): %w", err)
 	}
 	cfg.Logger.Info("found the members of the cluster at the discovery service", "members", members)
 	return Cluster{Members: members, Token: cfg.Token, Self: cfg.Name}, nil
@@ -106,11 +106,11 @@ func (s *service) size(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	if value == "" {
-		return 0, errors.New("it has no cluster with this --discovery-token: put the number of members at " + registry + "TOKEN/_config/size first")
+		return 0, errors.New("the service has no cluster with this --discovery-token: put the number of members at " + registry + "TOKEN/_config/size first")
 	}
 	size, err := strconv.Atoi(strings.TrimSpace(value))
 	if err != nil || size <= 0 {
-		return 0, fmt.Errorf("the number of members there (.../_config/size) is %q", value)
+		return 0, fmt.Errorf("the cluster size (.../_config/size) must be a positive number, not %q", value)
 	}
 	return size, nil
 }

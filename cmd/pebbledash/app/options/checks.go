@@ -52,7 +52,7 @@ func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&o.CorruptCheckTime, "corrupt-check-time", o.CorruptCheckTime,
 		"How often the leader compares the data of all members, which reads all keys; 0 for never. A difference raises the alarm CORRUPT.")
 	fs.DurationVar(&o.CompactHashTime, "compact-hash-check-time", o.CompactHashTime,
-		"How often the leader checks for a compaction, with CompactHashCheck.")
+		"How often the leader checks for a new compaction if CompactHashCheck is enabled.")
 }
 
 // features parses --feature-gates.
@@ -72,7 +72,7 @@ func (o *CheckOptions) features() (map[string]bool, error) {
 			return nil, fmt.Errorf("--feature-gates: %q is not of the form name=true or name=false", part)
 		}
 		if _, known := gates[name]; !known {
-			return nil, fmt.Errorf("--feature-gates: there is no feature %q; there are %s",
+			return nil, fmt.Errorf("--feature-gates: there is no feature %q; the features are %s",
 				name, strings.Join(slices.Sorted(maps.Keys(gates)), ", "))
 		}
 		on[name] = set

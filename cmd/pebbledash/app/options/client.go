@@ -59,7 +59,7 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.ListenURLs, "listen-client-urls",
 		"URLs on which to listen for clients: http, https, unix or unixs.")
 	fs.Var(&o.ListenHTTPURLs, "listen-client-http-urls",
-		"More URLs on which to listen for clients. Here these and --listen-client-urls all serve gRPC and HTTP.")
+		"Additional URLs on which to listen for clients. Like --listen-client-urls, they serve both gRPC and HTTP.")
 	fs.DurationVar(&o.SlowRequest, "warning-unary-request-duration", o.SlowRequest,
 		"Log calls that take longer than this (0 for the default).")
 	fs.Var(&o.AdvertiseURLs, "advertise-client-urls",
@@ -72,10 +72,10 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 		"Minimum time between pings of a client (0 for the default). A client that pings more often is disconnected.")
 	fs.DurationVar(&o.KeepAlive.Interval, "grpc-keepalive-interval", o.KeepAlive.Interval,
 		"Time without traffic after which the server pings a client. "+
-			"With 0 this flag and --grpc-keepalive-timeout have their defaults.")
+			"0 resets this flag and --grpc-keepalive-timeout to their defaults.")
 	fs.DurationVar(&o.KeepAlive.Timeout, "grpc-keepalive-timeout", o.KeepAlive.Timeout,
-		"Timeout for the answer to such a ping, after which the client is disconnected. "+
-			"With 0 this flag and --grpc-keepalive-interval have their defaults.")
+		"Time to wait for the answer to a keepalive ping before the client is disconnected. "+
+			"0 resets this flag and --grpc-keepalive-interval to their defaults.")
 	fs.StringVar(&o.GRPCTransport, "grpc-transport", o.GRPCTransport,
 		"Implementation of gRPC for clients: pebbledash, or grpc-go, which needs more CPU.")
 	fs.DurationVar(&o.WatchProgressInterval, "watch-progress-notify-interval", o.WatchProgressInterval,

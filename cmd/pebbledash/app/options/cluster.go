@@ -56,9 +56,9 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ClusterToken, "initial-cluster-token", o.ClusterToken,
 		"Name of the cluster; distinguishes clusters that were started with the same URLs.")
 	fs.BoolVar(&o.ForceNewCluster, "force-new-cluster", o.ForceNewCluster,
-		"Make this member the only one of its cluster, after the others were lost for good. Set it for one start only, and never start the others again.")
+		"Make this member the only one of its cluster, after the others are permanently lost. Set it for one start only, and never start the others again.")
 	fs.BoolVar(&o.StrictReconfigCheck, "strict-reconfig-check", o.StrictReconfigCheck,
-		"Refuse membership changes that would end the quorum.")
+		"Refuse membership changes that would cause a loss of quorum.")
 	fs.IntVar(&o.MaxLearners, "max-learners", o.MaxLearners, "Maximum number of learners.")
 }
 
@@ -101,7 +101,7 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 		return []error{fmt.Errorf("--initial-cluster: %w", err)}
 	}
 	if len(initial.Members) > maxMembers {
-		return []error{fmt.Errorf("--initial-cluster names %d members; a cluster can have %d, and works best with 3 or 5",
+		return []error{fmt.Errorf("--initial-cluster names %d members; a cluster can have at most %d, and works best with 3 or 5",
 			len(initial.Members), maxMembers)}
 	}
 	if _, err := initial.Member(name); err != nil {

@@ -62,7 +62,7 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.V2, "discovery", o.V2, "Ignored if the data directory already holds a member, otherwise refused: "+whyNoV2Service+".")
 	fs.StringVar(&o.SRV, "discovery-srv", o.SRV,
 		"DNS domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the members of a new cluster.")
-	fs.StringVar(&o.ServiceName, "discovery-srv-name", o.ServiceName, "Suffix of the names of these records: _etcd-server-ssl-SUFFIX._tcp.")
+	fs.StringVar(&o.ServiceName, "discovery-srv-name", o.ServiceName, "Suffix of the SRV record names, as in _etcd-server-ssl-SUFFIX._tcp.")
 	ListVar(fs, &o.Endpoints, "discovery-endpoints", o.Endpoints,
 		"Endpoints of the discovery service with which the members of a new cluster find each other, comma-separated.")
 	fs.StringVar(&o.Token, "discovery-token", o.Token,
@@ -70,18 +70,18 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&o.DialTimeout, "discovery-dial-timeout", o.DialTimeout, "Timeout for connecting to the discovery service.")
 	fs.DurationVar(&o.RequestTimeout, "discovery-request-timeout", o.RequestTimeout, "Timeout for requests to the discovery service.")
 	fs.DurationVar(&o.KeepAliveTime, "discovery-keepalive-time", o.KeepAliveTime, "Time without traffic after which the discovery service is pinged.")
-	fs.DurationVar(&o.KeepAliveTimeout, "discovery-keepalive-timeout", o.KeepAliveTimeout, "Timeout for the answer to such a ping.")
+	fs.DurationVar(&o.KeepAliveTimeout, "discovery-keepalive-timeout", o.KeepAliveTimeout, "Time to wait for the discovery service to answer a keepalive ping.")
 	fs.BoolVar(&o.Insecure, "discovery-insecure-transport", o.Insecure, "Connect to the discovery service without TLS, except to endpoints that begin with https.")
 	fs.BoolVar(&o.SkipVerify, "discovery-insecure-skip-tls-verify", o.SkipVerify, "Do not verify the discovery service's certificate. For tests only.")
 	fs.StringVar(&o.CertFile, "discovery-cert", o.CertFile, "Client certificate for the discovery service.")
 	fs.StringVar(&o.KeyFile, "discovery-key", o.KeyFile, "Private key of --discovery-cert.")
 	fs.StringVar(&o.TrustedCAFile, "discovery-cacert", o.TrustedCAFile, "Certificate authorities that verify the discovery service.")
 	fs.StringVar(&o.ServerName, "discovery-server-name", o.ServerName,
-		"Name in the discovery service's certificate, if it differs from the endpoint's. In etcd only a key of the configuration file.")
+		"Name in the discovery service's certificate, if it differs from the endpoint's. etcd accepts this only in its configuration file.")
 	fs.StringVar(&o.user, "discovery-user", o.user, "User for the discovery service, as name[:password].")
-	fs.StringVar(&o.Password, passwordFlag, o.Password, "Password of --discovery-user, if that does not contain it.")
+	fs.StringVar(&o.Password, passwordFlag, o.Password, "Password of --discovery-user, unless it is given as name:password.")
 	fs.StringVar(&o.AuthToken, "discovery-auth-token", o.AuthToken,
-		"Token for the discovery service, instead of a user. In etcd only a key of the configuration file.")
+		"Token for the discovery service, instead of a user. etcd accepts this only in its configuration file.")
 }
 
 // Validate returns all errors. named reports whether --initial-cluster was given, and old whether
@@ -89,7 +89,7 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 func (o *DiscoveryOptions) Validate(named, old bool) []error {
 	var errs []error
 	if o.V2 != "" && !old {
-		errs = append(errs, errors.New("--discovery is not possible: "+whyNoV2Service))
+		errs = append(errs, errors.New("--discovery is not supported: "+whyNoV2Service))
 	}
 	given := 0
 	for _, way := range []bool{named, o.SRV != "", len(o.Endpoints) > 0} {
@@ -98,7 +98,7 @@ func (o *DiscoveryOptions) Validate(named, old bool) []error {
 		}
 	}
 	if given > 1 {
-		errs = append(errs, errors.New("--initial-cluster, --discovery-srv and --discovery-endpoints exclude each other: give one"))
+		errs = append(errs, errors.New("--initial-cluster, --discovery-srv and --discovery-endpoints are mutually exclusive"))
 	}
 	if (o.Token == "") != (len(o.Endpoints) == 0) {
 		errs = append(errs, errors.New("--discovery-token and --discovery-endpoints must be given together"))

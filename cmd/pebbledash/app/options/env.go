@@ -32,7 +32,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		key = cleanKey(key)
 		if !strings.HasPrefix(key, envPrefix) {
 			if name := strings.ToUpper(key); strings.HasPrefix(name, envPrefix) && fs.Lookup(flagOfEnv(name)) != nil {
-				warnings = append(warnings, fmt.Sprintf("unrecognized environment variable %s: %s is written in capitals", key, name))
+				warnings = append(warnings, fmt.Sprintf("unrecognized environment variable %s: did you mean %s?", key, name))
 			}
 			continue
 		}
@@ -56,7 +56,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 				continue
 			}
 			if _, comment, ok := strings.Cut(strings.ReplaceAll(clean, "\t", " "), " #"); ok && name != passwordFlag {
-				errs = append(errs, fmt.Errorf("%s: its value has the comment %q in it: in a file of variables, comments are lines of their own", key, "#"+comment))
+				errs = append(errs, fmt.Errorf("%s: the value contains the comment %q; in an environment file, put comments on separate lines", key, "#"+comment))
 				continue
 			}
 			if serr := fs.Set(name, clean); serr != nil {

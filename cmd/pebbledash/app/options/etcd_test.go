@@ -134,7 +134,7 @@ func meaningOf(t *testing.T, flags *pflag.FlagSet, path string) string {
 func assertFound(t *testing.T, f *pflag.Flag, name string) bool {
 	t.Helper()
 	if f == nil {
-		t.Errorf("--%s of etcd is not here", name)
+		t.Errorf("--%s of etcd is missing", name)
 	}
 	return f != nil
 }

@@ -102,7 +102,7 @@ func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
 	documents := yaml.NewDecoder(bytes.NewReader(data))
 	var first, second yaml.Node
 	if err := documents.Decode(&first); errors.Is(err, io.EOF) {
-		r.warnings = append(r.warnings, "the configuration file is empty: everything has its default")
+		r.warnings = append(r.warnings, "the configuration file is empty: all settings have their defaults")
 		return nil, nil
 	} else if err != nil {
 		return nil, explain(data, err)
@@ -224,7 +224,7 @@ func (r *fileReader) unknown(path, key string, n *yaml.Node, s section) {
 		r.complain(n, path, ": there is no such key; %s is probably meant", strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
 		return
 	}
-	r.warnings = append(r.warnings, path+" has no effect: there is no such key, and etcd has none either")
+	r.warnings = append(r.warnings, path+" has no effect: neither Pebbledash nor etcd has this key")
 }
 
 // resolve follows an alias.
@@ -255,7 +255,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 		for _, element := range n.Content {
 			element = resolve(element)
 			if element.Kind != yaml.ScalarNode {
-				return "", errors.New("is a list whose elements must be values")
+				return "", errors.New("list elements must be plain values")
 			}
 			if !isEmpty(element) {
 				parts = append(parts, scalar(flag, element))

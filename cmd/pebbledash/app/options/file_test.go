@@ -62,7 +62,7 @@ client-transport-security:
 		t.Run(name, func(t *testing.T) {
 			have := config(t, file)
 			if name == "anchors" {
-				require.Equal(t, []string{"x-base has no effect: there is no such key, and etcd has none either"}, have.Warnings)
+				require.Equal(t, []string{"x-base has no effect: neither Pebbledash nor etcd has this key"}, have.Warnings)
 				have.Warnings = nil
 			}
 			require.Equal(t, want, have)
@@ -73,7 +73,7 @@ client-transport-security:
 // Null, empty and absent are the same, for each kind of value.
 func TestEmptyValuesCountAsNone(t *testing.T) {
 	want := config(t, "")
-	require.Equal(t, []string{"the configuration file is empty: everything has its default"}, want.Warnings)
+	require.Equal(t, []string{"the configuration file is empty: all settings have their defaults"}, want.Warnings)
 	want.Warnings = nil
 	for _, empty := range []string{"", "null", "~", `""`, "' '", "[]", "{}", "[null, '']"} {
 		var file strings.Builder
@@ -178,7 +178,7 @@ func TestFileErrors(t *testing.T) {
 		{"peer-transport-security:\n  cert_file: a", "peer-transport-security.cert_file: there is no such key; peer-transport-security.cert-file is probably meant"},
 		{"Name: a\nname: b", "line 2: name: sets the same flag as Name"},
 		{"name: “a”\nmax-txn-ops: “7”", `line 2: max-txn-ops: --max-txn-ops must be a whole number, 0 or more, not "“7”"`},
-		{"a: &a [*a]\nname: *a", "name: is a list whose elements must be values"},
+		{"a: &a [*a]\nname: *a", "name: list elements must be plain values"},
 		{"a: &a\n  <<: *a\n", "a"},
 	} {
 		o, flags := allFlags()
@@ -223,10 +223,10 @@ func TestVariablesAsPeopleSaveThem(t *testing.T) {
 	}
 	_, errs = parse(nil, []string{"ETCD_DATA_DIR=/var/lib/etcd\t # the fast disk", "ETCD_DISCOVERY_PASSWORD=a #b", "ETCD_RESOURCE_GROUPS=events#events"})
 	require.Len(t, errs, 1)
-	require.ErrorContains(t, errs[0], `ETCD_DATA_DIR: its value has the comment "# the fast disk" in it`)
+	require.ErrorContains(t, errs[0], `ETCD_DATA_DIR: the value contains the comment "# the fast disk"`)
 	c, errs := parse(nil, []string{"etcd_name=a", "ETCD_DISCOVERY_PASSWORD=\"\""})
 	require.Empty(t, errs)
-	require.Equal(t, "unrecognized environment variable etcd_name: ETCD_NAME is written in capitals", c.Warnings[0])
+	require.Equal(t, "unrecognized environment variable etcd_name: did you mean ETCD_NAME?", c.Warnings[0])
 	require.NotContains(t, strings.Join(c.Warnings, ""), `""`)
 }
 

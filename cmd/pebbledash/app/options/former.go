@@ -152,7 +152,7 @@ func (o *FormerOptions) Complete() {
 func (o *FormerOptions) giveOn(f former, value string) error {
 	switch name, fixed, isFixed := strings.Cut(f.now, "="); {
 	case f.only != nil && !slices.Contains(f.only, strings.ToLower(value)):
-		return fmt.Errorf("%s is not possible: %s", value, f.why)
+		return fmt.Errorf("%s is not supported: %s", value, f.why)
 	case isFixed && value != "true":
 		return nil
 	case isFixed:

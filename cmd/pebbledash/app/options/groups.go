@@ -31,15 +31,15 @@ func newGroupOptions() *GroupOptions {
 // AddFlags adds the section's flags to fs.
 func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ResourceGroups, "resource-groups", o.ResourceGroups,
-		"Kubernetes resources with a raft group of their own, as resource#group;group/resource#group; empty for one group. "+
-			"Fixed when the cluster is made.")
+		"Kubernetes resources that get their own raft group, as resource#group;group/resource#group; empty for one group. "+
+			"Cannot be changed after the cluster is created.")
 	fs.StringVar(&o.EtcdPrefix, "etcd-prefix", o.EtcdPrefix,
 		"kube-apiserver's --etcd-prefix. The resources of --resource-groups are below it.")
 	fs.Var(&o.ListenURLs, "group-listen-client-urls",
-		"More URLs on which to listen for clients, one or more for a raft group, as group=url,group=url. They serve all keys, and are "+
+		"Additional URLs on which to listen for clients, per raft group, as group=url,group=url. They serve all keys, and are "+
 			"for kube-apiserver's --etcd-servers-overrides. May be repeated.")
 	fs.StringToInt64Var(&o.QuotaBytes, "group-quota-backend-bytes", nil,
-		"Quotas of raft groups, as group=bytes,group=bytes. At its quota a group refuses puts, and the others go on.")
+		"Quotas of raft groups, as group=bytes,group=bytes. A group that reaches its quota refuses puts; other groups are not affected.")
 	fs.BoolVar(&o.SpreadLeaders, "spread-leaders", o.SpreadLeaders,
 		"Distribute the groups' leaders over the members. By default one member leads all groups.")
 }
@@ -60,13 +60,13 @@ func (o *GroupOptions) Validate() []error {
 	}
 	for _, u := range o.ListenURLs.list() {
 		if !slices.Contains(known, u.Group) {
-			errs = append(errs, fmt.Errorf("--group-listen-client-urls: there is no group %q; --resource-groups makes %s",
+			errs = append(errs, fmt.Errorf("--group-listen-client-urls: there is no group %q; --resource-groups defines %s",
 				u.Group, strings.Join(known, ", ")))
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(o.QuotaBytes)) {
 		if !slices.Contains(known, name) {
-			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: there is no group %q; --resource-groups makes %s",
+			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: there is no group %q; --resource-groups defines %s",
 				name, strings.Join(known, ", ")))
 		} else if o.QuotaBytes[name] <= 0 {
 			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: %s=%d must be more than 0", name, o.QuotaBytes[name]))

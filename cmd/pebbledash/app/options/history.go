@@ -36,12 +36,12 @@ func newHistoryOptions() *HistoryOptions {
 // AddFlags adds the section's flags to fs.
 func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Enabled, "history", o.Enabled,
-		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes those that it has.")
+		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes its existing history.")
 	fs.StringVar(&o.Retention, "history-retention", o.Retention,
-		"How long to keep a version after it was replaced, also for single resources, as in 24h,secrets#0,example.com/widgets#72h. 0 keeps none, "+
+		"How long to keep a version after it was replaced, with optional values per resource, as in 24h,secrets#0,example.com/widgets#72h. 0 keeps none, and is "+
 			"the default for "+strings.Join(route.Heartbeats(), ", ")+".")
 	fs.StringVar(&o.MaxBytes, "history-max-bytes", o.MaxBytes,
-		"Maximum size of the history on disk, also for single resources, as in 1073741824,pods#268435456. The oldest versions go first.")
+		"Maximum size of the history on disk, with optional values per resource, as in 1073741824,pods#268435456. The oldest versions are deleted first.")
 }
 
 // Validate returns all errors.
@@ -66,7 +66,7 @@ func perResource(text string, each func(path, value string) error) error {
 			}
 		}
 		if before, ok := seen[path]; ok {
-			return fmt.Errorf("both %s and %s are about the same resources; leave one of them out", before, s)
+			return fmt.Errorf("both %s and %s apply to the same resources; remove one of them", before, s)
 		}
 		seen[path] = s
 		if err := each(path, value); err != nil {
@@ -90,7 +90,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 	err := perResource(o.Retention, func(path, value string) error {
 		d, err := time.ParseDuration(value)
 		if err != nil || d != 0 && (d < minHistoryRetention || d > maxHistoryRetention) {
-			return fmt.Errorf("a retention is 0, or between %v and %v, as in 24h or 90m", minHistoryRetention, maxHistoryRetention)
+			return fmt.Errorf("the retention must be 0, or between %v and %v, as in 24h or 90m", minHistoryRetention, maxHistoryRetention)
 		}
 		if path == "" {
 			c.Retention = d
@@ -105,7 +105,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 	err = perResource(o.MaxBytes, func(path, value string) error {
 		n, err := strconv.ParseInt(value, 10, 64)
 		if err != nil || n != 0 && n < minHistoryBytes {
-			return fmt.Errorf("a number of bytes is 0, or at least %d", minHistoryBytes)
+			return fmt.Errorf("the number of bytes must be 0, or at least %d", minHistoryBytes)
 		}
 		if path == "" {
 			c.MaxBytes = n

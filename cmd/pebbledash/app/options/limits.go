@@ -35,7 +35,7 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum number of writes that run at a time. A quarter is reserved for node leases. "+
 			"Further requests wait in fair queues. 0 for no limit.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
-		"Additional limits for the requests for a resource, as resource#n,group/resource#n: events#50,leases#100.")
+		"Additional limits on concurrent requests per resource, as resource#n,group/resource#n: events#50,leases#100.")
 }
 
 // Validate returns all errors.

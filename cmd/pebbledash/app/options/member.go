@@ -50,7 +50,7 @@ func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.PreVote, "pre-vote", o.PreVote,
 		"Start an election only if it can be won. Always on; false is refused.")
 	fs.BoolVar(&o.ElectionTickAdvance, "initial-election-tick-advance", o.ElectionTickAdvance,
-		"Let a starting member that hears of no leader start an election early. Always on; false has no effect.")
+		"Let a starting member that finds no leader start an election early. Always on; false has no effect.")
 }
 
 // Complete fills in the values that depend on other flags.
@@ -80,7 +80,7 @@ func (o *MemberOptions) Validate() []error {
 			o.ElectionMS, o.HeartbeatMS))
 	}
 	if !o.PreVote {
-		errs = append(errs, errors.New("--pre-vote=false is not supported: without it, a member that was cut off would disturb the others when it comes back"))
+		errs = append(errs, errors.New("--pre-vote=false is not supported: without it, a member that was cut off would disrupt the cluster when it reconnects"))
 	}
 	if len(o.ListenPeerURLs) == 0 {
 		errs = append(errs, errors.New("--listen-peer-urls must not be empty"))

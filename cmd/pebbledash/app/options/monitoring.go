@@ -35,10 +35,10 @@ func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 		"URLs on which to serve metrics, health checks and other pages for operators. https uses the clients' certificates.")
 	fs.BoolVar(&o.EnablePprof, "enable-pprof", o.EnablePprof, "Serve profiles under /debug/pprof/.")
 	fs.StringVar(&o.Metrics, "metrics", o.Metrics,
-		"basic, or extensive for histograms of the duration of calls. One of etcd's alert rules needs them.")
+		"Level of detail: basic or extensive. extensive adds histograms of call durations, which one of etcd's alert rules needs.")
 	fs.Var(&o.ListenOperatorsURLs, "listen-operators-urls",
 		"URLs on which to serve the operators' API for kubectl; none by default. https uses the clients' certificates.")
-	fs.BoolVar(&o.Console, "console", o.Console, "Serve pages that show the store, below /console/ of --listen-operators-urls.")
+	fs.BoolVar(&o.Console, "console", o.Console, "Serve the web console at /console/ on --listen-operators-urls.")
 	fs.StringVar(&o.OperatorsKubeconfig, "operators-kubeconfig", o.OperatorsKubeconfig,
 		"Kubeconfig of a kube-apiserver that has an APIService for the operators' API. Its users and their permissions then apply.")
 	ListVar(fs, &o.AuditWebhookAllowedCN, "audit-webhook-allowed-cn", o.AuditWebhookAllowedCN,
@@ -87,6 +87,6 @@ func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.EnablePprof = o.EnablePprof
 	c.ExtensiveMetrics = o.Metrics == extensiveMetrics
 	if o.Metrics != basicMetrics && !c.ExtensiveMetrics {
-		c.Warnings = append(c.Warnings, fmt.Sprintf("--metrics=%s means %s, as in etcd; the other value is %s", o.Metrics, basicMetrics, extensiveMetrics))
+		c.Warnings = append(c.Warnings, fmt.Sprintf("--metrics=%s is treated as %s, as in etcd; the only other value is %s", o.Metrics, basicMetrics, extensiveMetrics))
 	}
 }

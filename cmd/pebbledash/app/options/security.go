@@ -59,7 +59,7 @@ var tlsVersions = []struct {
 // AddFlags adds the section's flags to fs.
 func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 	c, p := &o.Client, &o.Peer
-	fs.StringVar(&c.CertFile, "cert-file", c.CertFile, "Certificate for serving clients, in PEM. This file and those below are loaded again when they change.")
+	fs.StringVar(&c.CertFile, "cert-file", c.CertFile, "Certificate for serving clients, in PEM. All TLS files are reloaded when they change.")
 	fs.StringVar(&c.KeyFile, "key-file", c.KeyFile, "Private key of --cert-file.")
 	fs.StringVar(&c.TrustedCAFile, "trusted-ca-file", c.TrustedCAFile,
 		"Certificate authorities for clients. If set, every client needs a certificate.")
@@ -74,7 +74,7 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 		"No effect: etcd uses it to connect to itself.")
 	fs.StringVar(&c.DialKeyFile, "client-key-file", c.DialKeyFile, "Private key of --client-cert-file.")
 	fs.BoolVar(&c.AutoTLS, "auto-tls", c.AutoTLS,
-		"Serve clients with a certificate that the member makes itself and keeps below --data-dir.")
+		"Serve clients with a self-signed certificate, which is stored in --data-dir.")
 
 	fs.StringVar(&p.CertFile, "peer-cert-file", p.CertFile,
 		"Certificate for serving other members and for connecting to them, in PEM.")
@@ -94,10 +94,10 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&p.SkipAddress, "peer-skip-client-san-verification", p.SkipAddress,
 		"Accept a member from an address that its certificate does not name.")
 	fs.BoolVar(&p.AutoTLS, "peer-auto-tls", p.AutoTLS,
-		"Encrypt traffic between members with certificates that they make themselves and keep below --data-dir. Members are not verified.")
+		"Encrypt traffic between members with self-signed certificates, which are stored in --data-dir. Members are not verified.")
 
 	fs.UintVar(&o.ValidityYears, "self-signed-cert-validity", o.ValidityYears,
-		"Years that a certificate of --auto-tls or --peer-auto-tls is valid. After that, the next start makes a new one.")
+		"Years that a certificate of --auto-tls or --peer-auto-tls is valid. An expired certificate is replaced at the next start.")
 	fs.StringVar(&o.MinVersion, "tls-min-version", o.MinVersion, "Minimum version of TLS, \"TLS1.2\" or \"TLS1.3\".")
 	fs.StringVar(&o.MaxVersion, "tls-max-version", o.MaxVersion, "Maximum version of TLS; empty for the newest.")
 	ListVar(fs, &o.CipherSuites, "cipher-suites", o.CipherSuites,
@@ -109,10 +109,10 @@ func (o *SecurityOptions) Validate() []error {
 	errs := append(o.Client.validate(), o.Peer.validate()...)
 	if o.Peer.AutoTLS && o.Peer.CertFile == "" {
 		if o.Peer.TrustedCAFile != "" {
-			errs = append(errs, errors.New("--peer-trusted-ca-file cannot be used with --peer-auto-tls: no authority signs the certificates that members make"))
+			errs = append(errs, errors.New("--peer-trusted-ca-file cannot be used with --peer-auto-tls: the members' certificates are self-signed"))
 		}
 		if o.Peer.DialCertFile != "" {
-			errs = append(errs, errors.New("--peer-client-cert-file cannot be used with --peer-auto-tls: the certificate that a member makes is for both sides"))
+			errs = append(errs, errors.New("--peer-client-cert-file cannot be used with --peer-auto-tls: the self-signed certificate is used both to serve and to connect"))
 		}
 	}
 	if (o.Client.AutoTLS || o.Peer.AutoTLS) && (o.ValidityYears == 0 || o.ValidityYears > maxValidityYears) {
@@ -232,7 +232,7 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 		c.Warnings = append(c.Warnings, fmt.Sprintf("--%[1]strusted-ca-file does not protect this member without --%[1]scert-file and --%[1]skey-file: anybody can connect", o.prefix))
 	}
 	if o.AutoTLS && o.CertFile != "" {
-		c.Warnings = append(c.Warnings, fmt.Sprintf("--%sauto-tls has no effect beside --%scert-file", o.prefix, o.prefix))
+		c.Warnings = append(c.Warnings, fmt.Sprintf("--%sauto-tls has no effect together with --%scert-file", o.prefix, o.prefix))
 	}
 	for _, u := range urls {
 		switch {

@@ -37,14 +37,14 @@ func (o *TracingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.InstanceID, "distributed-tracing-instance-id", o.InstanceID,
 		"Name of this member in traces; different for each member.")
 	fs.IntVar(&o.TracesPerMillion, "distributed-tracing-sampling-rate", o.TracesPerMillion,
-		"Number of traced requests per million, besides those whose clients ask for it.")
+		"Number of traced requests per million, in addition to requests whose clients ask for a trace.")
 }
 
 // Validate returns all errors.
 func (o *TracingOptions) Validate() []error {
 	var errs []error
 	if o.ConfigFile != "" && o.Distributed {
-		errs = append(errs, errors.New("--tracing-config-file and --enable-distributed-tracing exclude each other"))
+		errs = append(errs, errors.New("--tracing-config-file and --enable-distributed-tracing are mutually exclusive"))
 	}
 	if o.Distributed && (o.TracesPerMillion < 0 || o.TracesPerMillion > maxTracesPerMillion) {
 		errs = append(errs, fmt.Errorf("--distributed-tracing-sampling-rate must be between 0 and %d, not %d",

@@ -40,7 +40,7 @@ func (p *Plan) claimUsers() claimUsers {
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.sets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
 			if s.grows() && (s.naming != ByScope || !p.Selector.Empty()) { // The plan may not have seen the claims.
-				s.Risk = "it makes new claims, without the old data, for those that are missing"
+				s.Risk = "it replaces any missing claims with new, empty ones"
 			}
 		}
 	}
@@ -105,7 +105,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
 		s.Reason, s.Risk = err.Error(), "it gets another volume, without its data"
 	default:
-		s.refuse(fmt.Errorf("%w; name the claim for a new volume, or claim and volume if the disk exists", err))
+		s.refuse(fmt.Errorf("%w; name the claim to get a new volume, or name both claim and volume if the disk exists", err))
 	}
 }
 

@@ -118,7 +118,7 @@ func (p *Plan) judgeNew(s *Step, c *Change) {
 // judge chooses the action for an object that existed at the moment.
 func (p *Plan) judge(s *Step, c *Change) {
 	if c.Was == nil {
-		s.skip(Refuse, "the history does not keep its version of that moment; see --history-retention")
+		s.skip(Refuse, "the history has no version of it from that moment; see --history-retention")
 		return
 	}
 	var unreadable error
@@ -256,7 +256,7 @@ func (p *Plan) prepareUpdate(s *Step) {
 		s.Reason += "; keeps " + some(kept)
 	case differs:
 	case len(kept) > 0:
-		s.skip(Leave, "it differs only in fields that stay: "+some(kept))
+		s.skip(Leave, "it differs only in fields that are not restored: "+some(kept))
 	default:
 		s.Action = same
 	}

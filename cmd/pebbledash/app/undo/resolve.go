@@ -114,7 +114,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		case err != nil:
 			return err
 		case is.GetDeletionTimestamp() != nil && remaining(is) != "":
-			return fmt.Errorf("%w. Its conditions say: %s", errLeaving, remaining(is))
+			return fmt.Errorf("%w. Conditions: %s", errLeaving, remaining(is))
 		case is.GetDeletionTimestamp() != nil:
 			return errLeaving
 		}
@@ -189,7 +189,7 @@ func (p *Plan) checkParent(s *Step, ref Ref, live *unstructured.Unstructured) {
 		p.deleting = append(p.deleting, ref)
 		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
 	case ref.Resource == namespaces && live.GetCreationTimestamp().After(s.was.GetCreationTimestamp().Time) && p.owners(live).names(true) != fieldManager:
-		s.Risk = cmp.Or(s.Risk, "its namespace has been created anew, and its present users can read it")
+		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, and its current users can read it")
 	}
 }
 

@@ -48,7 +48,7 @@ type rule struct {
 
 var (
 	signed = rule{
-		reason: "a request for a certificate would be made again in your name", unless: never,
+		reason: "it would request a certificate again in your name", unless: never,
 		kinds: []string{"*Request.certificates.k8s.io", "CertificateRequest.cert-manager.io"},
 	}
 	made  = rule{reason: "a controller maintains it", unless: ByName}
@@ -177,7 +177,7 @@ func riskOf(before, after *unstructured.Unstructured) string {
 	case kindService:
 		switch had, has := text(before, "spec", "type") == "LoadBalancer", text(after, "spec", "type") == "LoadBalancer"; {
 		case had && !has:
-			return "its load balancer's address is given up"
+			return "its load balancer's address is released"
 		case has && !had:
 			return "it gets a new load balancer, probably with another address"
 		}
