@@ -72,8 +72,8 @@ func shorten(value []byte) string {
 type versionsPage struct {
 	Key      string
 	Folder   string
-	Versions []told // the newest revision of the next page
-	Older    int64  // the revision to which the next page goes
+	Versions []told // newest first
+	Older    int64  // the newest revision of the next page
 	Head     *historypb.Head
 	Now      bool // Versions includes the current version
 	Command  string

@@ -7,7 +7,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// Action is what a plan does with one object.
+// Action is a plan's decision for one object.
 type Action int
 
 // Actions, in the order in which a plan lists them.
@@ -58,8 +58,7 @@ type Step struct {
 	Before, After *unstructured.Unstructured
 
 	naming Naming
-	// The field was holds the object at the moment. The field is holds its newest known version, even if it has
-	// since been deleted.
+	// "was" is the object at the moment, and "is" its newest known version, even if it has since been deleted.
 	was, is *unstructured.Unstructured
 	// onDemand marks a namespace, definition or claim that is created only if other steps need it.
 	onDemand bool

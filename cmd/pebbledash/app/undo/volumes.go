@@ -90,7 +90,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.view(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // Do not open the volume to the claim unless its namespace is restored: someone else may have taken the name.
+	volume.needs = slices.Clone(claim.needs) // Keep the data locked if someone else takes the namespace's name.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
