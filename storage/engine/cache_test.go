@@ -88,7 +88,7 @@ func TestHoldAllowsForMemTables(t *testing.T) {
 
 	release := cache.Hold()
 	read(rows / 4)
-	require.Greater(t, cached(), int64(rows/4*rowBytes), "an empty cache is of use during a walk")
+	require.Greater(t, cached(), int64(rows/4*rowBytes), "an empty cache must grow during a Hold")
 	release()
 
 	read(rows / 4)

@@ -55,8 +55,8 @@ func batches(t *testing.T, db *engine.DB) int {
 			counts[row]++
 		}
 	}
-	require.Equal(t, counts[0], counts[1], "half of a batch")
-	require.Equal(t, counts[0], counts[2], "half of a batch")
+	require.Equal(t, counts[0], counts[1], "a batch is incomplete")
+	require.Equal(t, counts[0], counts[2], "a batch is incomplete")
 
 	// There must be no rows after the first missing batch.
 	it, err := db.NewIter(nil)
@@ -66,7 +66,7 @@ func batches(t *testing.T, db *engine.DB) int {
 		rows++
 	}
 	require.NoError(t, it.Close())
-	require.Equal(t, 3*counts[0], rows, "rows behind a gap")
+	require.Equal(t, 3*counts[0], rows, "there are rows after a missing batch")
 	return counts[0]
 }
 
@@ -81,7 +81,7 @@ func TestLosingPower(t *testing.T) {
 					lost += losePower(t, log, rand.New(rand.NewPCG(seed, 0)))
 				})
 			}
-			require.Positive(t, lost, "no test lost anything")
+			require.Positive(t, lost, "no crash lost a batch")
 		})
 	}
 }
@@ -221,7 +221,7 @@ func TestFailedValues(t *testing.T) {
 		require.ErrorIs(t, <-fatal, broken, "operation %d", at)
 		select {
 		case <-flushed:
-			t.Fatal("what is not durable was flushed")
+			t.Fatal("the flush finished despite the failure")
 		default:
 		}
 	}

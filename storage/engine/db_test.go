@@ -57,7 +57,7 @@ func whole(it *pebble.Iterator) error {
 	rows, value := 0, ""
 	for ok := it.First(); ok; ok = it.Next() {
 		if rows++; rows > 1 && value != string(it.Value()) {
-			return errors.Join(fmt.Errorf("row %d is %s, those before it are %s", rows, it.Value(), value), it.Close())
+			return errors.Join(fmt.Errorf("row %d has value %s, but earlier rows have %s", rows, it.Value(), value), it.Close())
 		}
 		value = string(it.Value())
 	}
@@ -65,7 +65,7 @@ func whole(it *pebble.Iterator) error {
 		return err
 	}
 	if rows < replaceRows {
-		return fmt.Errorf("%d rows", rows)
+		return fmt.Errorf("only %d rows are visible", rows)
 	}
 	return nil
 }

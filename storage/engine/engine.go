@@ -209,7 +209,7 @@ func listener(cfg Config) *pebble.EventListener {
 			// Pebble reports one failure several times. Log only the first.
 			switch failures.Add(1) {
 			case 1:
-				cfg.Logger.Error("background write to the database failed, trying again", "dir", cfg.Dir, "error", err.Error())
+				cfg.Logger.Error("a background write to the database failed; retrying", "dir", cfg.Dir, "error", err.Error())
 			case maxBackgroundErrors:
 				cfg.Fatal(fmt.Errorf("engine: background writes to %s keep failing: %w", cfg.Dir, err))
 			}
@@ -223,7 +223,7 @@ func listener(cfg Config) *pebble.EventListener {
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			cfg.Stalls.begin(cfg.Clock.Now())
-			cfg.Logger.Warn("writes wait for the database to flush", "dir", cfg.Dir, "reason", info.Reason)
+			cfg.Logger.Warn("writes are stalled until the database has flushed", "dir", cfg.Dir, "reason", info.Reason)
 		},
 		WriteStallEnd: func() { cfg.Stalls.end(cfg.Clock.Now()) },
 		FlushEnd: func(info pebble.FlushInfo) {

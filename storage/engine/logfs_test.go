@@ -47,7 +47,7 @@ func TestLogsAreLong(t *testing.T) {
 			for _, log := range logs {
 				info, err := os.Stat(log)
 				require.NoError(t, err)
-				require.GreaterOrEqual(t, info.Size(), int64(memtable), "what is synced grows")
+				require.GreaterOrEqual(t, info.Size(), int64(memtable), "the log was not extended in advance")
 			}
 		}
 		crashed := filepath.Join(t.TempDir(), "crashed")

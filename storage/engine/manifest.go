@@ -39,7 +39,7 @@ const (
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
 // support.
-var errUnknownManifest = errors.New("engine: the manifest has an unknown edit")
+var errUnknownManifest = errors.New("engine: unsupported edit in the manifest")
 
 // listing is the result of applying all edits of a manifest.
 type listing struct {
@@ -98,7 +98,7 @@ func shortManifest(in io.Reader) ([]byte, error) {
 		}
 	}
 	if len(l.comparer) == 0 {
-		return nil, fmt.Errorf("%w: it does not begin", errUnknownManifest)
+		return nil, fmt.Errorf("%w: the comparer is missing", errUnknownManifest)
 	}
 	for _, t := range l.tables {
 		if !l.backed(t) {
@@ -127,7 +127,7 @@ func (l *listing) take(row []byte) error {
 		}
 	}
 	if r.short {
-		return fmt.Errorf("%w: it is too short", errUnknownManifest)
+		return fmt.Errorf("%w: the edit is truncated", errUnknownManifest)
 	}
 	return l.apply(&e)
 }
@@ -139,7 +139,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	case tagComparer:
 		name := r.string()
 		if l.comparer != nil && !bytes.Equal(l.comparer, name) {
-			return fmt.Errorf("%w: it has two orders of keys", errUnknownManifest)
+			return fmt.Errorf("%w: the comparer changes", errUnknownManifest)
 		}
 		l.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:
@@ -176,7 +176,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	case tagDeletedBlob:
 		e.deletedBlobs = append(e.deletedBlobs, blobField{id: r.number(), number: r.number()})
 	default:
-		return fmt.Errorf("%w: there is a field %d", errUnknownManifest, tag)
+		return fmt.Errorf("%w: unknown field tag %d", errUnknownManifest, tag)
 	}
 	return nil
 }
@@ -194,7 +194,7 @@ func (l *listing) apply(e *edit) error {
 	for _, b := range e.deletedBlobs {
 		have, ok := l.blobs[b.id]
 		if !ok {
-			return wrong("it deletes blob", b.id)
+			return wrong("invalid deletion of blob file", b.id)
 		}
 		if have.number == b.number { // Otherwise another file has replaced it.
 			delete(l.blobs, b.id)
@@ -202,26 +202,26 @@ func (l *listing) apply(e *edit) error {
 	}
 	for _, t := range e.deletedTables {
 		if have, ok := l.tables[t.number]; !ok || have.level != t.level {
-			return wrong("it deletes table", t.number)
+			return wrong("invalid deletion of table", t.number)
 		}
 		delete(l.tables, t.number)
 	}
 	for _, b := range e.newBackings {
 		if _, ok := l.backings[b.number]; ok {
-			return wrong("it adds backing", b.number)
+			return wrong("invalid addition of backing file", b.number)
 		}
 		l.backings[b.number] = b.size
 	}
 	for _, t := range e.newTables {
 		if _, ok := l.tables[t.number]; ok || t.level > bottommost || !l.backed(t) {
-			return wrong("it adds table", t.number)
+			return wrong("invalid addition of table", t.number)
 		}
 		t.field = bytes.Clone(t.field)
 		l.tables[t.number] = t
 	}
 	for _, b := range e.deletedBackings {
 		if _, ok := l.backings[b.number]; !ok {
-			return wrong("it deletes backing", b.number)
+			return wrong("invalid deletion of backing file", b.number)
 		}
 		delete(l.backings, b.number)
 	}
@@ -303,7 +303,7 @@ func (r *fieldReader) tableFields(t *tableField) error {
 				r.number()
 			}
 		default:
-			return fmt.Errorf("%w: a table has a field %d", errUnknownManifest, tag)
+			return fmt.Errorf("%w: unknown table field tag %d", errUnknownManifest, tag)
 		}
 	}
 	return nil

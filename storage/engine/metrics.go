@@ -76,13 +76,13 @@ func NewCollector() *Collector {
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Table.ObsoleteSize + m.Table.ZombieSize) })
 	add(gauge, "memtable_bytes", "Bytes of memtables.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.MemTable.Size) })
-	add(gauge, "memtables", "Memtables; writers wait if there are too many.",
+	add(gauge, "memtables", "Number of memtables. Writes stall if there are too many.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.MemTable.Count) })
-	add(gauge, "read_amplification", "Sorted runs that a read may have to look at.",
+	add(gauge, "read_amplification", "Number of sorted runs that a read may have to search.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.ReadAmp()) })
 	add(gauge, "open_table_iterators", "Open iterators over tables.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.TableIters) })
-	add(gauge, "blob_bytes", "Bytes of the files of values that are kept apart from their keys.",
+	add(gauge, "blob_bytes", "Size of the blob files, which store values separately from their keys.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.BlobFiles.LiveSize) })
 	add(counter, "flushes_total", "Flushes of memtables.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Flush.Count) })
@@ -109,7 +109,7 @@ func NewCollector() *Collector {
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Compact.FailedCount) })
 	add(gauge, "compactions", "LSM compactions that are under way.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Compact.NumInProgress) })
-	add(gauge, "compaction_debt_bytes", "Estimated bytes that wait for an LSM compaction.",
+	add(gauge, "compaction_debt_bytes", "Estimated bytes that LSM compactions still have to process.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.Compact.EstimatedDebt) })
 	add(gauge, "block_cache_bytes", "Bytes in the block cache.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.BlockCache.Size) })
@@ -121,18 +121,18 @@ func NewCollector() *Collector {
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.WAL.PhysicalSize) })
 	add(counter, "wal_written_bytes_total", "Bytes that were written to the write-ahead log.",
 		func(m *Metrics, _ *Stalls) float64 { return float64(m.WAL.BytesWritten) })
-	add(counter, "write_stalls_total", "How often writers had to wait for the database.",
+	add(counter, "write_stalls_total", "Number of times that the database stalled writes.",
 		func(_ *Metrics, s *Stalls) float64 { return float64(s.count.Load()) })
-	add(counter, "write_stall_seconds_total", "For how long writers had to wait for the database.",
+	add(counter, "write_stall_seconds_total", "Total time for which the database stalled writes.",
 		func(_ *Metrics, s *Stalls) float64 { return float64(s.nanos.Load()) / 1e9 })
 	add(counter, "slow_disk_operations_total", "Operations on files that took unusually long.",
 		func(_ *Metrics, s *Stalls) float64 { return float64(s.slow.Load()) })
 
-	addLevel(gauge, "level_tables", "Tables of a level of the tree.",
+	addLevel(gauge, "level_tables", "Number of tables in an LSM level.",
 		func(m *Metrics, i int) float64 { return float64(m.Levels[i].TablesCount) })
-	addLevel(gauge, "level_bytes", "Bytes of the tables of a level of the tree.",
+	addLevel(gauge, "level_bytes", "Size of the tables in an LSM level.",
 		func(m *Metrics, i int) float64 { return float64(m.Levels[i].TablesSize) })
-	addLevel(gauge, "level_sublevels", "Sorted runs of a level of the tree; more than one only at level 0.",
+	addLevel(gauge, "level_sublevels", "Number of sorted runs in an LSM level. Only level 0 can have more than one.",
 		func(m *Metrics, i int) float64 { return float64(m.Levels[i].Sublevels) })
 	return c
 }

@@ -102,7 +102,7 @@ func TestReplace(t *testing.T) {
 				require.ErrorIs(t, err, engine.ErrNotFound)
 			}
 			check(db)
-			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, values(t, before), "what was open stays as it was")
+			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, values(t, before), "an open iterator must keep its view")
 			require.NoError(t, before.Close())
 
 			// Replace has taken over the files. The new rows are durable, and so are earlier commits.

@@ -130,7 +130,7 @@ func TestTablesThatFailAreClosed(t *testing.T) {
 				require.NoError(t, db.Set(engine.AppendVersion([]byte("k"), int64(i+1), 0), random[200*i:][:size], engine.NoSync))
 			}
 			require.NoError(t, db.Flush())
-			require.Zero(t, fs.open.Load(), "write %d of rows of %d bytes has failed", at, size)
+			require.Zero(t, fs.open.Load(), "a table is still open after write %d failed, with rows of %d bytes", at, size)
 			failed := int64(0)
 			if at > 0 && at <= writes.Load() {
 				failed++

@@ -45,7 +45,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 			for _, it := range its {
 				_ = it.Close()
 			}
-			its, err = nil, fmt.Errorf("engine: fix view: %w", err)
+			its, err = nil, fmt.Errorf("engine: open a read view: %w", err)
 		}
 	}()
 	if err := view.WaitForFileOnlySnapshot(ctx, flushWithin); err != nil {

@@ -7,7 +7,7 @@ import (
 
 // ErrAnswerTooLong means that the answer would exceed the limit of WithMaxAnswer. The request had
 // no effect.
-var ErrAnswerTooLong = errors.New("evaluate: the answer to the request is too long")
+var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit")
 
 type maxAnswerKey struct{}
 

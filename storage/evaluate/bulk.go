@@ -106,7 +106,7 @@ const (
 )
 
 // errMany means that there are too many keys to list.
-var errMany = errors.New("evaluate: too many keys to be listed")
+var errMany = errors.New("evaluate: too many keys to delete one by one")
 
 // mayList returns how many keys the request may still delete one by one, or -1 for any number.
 func (r *request) mayList() int {

@@ -12,7 +12,7 @@ import (
 var (
 	// ErrDrain means that a request reads at a revision that is not applied yet. The caller must
 	// retry when nothing is in flight.
-	ErrDrain = errors.New("evaluate: wait until nothing is in flight")
+	ErrDrain = errors.New("evaluate: the request must wait until all entries in flight are applied")
 	// ErrMultiGroup means that a request needs a MultiGroup, because other groups take part in its
 	// lease.
 	ErrMultiGroup = errors.New("evaluate: the request needs other groups")
@@ -208,7 +208,9 @@ func (e *Evaluator) recordTime() {
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
 // jump implements scope. It panics, because only a MultiGroup evaluates a Mirror.
-func (e *Evaluator) jump(main int64) { panic(fmt.Sprintf("evaluate: one group jumps to %d", main)) }
+func (e *Evaluator) jump(main int64) {
+	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
+}
 
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }

@@ -183,7 +183,7 @@ func TestInFlightIsSeen(t *testing.T) {
 		seen = append(seen, string(kv.Key))
 	}
 	require.Equal(t, []string{"b", "d"}, seen)
-	require.Len(t, results[0].Responses[3].KVs, 1, "its own change, by the revision that it will have")
+	require.Len(t, results[0].Responses[3].KVs, 1, "the filter must match the transaction's own change")
 	require.EqualValues(t, 7, results[0].Responses[3].KVs[0].ModRevision)
 	b.apply()
 	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, b.keys())

@@ -401,7 +401,7 @@ func TestRevisionIsTakenLast(t *testing.T) {
 	_, err = events.eval.Do(evaluate.WithMaxAnswer(ctx, 1000), txn)
 	require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
 	failed := len(others)
-	require.NotZero(t, failed, "nobody has taken a revision meanwhile")
+	require.NotZero(t, failed, "the other group took no revision during the scan")
 	res, err := events.eval.Do(ctx, txn)
 	require.NoError(t, err)
 	require.Greater(t, len(others), failed)
@@ -458,7 +458,7 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	require.Equal(t, []int{2, 0, 1, 0, 0, 2, 1, 0}, keys)
 	require.True(t, res.Responses[4].More)
 	require.False(t, res.Responses[2].More)
-	require.EqualValues(t, 2, res.Responses[3].Count, "the count is of all")
+	require.EqualValues(t, 2, res.Responses[3].Count, "the count must ignore the filter")
 }
 
 // A request's revision exceeds all revisions that it has seen, even if Config.Next returns a lower one. Next

@@ -48,7 +48,7 @@ func TestOthersHaveTheirTurn(t *testing.T) {
 		require.EqualValues(t, manyKeys, results[0].Deleted)
 	})
 	b.apply()
-	b.takes("a deletion of what is gone", func() {
+	b.takes("a deletion of deleted keys", func() {
 		results, _ := b.entry(all)
 		require.Zero(t, results[0].Deleted)
 	})

@@ -15,7 +15,7 @@ var (
 	// ErrNotMirroring refuses a Mirror while no migration is running.
 	ErrNotMirroring = errors.New("evaluate: no cluster is being mirrored")
 	// ErrMirrorGap means that changes of the source are missing between the state and a Mirror.
-	ErrMirrorGap = errors.New("evaluate: changes of the mirrored cluster are missing before these")
+	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
 )
 
 // Mirror replays the changes of another cluster, the source, at their original revisions. Evaluation only
@@ -59,28 +59,28 @@ const maxMirrorSub = 1<<32 - 2
 // Check returns an error if m is invalid regardless of the state.
 func (m *Mirror) Check() error {
 	if m.After < mvcc.FirstRevision {
-		return fmt.Errorf("evaluate: a mirror after revision %d", m.After)
+		return fmt.Errorf("evaluate: mirror request has the invalid base revision %d", m.After)
 	}
 	for _, g := range m.Grants {
 		if g.ID == 0 || g.TTL <= 0 || g.TTL > lease.MaxTTL {
-			return fmt.Errorf("evaluate: a mirrored lease %x of %d s", g.ID, g.TTL)
+			return fmt.Errorf("evaluate: mirrored lease %x with a TTL of %d s is invalid", g.ID, g.TTL)
 		}
 	}
 	last := m.After
 	for _, rev := range m.Revisions {
 		if rev.Revision <= last {
-			return fmt.Errorf("evaluate: mirrored revision %d follows %d", rev.Revision, last)
+			return fmt.Errorf("evaluate: mirrored revision %d is out of order: the previous revision is %d", rev.Revision, last)
 		}
 		last = rev.Revision
 		sub := int64(-1)
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
 			if c.Sub <= sub || c.Sub > maxMirrorSub {
-				return fmt.Errorf("evaluate: mirrored change %d.%d follows %d", last, c.Sub, sub)
+				return fmt.Errorf("evaluate: mirrored change %d.%d has an invalid sub-revision: the previous one is %d", last, c.Sub, sub)
 			}
 			sub = c.Sub
 			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0) {
-				return fmt.Errorf("evaluate: mirrored change %d.%d makes no version of a key", last, sub)
+				return fmt.Errorf("evaluate: mirrored change %d.%d has an invalid key, create revision or version", last, sub)
 			}
 		}
 	}

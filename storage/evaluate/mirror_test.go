@@ -85,7 +85,7 @@ func TestMirror(t *testing.T) {
 			require.Equal(t, head, s.revision)
 			require.NotEmpty(t, effects)
 			if _, effects, err = s.mirror(&evaluate.Mirror{After: op.After, Revisions: op.Revisions}); err != nil || len(effects) > 0 {
-				t.Fatalf("seed %d: what comes again changes %v (%v)", seed, effects, err)
+				t.Fatalf("seed %d: a repeated batch has effects %v (error: %v)", seed, effects, err)
 			}
 		}
 		revokes := &evaluate.Mirror{After: head}
@@ -184,14 +184,14 @@ func TestMirrorIsRefused(t *testing.T) {
 		require.False(t, ok)
 	}
 	for name, op := range map[string]*evaluate.Mirror{
-		"no revision before":     {Revisions: one},
-		"not after what it says": {After: 2, Revisions: one},
-		"backward":               {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(3), mirrored(2)}},
-		"twice the same place":   {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 1, 0), version(0, "b", 2, 1, 0))}},
-		"no key":                 {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "", 2, 1, 0))}},
-		"created later":          {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 3, 1, 0))}},
-		"no version":             {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 0, 0))}},
-		"a lease without time":   {After: 1, Grants: []evaluate.LeaseGrant{{ID: 1}}},
+		"no revision before":       {Revisions: one},
+		"revision not above After": {After: 2, Revisions: one},
+		"backward":                 {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(3), mirrored(2)}},
+		"repeated sub-revision":    {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 1, 0), version(0, "b", 2, 1, 0))}},
+		"no key":                   {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "", 2, 1, 0))}},
+		"created later":            {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 3, 1, 0))}},
+		"no version":               {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 0, 0))}},
+		"a lease without time":     {After: 1, Grants: []evaluate.LeaseGrant{{ID: 1}}},
 	} {
 		_, effects, err := s.mirror(op)
 		require.Error(t, err, name)

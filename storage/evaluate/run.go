@@ -390,13 +390,13 @@ func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 }
 
 // ErrRecordsChanged means that the table has changed since the writer read it. The writer should read it again.
-var ErrRecordsChanged = errors.New("evaluate: the records were changed by another")
+var ErrRecordsChanged = errors.New("evaluate: the records were changed concurrently")
 
 func (r *request) records(c *Records, res *Result) error {
 	version, ok := r.s.overlay.records[c.Table]
 	if !ok {
 		if r.s.records == nil {
-			return errors.New("evaluate: records are not for several groups")
+			return errors.New("evaluate: a multi-group request cannot change records")
 		}
 		var err error
 		if version.version, err = r.s.records(c.Table); err != nil {

@@ -405,7 +405,7 @@ func TestReadsEndWithTheirContext(t *testing.T) {
 		_, err = s.eval.Do(ctx, &evaluate.Txn{Success: []evaluate.Op{&evaluate.Put{Key: []byte("new")}, r}})
 		require.ErrorIs(t, err, context.Canceled)
 		_, ok := s.eval.Seal(0)
-		require.False(t, ok, "it had no effect")
+		require.False(t, ok, "a canceled request must have no effect")
 	}
 	broken := errors.New("the client is gone")
 	_, err := evaluate.Stream(t.Context(), s.store, s.store.Revision(), all, &evaluate.Walk{Take: func(*mvccpb.KeyValue) error { return broken }})

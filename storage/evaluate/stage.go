@@ -440,7 +440,7 @@ func (r *request) commitLeases(in *entry) {
 // take records that the entry has changes in the revisions [first, last].
 func (s *stage) take(in *entry, first, last int64) {
 	if first <= s.newest {
-		panic(fmt.Sprintf("evaluate: revision %d follows %d", first, s.newest))
+		panic(fmt.Sprintf("evaluate: revision %d is out of order: the previous revision is %d", first, s.newest))
 	}
 	s.newest = last
 	if in.first == 0 {

@@ -52,7 +52,7 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 		Since: time.UnixMilli(int64(binary.BigEndian.Uint64(row[8:]))),
 	}
 	if i.From < 0 || i.To < i.From {
-		return 0, i, fmt.Errorf("%w: from %d to %d", errBadCoverage, i.From, i.To)
+		return 0, i, fmt.Errorf("%w: invalid interval from %d to %d", errBadCoverage, i.From, i.To)
 	}
 	return mvcc.GroupID(binary.BigEndian.Uint16(key[1:])), i, nil
 }

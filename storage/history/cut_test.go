@@ -90,7 +90,7 @@ func TestCutEndsEarly(t *testing.T) {
 	right := func() {
 		t.Helper()
 		since, ok := m.history.Since(all)
-		require.False(t, ok, "there are no events")
+		require.False(t, ok, "events must have no history")
 		require.False(t, since.IsZero())
 		want := map[string]string{}
 		for _, v := range h.all {

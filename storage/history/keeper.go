@@ -128,19 +128,19 @@ func (k *keeper) Kept(to int64) {
 	k.missing = max(k.missing, k.to)
 	if errors.Is(k.err, errNoTimes) {
 		// The cluster has, or recently had, a member of an older version, so no times were recorded.
-		a.cfg.Logger.Info("the history keeps nothing of this compaction: the members do not note times yet",
+		a.cfg.Logger.Info("the history skips this compaction, because the cluster does not record revision times yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
 		a.Lost.Add(1)
-		a.cfg.Logger.Warn("versions that a compaction frees are missing in the history",
+		a.cfg.Logger.Warn("cannot save compacted versions to the history; they are lost",
 			"group", k.group, "above_revision", k.from, "up_to_revision", to, "error", k.err)
 	}
 	a.drop(&k.run.run)
 }
 
-var errNoTimes = errors.New("history: the changes have no times, because a member of an older version is or was in the cluster")
+var errNoTimes = errors.New("history: no revision times were recorded, because a member ran an older version")
 
-var errNoSpace = fmt.Errorf("history: less than %d MiB are left on the disk", leastSpace>>20)
+var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
 
 // checkSpace fails if the disk is nearly full, or the database has failed.
 func (a *Store) checkSpace() error {

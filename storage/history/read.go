@@ -76,7 +76,7 @@ func (a *Store) ShortestRetention() time.Duration {
 }
 
 // ErrNextSlot can be returned by Read's callback to skip the rest of a slot.
-var ErrNextSlot = errors.New("history: go on with the next slot")
+var ErrNextSlot = errors.New("history: skip to the next slot")
 
 // Read calls fn for the versions of the keys in span that were replaced between from and to. It reads whole
 // slots, so it may also pass versions just outside that period. The order is by slot, then by key, then newest

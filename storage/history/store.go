@@ -91,7 +91,7 @@ type Store struct {
 }
 
 // ErrFailed means that the history's database has failed. It stays unusable until the member restarts.
-var ErrFailed = errors.New("history: unavailable until the member restarts")
+var ErrFailed = errors.New("the history is unavailable until the member restarts, because its database has failed")
 
 // Open opens a history, or creates an empty one. If the history is damaged, Open appends ".damaged" to the name
 // of its directory and creates a new one.
@@ -104,7 +104,7 @@ func Open(cfg Config) (*Store, error) {
 	aside := cfg.Dir + ".damaged"
 	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", aside, "error", err)
 	if err := errors.Join(cfg.FS.RemoveAll(aside), cfg.FS.Rename(cfg.Dir, aside)); err != nil {
-		return nil, fmt.Errorf("history: put aside: %w", err)
+		return nil, fmt.Errorf("history: cannot move the damaged directory aside: %w", err)
 	}
 	return open(cfg)
 }

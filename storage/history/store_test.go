@@ -314,7 +314,7 @@ func TestWhole(t *testing.T) {
 				for _, u := range usage {
 					sum += u.Versions
 				}
-				require.GreaterOrEqual(t, int(sum), len(there), "what a crash has repeated counts again")
+				require.GreaterOrEqual(t, int(sum), len(there), "usage must count each version at least once")
 				require.Equal(t, len(there) > 0, disk > 0)
 				require.NoError(t, m.history.UsageOverTime(t.Context(), func(begin time.Time, resource string, u history.Usage) {
 					require.False(t, begin.After(h.time))
@@ -468,7 +468,7 @@ func TestRetention(t *testing.T) {
 	round(60)
 	check()
 	_, ok := m.history.Since(all)
-	require.False(t, ok, "events are in it, too")
+	require.False(t, ok, "the span includes events, which have no history")
 	m.crash(m.crashed())
 	check()
 	require.NoError(t, m.history.Trim(t.Context()))
@@ -485,7 +485,7 @@ func TestRetention(t *testing.T) {
 	have("/registry/secrets/a", day)
 	since, ok := m.history.Since(prefix("/registry/pods/"))
 	require.True(t, ok)
-	require.False(t, since.IsZero(), "what was forgotten by other limits is")
+	require.False(t, since.IsZero(), "deletions under the earlier limits must still count")
 }
 
 // TestMaxBytes checks that the oldest versions are deleted when the history is too large.

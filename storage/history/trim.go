@@ -99,7 +99,7 @@ func (a *Store) Trim(ctx context.Context) error {
 			wholly = !ok
 		}
 		if err != nil {
-			return fmt.Errorf("history: forget the oldest: %w", err)
+			return fmt.Errorf("history: cannot delete the oldest versions: %w", err)
 		}
 		if c == nil {
 			return nil

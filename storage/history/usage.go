@@ -44,13 +44,13 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	for _, field := range []*int64{&u.Versions, &same, &u.Bytes} {
 		v, n := binary.Uvarint(row)
 		if n <= 0 {
-			err = errors.New("it is truncated")
+			err = errors.New("the value is truncated")
 			break
 		}
 		*field, row = int64(v), row[n:]
 	}
 	if err != nil || len(prefix) < slotPrefixLen {
-		return at, u, fmt.Errorf("history: bad row of usage: %x: %w", key, err)
+		return at, u, fmt.Errorf("history: malformed usage row: %x: %w", key, err)
 	}
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }

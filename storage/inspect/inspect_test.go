@@ -31,7 +31,7 @@ func openMember(t *testing.T, fs engine.FS, dir string) *member.Member {
 	return openOlder(t, fs, dir, 0)
 }
 
-// openOlder is openMember as of a binary that reads formats up to a level.
+// openOlder is like openMember, but acts as a binary that supports only the given formats.
 func openOlder(t *testing.T, fs engine.FS, dir string, formats group.Formats) *member.Member {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -45,7 +45,7 @@ func openOlder(t *testing.T, fs engine.FS, dir string, formats group.Formats) *m
 	return m
 }
 
-// fill writes keys of all groups but events: revisions 2 to 9, compacted at 4.
+// fill writes revisions 2 to 9 to all groups except events, and compacts at 4.
 func fill(t *testing.T, m *member.Member) {
 	t.Helper()
 	for _, op := range []evaluate.Op{
@@ -66,7 +66,7 @@ func fill(t *testing.T, m *member.Member) {
 	}
 }
 
-// made is a data directory in memory.
+// made returns a file system with the filled data directory of a stopped member.
 func made(t *testing.T, formats group.Formats) *engine.MemFS {
 	t.Helper()
 	fs := engine.NewCrashableMem()
@@ -85,7 +85,7 @@ func look(t *testing.T, fs engine.FS, dir string) *inspect.Dir {
 	return d
 }
 
-// verify returns what is damaged.
+// verify runs Verify, and returns the reported damage and the groups.
 func verify(t *testing.T, d *inspect.Dir) (damage []string, groups []inspect.Verified) {
 	t.Helper()
 	err := d.Verify(t.Context(), func(d inspect.Damage) { damage = append(damage, d.Group+": "+d.What) },
@@ -205,7 +205,7 @@ func get(t *testing.T, db *engine.DB, key []byte) []byte {
 
 // Every kind of damage is found, with no false reports.
 func TestDamage(t *testing.T) {
-	// The raft logs are rows, too.
+	// In this format the raft logs are rows in a database, so the test can damage them in the same way.
 	sound := made(t, group.BulkFormats)
 	for _, c := range []struct {
 		name string
@@ -215,7 +215,7 @@ func TestDamage(t *testing.T) {
 		want  []string
 	}{
 		{
-			name: "head of a version", want: []string{`pods: key "/registry/pods/p" at revision 9 is version 3, created at 3, and not version 3, created at 2, after the version at 3`},
+			name: "head of a version", want: []string{`pods: key "/registry/pods/p" at revision 9 is version 3, created at 3, but must be version 3, created at 2 (the previous version is at revision 3)`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, dataKey(pods, "/registry/pods/p", 9))
@@ -226,7 +226,7 @@ func TestDamage(t *testing.T) {
 		{
 			name: "impossible head", want: []string{
 				`core: key "core" at revision 5 cannot be version 1, created at 69`,
-				`core: key "core" at revision 6 is version 2, created at 5, and not version 2, created at 69, after the version at 5`,
+				`core: key "core" at revision 6 is version 2, created at 5, but must be version 2, created at 69 (the previous version is at revision 5)`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
@@ -255,7 +255,7 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "revision row of another key", want: []string{
-				`core: revision 6.0 is of key "bore" in the index, and key "core" has a version of it`,
+				`core: the index maps revision 6.0 to key "bore", but the revision belongs to key "core"`,
 				`core: revision 6.0 of key "bore" has no row`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
@@ -272,7 +272,7 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "both rows of a version", want: []string{
-				`core: key "core" at revision 8 is version 1, created at 8, and not version 3, created at 5, after the version at 6`,
+				`core: key "core" at revision 8 is version 1, created at 8, but must be version 3, created at 5 (the previous version is at revision 6)`,
 				`core: the versions take`,
 			},
 			plant: func(t *testing.T, db *engine.DB) {
@@ -291,14 +291,14 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "deleted twice", want: []string{`core: key "core" at revision 7 is deleted twice, after the version at 6`, `core: the versions take`},
+			name: "deleted twice", want: []string{`core: key "core" at revision 7 is deleted twice (the previous version is at revision 6)`, `core: the versions take`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(dataKey(core, "core", 6), nil, engine.NoSync))
 			},
 		},
 		{
-			name: "goes on after a deletion", want: []string{`core: key "core" at revision 8 is version 2 of a key that was deleted, after the version at 7`},
+			name: "goes on after a deletion", want: []string{`core: key "core" at revision 8 is version 2, but must be version 1 after a deletion (the previous version is at revision 7)`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, dataKey(core, "core", 8))
@@ -307,14 +307,14 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "attachment lost", want: []string{`leases: key "/registry/leases/l" names lease 000000000000004d, to which it is not attached`},
+			name: "attachment lost", want: []string{`leases: key "/registry/leases/l" has lease 000000000000004d, but is missing from the lease index`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Delete(attachKey(leases, lease, "/registry/leases/l"), engine.NoSync))
 			},
 		},
 		{
-			name: "attachment of another key", want: []string{`pods: key "/registry/pods/p" is attached to lease 000000000000004d, which its newest version does not name`},
+			name: "attachment of another key", want: []string{`pods: the lease index lists key "/registry/pods/p" under lease 000000000000004d, but the key does not have that lease`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(attachKey(pods, lease, "/registry/pods/p"), nil, engine.NoSync))
@@ -331,7 +331,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "future", want: []string{`core: key "core" has a version at revision 100, and the group is at 8`, `core: the versions take`},
+			name: "future", want: []string{`core: key "core" has a version at revision 100, above the group's revision 8`, `core: the versions take`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(dataKey(core, "core", 100), nil, engine.NoSync))
@@ -339,14 +339,14 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "counted bytes", want: []string{`pods: the versions take 134 bytes, and the group has counted 200`},
+			name: "counted bytes", want: []string{`pods: the versions take 134 bytes, but the group's counter is 200`},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(metaKey(pods, "freed"), binary.BigEndian.AppendUint64(nil, 1), engine.NoSync))
 			},
 		},
 		{
-			name: "applied row", want: []string{"events: mvcc: bad row of the applied index"},
+			name: "applied row", want: []string{"events: mvcc: malformed applied index row"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Set(metaKey(events, "applied"), []byte("x"), engine.NoSync))
@@ -430,7 +430,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// TestDamagedLogFile: a byte of an entry is not what it was.
+// TestDamagedLogFile checks that Verify finds a changed byte in a log entry.
 func TestDamagedLogFile(t *testing.T) {
 	fs := made(t, 0)
 	names, err := fs.List("data/raft")
@@ -472,7 +472,7 @@ func files(t *testing.T, dir string) map[string]string {
 	return out
 }
 
-// tables returns the tables of the state, the greatest first.
+// tables returns the paths of the state's sstables, largest first.
 func tables(t *testing.T, dir string) []string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, "state", "*.sst"))
@@ -494,7 +494,7 @@ func TestRealFiles(t *testing.T) {
 	require.NoDirExists(t, dir)
 	m := openMember(t, nil, dir)
 	fill(t, m)
-	// So much that values are not all in one block.
+	// Write enough for the values to span several blocks.
 	for i := range 200 {
 		_, err := m.Do(t.Context(), &evaluate.Put{Key: fmt.Appendf(nil, "/registry/pods/x%03d", i), Value: []byte(strings.Repeat(fmt.Sprint(i), 300))}, member.TableVersion{})
 		require.NoError(t, err)

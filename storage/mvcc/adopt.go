@@ -68,7 +68,7 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("revision %d, compacted at %d, of a backup at %d", ad.Revision, ad.Compacted, ad.At)
+		return fmt.Errorf("revision %d and compacted revision %d are invalid for a backup at revision %d", ad.Revision, ad.Compacted, ad.At)
 	}
 	for _, g := range groups {
 		s, err := Open(ad.db, g)
@@ -114,7 +114,7 @@ func (ad *adopter) maybeCommit() error {
 // group performs steps 1 and 2 for a group.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
-		return fmt.Errorf("rows up to revision %d may be gone, and the backup is of %d", s.Scrubbed(), ad.At)
+		return fmt.Errorf("the state is compacted at revision %d, after the backup's revision %d", s.Scrubbed(), ad.At)
 	}
 	// Ignore a compaction that was decided after the backup's revision.
 	s.DeferCompactions()
@@ -284,13 +284,13 @@ func (s *Store) attachedLeases(fn func(id int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return fmt.Errorf("mvcc: leases of keys: %w", err)
+		return fmt.Errorf("mvcc: list attached leases: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	for ok := it.First(); ok; {
 		key := it.Key()
 		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: bad row of an attached key: %x", key)
+			return fmt.Errorf("mvcc: malformed lease attachment row: %x", key)
 		}
 		id := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
 		if err := fn(id); err != nil {
@@ -300,7 +300,7 @@ func (s *Store) attachedLeases(fn func(id int64) error) error {
 		ok = it.SeekGE(next)
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: leases of keys: %w", err)
+		return fmt.Errorf("mvcc: list attached leases: %w", err)
 	}
 	return nil
 }

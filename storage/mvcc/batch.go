@@ -139,7 +139,7 @@ func (s *Store) NewBatch() *Batch {
 // previous one, and effects is not modified afterwards.
 func (b *Batch) Add(index, term uint64, effects []byte) error {
 	if index <= b.next.Index {
-		return fmt.Errorf("mvcc: entry %d follows entry %d", index, b.next.Index)
+		return fmt.Errorf("mvcc: entry %d is out of order: the previous entry is %d", index, b.next.Index)
 	}
 	b.next.Index, b.next.Term = index, term
 	r := effectReader{buf: effects}
@@ -170,7 +170,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 	case effectRevision:
 		main := r.num()
 		if main <= b.next.Revision {
-			return fmt.Errorf("revision %d follows %d", main, b.next.Revision)
+			return fmt.Errorf("revision %d is out of order: the previous revision is %d", main, b.next.Revision)
 		}
 		b.main, b.sub, b.next.Revision = main, 0, main
 		if b.time != 0 {
@@ -202,7 +202,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 	case effectCompact:
 		main := r.num()
 		if before := max(b.store.decided, b.out.Compacted); main <= before {
-			return fmt.Errorf("compaction at %d follows one at %d", main, before)
+			return fmt.Errorf("compaction at revision %d is out of order: the previous one was at %d", main, before)
 		}
 		b.out.Compacted = main
 		return b.setMetaRevision(metaCompacted, main)
@@ -297,7 +297,7 @@ func (b *Batch) addDelete(r *effectReader) error {
 // checkRevision returns an error unless rev may follow the previous change, and records it.
 func (b *Batch) checkRevision(rev Revision) error {
 	if rev.Main == 0 || rev.Sub < b.sub || rev.Sub > maxSub {
-		return fmt.Errorf("revision %d.%d of a change", rev.Main, rev.Sub)
+		return fmt.Errorf("a change has the invalid revision %d.%d", rev.Main, rev.Sub)
 	}
 	b.sub = rev.Sub + 1
 	return nil

@@ -58,7 +58,7 @@ func (d *BulkDelete) versionBytes() int64 { return d.Keys*versionBytes(nil, 0) +
 // check returns an error if d is invalid.
 func (d *BulkDelete) check() error {
 	if d.Keys <= 0 || d.KeyBytes < 0 || len(d.First) == 0 || bytes.Compare(d.First, d.Last) > 0 || d.Rev.Sub+d.Keys-1 > maxSub {
-		return fmt.Errorf("revision %d.%d deletes %d keys from %q to %q", d.Rev.Main, d.Rev.Sub, d.Keys, d.First, d.Last)
+		return fmt.Errorf("invalid bulk delete at revision %d.%d: %d keys from %q to %q", d.Rev.Main, d.Rev.Sub, d.Keys, d.First, d.Last)
 	}
 	return nil
 }
@@ -255,7 +255,7 @@ func (g GroupID) bulkKey(dst []byte, rev Revision) []byte {
 
 func decodeBulk(key, row []byte) (*bulkDelete, error) {
 	if len(key) != revsPrefixLen+1 {
-		return nil, fmt.Errorf("mvcc: bad row of a bulk delete: %x", key)
+		return nil, fmt.Errorf("mvcc: malformed bulk delete row: %x", key)
 	}
 	rev, err := splitRevsKey(key)
 	if err != nil {
@@ -270,7 +270,7 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 		written: r.num(), writtenBytes: r.num(), at: bytes.Clone(r.bytes()),
 	}
 	if err := errors.Join(r.err, d.check()); err != nil || len(r.buf) > 0 {
-		return nil, fmt.Errorf("mvcc: bad row of a bulk delete: %x: %x: %w", key, row, err)
+		return nil, fmt.Errorf("mvcc: malformed bulk delete row: %x: %x: %w", key, row, err)
 	}
 	return d, nil
 }

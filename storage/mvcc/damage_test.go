@@ -23,7 +23,7 @@ func rawVersion(key string, main, sub int64) []byte {
 // TestDamagedMeta opens stores with corrupt metadata.
 func TestDamagedMeta(t *testing.T) {
 	for _, c := range []struct{ name, row, value, want string }{
-		{"short applied index", "applied", "short", "bad row of the applied index"},
+		{"short applied index", "applied", "short", "malformed applied index row"},
 		{"short compacted revision", "compacted", "\x05", "bad row compacted"},
 		{"short scrubbed revision", "scrubbed", "", "bad row scrubbed"},
 	} {

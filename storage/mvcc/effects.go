@@ -142,7 +142,7 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-var errShortEffect = errors.New("mvcc: effect is cut short")
+var errShortEffect = errors.New("mvcc: truncated effect")
 
 // effectReader decodes effects. Byte strings alias the input.
 type effectReader struct {
@@ -175,7 +175,7 @@ func (r *effectReader) kind() (effectKind, error) {
 	k := effectKind(r.buf[0])
 	r.buf = r.buf[1:]
 	if k < effectRevision || k > effectTime {
-		return 0, fmt.Errorf("mvcc: unknown kind of effect %d: written by a newer version?", k)
+		return 0, fmt.Errorf("mvcc: unknown effect kind %d; a newer version may have written it", k)
 	}
 	return k, nil
 }

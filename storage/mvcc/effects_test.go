@@ -41,7 +41,7 @@ func TestEffectsCutShort(t *testing.T) {
 		}
 		b.Drop()
 	}
-	require.Len(t, cuts, 10, "an entry of ten effects can be cut in front of each without a fault")
+	require.Len(t, cuts, 10, "only truncation at the start of one of the ten effects should be accepted")
 	require.Equal(t, "none", s.read(`range "\x00" "\x00"`))
 
 	b := s.store.NewBatch()
@@ -61,20 +61,20 @@ func TestEffectsRefused(t *testing.T) {
 		name, want string
 		make       func(*mvcc.Effects)
 	}{
-		{"put without a revision", "revision 0.0 of a change", func(e *mvcc.Effects) { put(e, 0) }},
-		{"delete without a revision", "revision 0.0 of a change", func(e *mvcc.Effects) { e.Delete(0, []byte("k"), 0) }},
-		{"the same revision again", "revision 2 follows 2", func(e *mvcc.Effects) { e.Revision(2); e.Revision(2) }},
-		{"the first revision", "revision 1 follows 1", func(e *mvcc.Effects) { e.Revision(1) }},
-		{"a negative revision", "revision -1 follows 1", func(e *mvcc.Effects) { e.Revision(-1) }},
-		{"the same place again", "revision 2.0 of a change", func(e *mvcc.Effects) { e.Revision(2); put(e, 0); put(e, 0) }},
-		{"a negative place", "revision 2.-1 of a change", func(e *mvcc.Effects) { e.Revision(2); put(e, -1) }},
-		{"a place that has no room", "revision 2.4294967295 of a change", func(e *mvcc.Effects) { e.Revision(2); put(e, 1<<32-1) }},
-		{"a compaction twice", "compaction at 2 follows one at 2", func(e *mvcc.Effects) { e.Revision(2); put(e, 0); e.Compact(2); e.Compact(2) }},
-		{"a compaction of nothing", "compaction at 0 follows one at 0", func(e *mvcc.Effects) { e.Compact(0) }},
-		{"a bulk delete of nothing", "deletes 0 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{First: k, Last: k}) }},
-		{"a bulk delete from behind", "deletes 1 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{Keys: 1, First: []byte("l"), Last: k}) }},
-		{"a bulk delete without a revision", "revision 0.0 of a change", func(e *mvcc.Effects) { e.Bulk(&mvcc.BulkDelete{Keys: 1, First: k, Last: k}) }},
-		{"a put in the place of a bulk delete", "revision 2.1 of a change", func(e *mvcc.Effects) {
+		{"put without a revision", "invalid revision 0.0", func(e *mvcc.Effects) { put(e, 0) }},
+		{"delete without a revision", "invalid revision 0.0", func(e *mvcc.Effects) { e.Delete(0, []byte("k"), 0) }},
+		{"the same revision again", "revision 2 is out of order: the previous revision is 2", func(e *mvcc.Effects) { e.Revision(2); e.Revision(2) }},
+		{"the first revision", "revision 1 is out of order: the previous revision is 1", func(e *mvcc.Effects) { e.Revision(1) }},
+		{"a negative revision", "revision -1 is out of order: the previous revision is 1", func(e *mvcc.Effects) { e.Revision(-1) }},
+		{"a repeated sub-revision", "invalid revision 2.0", func(e *mvcc.Effects) { e.Revision(2); put(e, 0); put(e, 0) }},
+		{"a negative sub-revision", "invalid revision 2.-1", func(e *mvcc.Effects) { e.Revision(2); put(e, -1) }},
+		{"too large a sub-revision", "invalid revision 2.4294967295", func(e *mvcc.Effects) { e.Revision(2); put(e, 1<<32-1) }},
+		{"a compaction twice", "compaction at revision 2 is out of order", func(e *mvcc.Effects) { e.Revision(2); put(e, 0); e.Compact(2); e.Compact(2) }},
+		{"a compaction of nothing", "compaction at revision 0 is out of order", func(e *mvcc.Effects) { e.Compact(0) }},
+		{"a bulk delete of nothing", "invalid bulk delete at revision 2.0: 0 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{First: k, Last: k}) }},
+		{"a bulk delete with reversed bounds", "invalid bulk delete at revision 2.0: 1 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{Keys: 1, First: []byte("l"), Last: k}) }},
+		{"a bulk delete without a revision", "invalid revision 0.0", func(e *mvcc.Effects) { e.Bulk(&mvcc.BulkDelete{Keys: 1, First: k, Last: k}) }},
+		{"a put at a sub-revision of a bulk delete", "invalid revision 2.1", func(e *mvcc.Effects) {
 			e.Revision(2)
 			e.Bulk(&mvcc.BulkDelete{Keys: 2, First: k, Last: k})
 			put(e, 1)
@@ -93,7 +93,7 @@ func TestEffectsRefused(t *testing.T) {
 		s := newScript(t)
 		for _, kind := range []byte{0, 13, 255} {
 			b := s.store.NewBatch()
-			require.ErrorContains(t, b.Add(1, 1, []byte{kind, 1, 1, 1, 1, 1}), "unknown kind of effect")
+			require.ErrorContains(t, b.Add(1, 1, []byte{kind, 1, 1, 1, 1, 1}), "unknown effect kind")
 			b.Drop()
 		}
 	})
@@ -101,7 +101,7 @@ func TestEffectsRefused(t *testing.T) {
 		s := newScript(t)
 		b := s.store.NewBatch()
 		require.NoError(t, b.Add(5, 1, nil))
-		require.ErrorContains(t, b.Add(5, 1, nil), "entry 5 follows entry 5")
+		require.ErrorContains(t, b.Add(5, 1, nil), "entry 5 is out of order: the previous entry is 5")
 		b.Drop()
 	})
 }

@@ -97,7 +97,7 @@ func newEtcdScript(tb testing.TB) *etcdScript {
 	tb.Helper()
 	binary := os.Getenv(etcdVariable)
 	if binary == "" {
-		tb.Skipf("%s does not name an etcd", etcdVariable)
+		tb.Skipf("%s is not set", etcdVariable)
 	}
 	srv := server.Run(tb, server.Config{Binary: binary, Args: []string{"--unsafe-no-fsync"}})
 	client, err := clientv3.New(clientv3.Config{Endpoints: []string{srv.Endpoint()}})
@@ -183,7 +183,7 @@ func (s *etcdScript) special(ctx context.Context, args []string) error {
 		lease := pb.NewLeaseClient(s.client.ActiveConnection())
 		_, err = lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: n, TTL: ttl})
 	default:
-		err = fmt.Errorf("%q is not for etcd", args[0])
+		err = fmt.Errorf("command %q is not supported with etcd", args[0])
 	}
 	return err
 }

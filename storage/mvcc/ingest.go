@@ -121,29 +121,29 @@ func (in *Ingest) Add(chunk []byte) error {
 func (in *Ingest) add(chunk []byte) error {
 	n := len(chunk) - chunkSumLen
 	if n < 1 {
-		return fmt.Errorf("a chunk of %d bytes", len(chunk))
+		return fmt.Errorf("a chunk of %d bytes is too short", len(chunk))
 	}
 	if in.complete {
-		return errors.New("a chunk after the last")
+		return errors.New("received a chunk after the last chunk")
 	}
 	// Verify the checksum before trusting any part of the chunk.
 	if in.sums.next(chunk[:n]) != binary.BigEndian.Uint32(chunk[n:]) {
-		return errors.New("a chunk is damaged, or is not the next")
+		return errors.New("checksum mismatch: a chunk is damaged or out of order")
 	}
 	switch kind, body := chunk[0], chunk[1:n]; kind {
 	case chunkRows:
 		return in.addRows(body)
 	case chunkEnd:
 		if len(chunk) != chunkEndLen {
-			return fmt.Errorf("a last chunk of %d bytes", len(chunk))
+			return fmt.Errorf("the last chunk has an invalid length of %d bytes", len(chunk))
 		}
 		if want := binary.BigEndian.Uint64(body); want != in.rows {
-			return fmt.Errorf("%d rows have arrived, of %d", in.rows, want)
+			return fmt.Errorf("received %d rows, expected %d", in.rows, want)
 		}
 		in.complete = true
 		return nil
 	default:
-		return fmt.Errorf("unknown kind of chunk %d: sent by a newer version?", kind)
+		return fmt.Errorf("unknown chunk kind %d; the sender may run a newer version", kind)
 	}
 }
 
@@ -152,7 +152,7 @@ func (in *Ingest) addRows(body []byte) error {
 	for len(r.buf) > 0 {
 		key, value := r.bytes(), r.bytes()
 		if r.err != nil {
-			return errors.New("a row is cut short")
+			return errors.New("a row is truncated")
 		}
 		if err := in.addRow(key, value); err != nil {
 			return err
@@ -168,7 +168,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 		return err
 	}
 	if in.last != nil && engine.Compare(in.last, key) >= 0 {
-		return fmt.Errorf("row %x follows row %x", key, in.last)
+		return fmt.Errorf("row %x is out of order: the previous row is %x", key, in.last)
 	}
 	if err := in.note(key, value); err != nil {
 		return err
@@ -197,7 +197,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 			return err
 		}
 		if in.applied.Index == 0 {
-			return errors.New("nothing was applied")
+			return errors.New("the applied index of the snapshot is 0")
 		}
 	case bytes.Equal(key, in.keys.confState):
 		in.conf = bytes.Clone(value)
@@ -270,7 +270,7 @@ func (in *Ingest) Finish() error {
 
 func (in *Ingest) finish() error {
 	if !in.complete {
-		return fmt.Errorf("it ends after %d rows, before the last chunk", in.rows)
+		return fmt.Errorf("the snapshot is incomplete: the last chunk is missing after %d rows", in.rows)
 	}
 	if !in.marked {
 		if err := in.mark(); err != nil {
@@ -295,7 +295,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 		panic(fmt.Sprintf("mvcc: cannot ingest rows of group %d into group %d", in.group, s.group))
 	}
 	if in.applied.Index < s.applied.Index {
-		return fmt.Errorf("mvcc: ingest: rows of entry %d are to replace those of entry %d", in.applied.Index, s.applied.Index)
+		return fmt.Errorf("mvcc: ingest: the snapshot's index %d is below the applied index %d", in.applied.Index, s.applied.Index)
 	}
 	closed, err := s.readMeta(metaClosed)
 	if err != nil {
@@ -328,7 +328,7 @@ func (in *Ingest) Drop() {
 		_ = in.closeTable()
 	}
 	if in.err == nil {
-		in.err = errors.New("mvcc: ingest: dropped")
+		in.err = errors.New("mvcc: the ingest was dropped")
 	}
 	// RemoveIngests removes any leftovers.
 	_ = in.fs.RemoveAll(in.dir)
@@ -393,10 +393,10 @@ func (g GroupID) checkKey(key []byte) error {
 		}
 	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
 		if key[len(key)-1] != 0 {
-			return fmt.Errorf("row %x has a version", key)
+			return fmt.Errorf("row %x has an unexpected version suffix", key)
 		}
 	default:
-		return fmt.Errorf("row %x belongs to an unknown table: sent by a newer version?", key)
+		return fmt.Errorf("row %x belongs to an unknown table; the sender may run a newer version", key)
 	}
 	return nil
 }

@@ -28,8 +28,8 @@ func TestPowerLostAroundIngests(t *testing.T) {
 	}
 	// Check that the run has reached the rare states.
 	require.Positive(t, seen.lost, "no crash lost anything")
-	require.Positive(t, seen.ingested, "no crash came after an ingest")
-	require.Positive(t, seen.between, "no crash came in an ingest")
+	require.Positive(t, seen.ingested, "no crash happened after an ingest")
+	require.Positive(t, seen.between, "no crash happened during an ingest")
 	require.Positive(t, seen.closed, "no crash left a closed revision")
 }
 
@@ -264,11 +264,11 @@ func (c *ingestCrash) check(crash crash, seen *crashesSeen) {
 	for g := range crashGroups {
 		s := openStore(t, db, mvcc.GroupID(g+1))
 		applied[g] = s.Applied().Index
-		require.GreaterOrEqual(t, applied[g], crash.durable[g], "group %d was ingested up to there", g+1)
+		require.GreaterOrEqual(t, applied[g], crash.durable[g], "group %d lost an ingest", g+1)
 		n := 0
 		err := s.Changes(context.Background(), mvcc.Span{}, 0, crashEntries, func(e *mvccpb.Event) error {
 			if want := c.logs[g][n]; e.Kv.ModRevision != want.rev || string(e.Kv.Value) != want.value {
-				return errors.New("the rows are not those of the log")
+				return errors.New("the rows do not match the log")
 			}
 			n++
 			return nil

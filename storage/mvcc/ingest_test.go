@@ -245,7 +245,7 @@ func TestExportAndIngest(t *testing.T) {
 					require.Equal(t, []uint64{source.Applied().Index, 7}, []uint64{index, term})
 					now, err := s.Closed()
 					require.NoError(t, err)
-					require.Equal(t, closed, now, "a fact of the member")
+					require.Equal(t, closed, now, "the ingest changed the member's closed revision")
 				}
 				wantHash, _, _, err := source.HashKV(t.Context(), 0)
 				require.NoError(t, err)
@@ -430,43 +430,43 @@ func TestIngestRefuses(t *testing.T) {
 		name, want string
 		chunks     [][]byte
 	}{
-		{"rows out of order", "follows row", [][]byte{rowsChunk(applied, row("\x00\x01l12345678\x00", ""))}},
-		{"a row twice", "follows row", [][]byte{rowsChunk(applied, applied)}},
-		{"a row twice, in two chunks", "follows row", [][]byte{rowsChunk(applied), rowsChunk(applied)}},
-		{"versions out of order", "follows row", [][]byte{rowsChunk(row(version("a", 4, 0), ""), row(version("a", 5, 0), ""))}},
-		{"a version twice", "follows row", [][]byte{rowsChunk(row(version("a", 4, 0), ""), row(version("a", 4, 0), ""))}},
+		{"rows out of order", "is out of order", [][]byte{rowsChunk(applied, row("\x00\x01l12345678\x00", ""))}},
+		{"a row twice", "is out of order", [][]byte{rowsChunk(applied, applied)}},
+		{"a row twice, in two chunks", "is out of order", [][]byte{rowsChunk(applied), rowsChunk(applied)}},
+		{"versions out of order", "is out of order", [][]byte{rowsChunk(row(version("a", 4, 0), ""), row(version("a", 5, 0), ""))}},
+		{"a version twice", "is out of order", [][]byte{rowsChunk(row(version("a", 4, 0), ""), row(version("a", 4, 0), ""))}},
 		{"the group before", "does not belong to group 1", [][]byte{rowsChunk(row("\x00\x00mapplied\x00", applied.value))}},
 		{"the group after", "does not belong to group 1", [][]byte{rowsChunk(applied, row("\x00\x02mapplied\x00", applied.value))}},
 		{"another group", "does not belong to group 1", [][]byte{rowsChunk(row("\x01\x01mapplied\x00", applied.value))}},
 		{"an empty key", "does not belong to group 1", [][]byte{rowsChunk(row("", ""))}},
 		{"no table", "does not belong to group 1", [][]byte{rowsChunk(row("\x00\x01\x00", ""))}},
 		{"a table that is not known", "belongs to an unknown table", [][]byte{rowsChunk(row("\x00\x01z\x00", ""))}},
-		{"a version in a table without", "has a version", [][]byte{rowsChunk(row("\x00\x01l\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
-		{"a key that ends beyond its beginning", "has a version", [][]byte{rowsChunk(row("\x00\x01l\xff", ""))}},
-		{"no version in a table with", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01ka\x00", ""))}},
+		{"a version in an unversioned table", "has an unexpected version suffix", [][]byte{rowsChunk(row("\x00\x01l\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
+		{"a suffix longer than the key", "has an unexpected version suffix", [][]byte{rowsChunk(row("\x00\x01l\xff", ""))}},
+		{"no version in a versioned table", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01ka\x00", ""))}},
 		{"a version of another length", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01k12345678901234\x0a", ""))}},
 		{"a version that reaches into the table", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01k45678\x00\x00\x09", ""))}},
 		{"a version without a separator", "is not a version of a key", [][]byte{rowsChunk(row("\x00\x01ka\x01\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
 		{"version 0", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 0, 1), ""))}},
 		{"a negative version", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1<<63, 1), ""))}},
 		{"a sub revision of 0 that is written out", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1, 0), ""))}},
-		{"a sub revision that is none", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1, 1<<32-1), ""))}},
-		{"another's closed revision", "is local to the sending member", [][]byte{rowsChunk(applied, row("\x00\x01mclosed\x00", "12345678"))}},
-		{"another's mark", "is local to the sending member", [][]byte{rowsChunk(applied, row("\x00\x01mrestored\x00", "1234567812345678"))}},
-		{"a short applied index", "bad row of the applied index", [][]byte{rowsChunk(row(applied.key, "1"))}},
-		{"an applied index of 0", "nothing was applied", [][]byte{rowsChunk(row(applied.key, strings.Repeat("\x00", 56)))}},
+		{"too large a sub revision", "is not a version of a key", [][]byte{rowsChunk(row(long("a", 1, 1<<32-1), ""))}},
+		{"the sender's closed revision", "is local to the sending member", [][]byte{rowsChunk(applied, row("\x00\x01mclosed\x00", "12345678"))}},
+		{"the sender's restored row", "is local to the sending member", [][]byte{rowsChunk(applied, row("\x00\x01mrestored\x00", "1234567812345678"))}},
+		{"a short applied index", "malformed applied index row", [][]byte{rowsChunk(row(applied.key, "1"))}},
+		{"an applied index of 0", "the applied index of the snapshot is 0", [][]byte{rowsChunk(row(applied.key, strings.Repeat("\x00", 56)))}},
 		{"a short scrubbed revision", "bad row scrubbed", [][]byte{rowsChunk(applied, row("\x00\x01mscrubbed\x00", "1"))}},
 		{"no applied index", "the row of the applied index is missing", [][]byte{rowsChunk(row("\x00\x01r123456781234\x00", "a"))}},
-		{"a key that is cut short", "a row is cut short", [][]byte{rowsChunk(applied)[:9]}},
-		{"a row without a value", "a row is cut short", [][]byte{append(rowsChunk(applied), "\x02\x00\x01"...)}},
-		{"a value that is cut short", "a row is cut short", [][]byte{rowsChunk(applied)[:30]}},
-		{"a length beyond all", "a row is cut short", [][]byte{append([]byte{1}, "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"...)}},
-		{"a length without an end", "a row is cut short", [][]byte{append([]byte{1}, "\xff\xff\xff"...)}},
-		{"an unknown kind", "unknown kind of chunk 3", [][]byte{{3}}},
-		{"a kind only", "a last chunk of 5 bytes", [][]byte{{2}}},
-		{"an end that is too long", "a last chunk of 14 bytes", [][]byte{append(endChunk(0), 0)}},
-		{"too few rows", "1 rows have arrived, of 2", [][]byte{rowsChunk(applied), endChunk(2)}},
-		{"too many rows", "1 rows have arrived, of 0", [][]byte{rowsChunk(applied), endChunk(0)}},
+		{"a key that is cut short", "a row is truncated", [][]byte{rowsChunk(applied)[:9]}},
+		{"a row without a value", "a row is truncated", [][]byte{append(rowsChunk(applied), "\x02\x00\x01"...)}},
+		{"a value that is cut short", "a row is truncated", [][]byte{rowsChunk(applied)[:30]}},
+		{"an overflowing length", "a row is truncated", [][]byte{append([]byte{1}, "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"...)}},
+		{"a length without an end", "a row is truncated", [][]byte{append([]byte{1}, "\xff\xff\xff"...)}},
+		{"an unknown kind", "unknown chunk kind 3", [][]byte{{3}}},
+		{"a kind only", "invalid length of 5 bytes", [][]byte{{2}}},
+		{"an end that is too long", "invalid length of 14 bytes", [][]byte{append(endChunk(0), 0)}},
+		{"too few rows", "received 1 rows, expected 2", [][]byte{rowsChunk(applied), endChunk(2)}},
+		{"too many rows", "received 1 rows, expected 0", [][]byte{rowsChunk(applied), endChunk(0)}},
 		{"rows after the end", "a chunk after the last", [][]byte{rowsChunk(applied), endChunk(1), rowsChunk()}},
 		{"two ends", "a chunk after the last", [][]byte{rowsChunk(applied), endChunk(1), endChunk(1)}},
 	} {
@@ -485,7 +485,7 @@ func TestIngestRefuses(t *testing.T) {
 				}
 				require.ErrorContains(t, err, "mvcc: ingest: ")
 				require.ErrorContains(t, err, c.want)
-				require.Equal(t, err, in.Add(seal.seal(endChunk(uint64(i)))), "it stays refused")
+				require.Equal(t, err, in.Add(seal.seal(endChunk(uint64(i)))), "the error must persist")
 				require.Equal(t, err, in.Finish())
 				require.Equal(t, err, in.Commit(t.Context(), s.store))
 			}
@@ -509,9 +509,9 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 		for _, c := range all[:n] {
 			require.NoError(t, in.Add(c))
 		}
-		require.ErrorContains(t, in.Finish(), "before the last chunk")
+		require.ErrorContains(t, in.Finish(), "the last chunk is missing")
 		in.Drop()
-		require.ErrorContains(t, in.Add(all[n]), "before the last chunk")
+		require.ErrorContains(t, in.Add(all[n]), "the last chunk is missing")
 		in.Drop()
 	}
 	in, err := mvcc.NewIngest(s.db, s.fs, "ingest", 1)
@@ -519,7 +519,7 @@ func TestIngestNeedsTheEnd(t *testing.T) {
 	for _, c := range all {
 		require.NoError(t, in.Add(c))
 	}
-	require.ErrorContains(t, in.Commit(t.Context(), s.store), "rows of entry 2 are to replace those of entry 3")
+	require.ErrorContains(t, in.Commit(t.Context(), s.store), "the snapshot's index 2 is below the applied index 3")
 	require.Panics(t, func() { _ = in.Commit(t.Context(), from.store) }, "another database")
 	in.Drop()
 	require.ErrorContains(t, in.Commit(t.Context(), s.store), "dropped")
@@ -650,7 +650,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 				require.EqualValues(t, 37, kv.ModRevision)
 				require.Equal(t, old, s.Revision())
 				read(old, scrubbed)
-				require.True(t, s.Scrubbing(), "a scrub could begin")
+				require.True(t, s.Scrubbing(), "the ingest does not block scrubs")
 			})
 			require.True(t, looked)
 			least := scrubbed
@@ -698,7 +698,7 @@ func TestOldIngestsAreRemoved(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 25)
 	s := newScript(t)
-	require.NoError(t, mvcc.RemoveIngests(s.fs, "ingest"), "there is none")
+	require.NoError(t, mvcc.RemoveIngests(s.fs, "ingest"), "a missing directory is not an error")
 	require.NoError(t, s.fs.MkdirAll("ingest/other", 0o700))
 	var ins []*mvcc.Ingest
 	for range 3 {
@@ -738,7 +738,7 @@ func TestIngestFailsWithItsDisk(t *testing.T) {
 		var count atomic.Int64
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if armed.Load() && strings.Contains(op.Path, "ingest") && count.Add(1) == at {
-				return errors.New("the disk says no")
+				return errors.New("injected disk error")
 			}
 			return nil
 		}))
@@ -766,7 +766,7 @@ func TestIngestFailsWithItsDisk(t *testing.T) {
 		done := count.Load() < at
 		if err != nil {
 			failed++
-			require.ErrorContains(t, err, "the disk says no")
+			require.ErrorContains(t, err, "injected disk error")
 			sameRows(t, old, dump(t, db, 1))
 		} else {
 			sameRows(t, dump(t, from.db, 1), dump(t, db, 1))

@@ -42,7 +42,7 @@ func newKeeper(t *testing.T) *keeper {
 }
 
 func (k *keeper) Begin(from, to int64) {
-	require.LessOrEqual(k.t, from, k.to, "something is missing before")
+	require.LessOrEqual(k.t, from, k.to, "the round skips revisions")
 	require.Less(k.t, from, to)
 	if len(k.pending) > 0 {
 		k.again++
@@ -76,7 +76,7 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	k.pending[rev] = fmt.Sprintf("%s deleted=%t v%d %s", v.Key, v.Tombstone, v.Head.Version, v.Value)
 	if k.last != nil {
 		order := cmp.Or(bytes.Compare(k.last, key), rev.Compare(k.lastRev))
-		require.Negative(k.t, order, "%s %v comes behind %s %v", key, rev, k.last, k.lastRev)
+		require.Negative(k.t, order, "%s %v is out of order after %s %v", key, rev, k.last, k.lastRev)
 	}
 	k.last, k.lastRev = bytes.Clone(key), rev
 }

@@ -73,7 +73,7 @@ func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	return s.each(lower, upper, func(key, _ []byte) error {
 		key = key[tablePrefixLen:]
 		if len(key) < 10 {
-			return fmt.Errorf("mvcc: bad row of a lease's group: %x", key)
+			return fmt.Errorf("mvcc: malformed lease join row: %x", key)
 		}
 		fn(int64(binary.BigEndian.Uint64(key)), GroupID(binary.BigEndian.Uint16(key[8:])))
 		return nil
@@ -86,7 +86,7 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 }
 
 // errEnough stops an iteration early.
-var errEnough = errors.New("mvcc: enough")
+var errEnough = errors.New("mvcc: iteration stopped early")
 
 // AttachedKeys returns up to most keys of a lease, in order, or all if most is 0.
 func (s *Store) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {

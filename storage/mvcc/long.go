@@ -27,7 +27,7 @@ func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 
 func (b *Batch) beginLong() {
 	if b.indexed < len(b.out.Events) || b.long {
-		panic("mvcc: a long entry is not the first that changes something in its batch")
+		panic("mvcc: a long entry must precede all other changes in its batch")
 	}
 	b.rows, b.long = b.store.db.NewBatch(), true
 }

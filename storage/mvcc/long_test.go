@@ -80,7 +80,7 @@ func TestLongEntry(t *testing.T) {
 		if len(dump(t, db, mvcc.CoreGroup)) > before {
 			unfinished++
 			_, err = s.Verify(ctx, owns, none)
-			require.ErrorContains(t, err, "start it once, and look again")
+			require.ErrorContains(t, err, "start and stop the member, then try again")
 		}
 		s.SetLongBytes(bytes)
 		apply(s)

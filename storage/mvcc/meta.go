@@ -69,7 +69,7 @@ func (a Applied) append(b []byte) []byte {
 
 func decodeApplied(b []byte) (Applied, error) {
 	if len(b) != appliedLen {
-		return Applied{}, fmt.Errorf("mvcc: bad row of the applied index: %x", b)
+		return Applied{}, fmt.Errorf("mvcc: malformed applied index row: %x", b)
 	}
 	at := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	return Applied{

@@ -40,9 +40,9 @@ func (r *Restore) Version(v *Version) error {
 	rev := v.Rev
 	switch last := r.last; {
 	case rev.Main <= 0 || rev.Sub < 0 || rev.Sub > maxSub:
-		return fmt.Errorf("mvcc: restore: revision %d.%d of a change", rev.Main, rev.Sub)
+		return fmt.Errorf("mvcc: restore: a change has the invalid revision %d.%d", rev.Main, rev.Sub)
 	case rev.Main < last.Main || rev.Main == last.Main && rev.Sub <= last.Sub:
-		return fmt.Errorf("mvcc: restore: revision %d.%d follows %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)
+		return fmt.Errorf("mvcc: restore: revision %d.%d is out of order: the previous revision is %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)
 	case len(v.Key) == 0:
 		return fmt.Errorf("mvcc: restore: revision %d.%d has no key", rev.Main, rev.Sub)
 	case !v.Tombstone && (v.Head.Mod != rev.Main || v.Head.Create <= 0 || v.Head.Create > rev.Main || v.Head.Version <= 0):
@@ -95,7 +95,7 @@ func (r *Restore) commit() error {
 // be 0. REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
-		return fmt.Errorf("mvcc: restore: revision %d, compacted at %d (%d), after one at %d",
+		return fmt.Errorf("mvcc: restore: inconsistent revisions: current %d, compacted %d, scrubbed %d, last version %d",
 			revision, compacted, scrubbed, r.last.Main)
 	}
 	for _, g := range r.groups {

@@ -434,7 +434,7 @@ func (s *script) scan(ctx context.Context, args []string, rev int64) (out []stri
 			return out, err
 		}
 		if !bytes.Equal(kv.Key, sc.Key()) {
-			return out, fmt.Errorf("the key is %q and %q", sc.Key(), kv.Key)
+			return out, fmt.Errorf("Key returns %q, but KV returns %q", sc.Key(), kv.Key)
 		}
 		out = append(out, sim.FormatKV(kv))
 	}
@@ -606,7 +606,7 @@ func (s *script) checkLayout(tb testing.TB) {
 		if !newest {
 			before := rows[i-1]
 			require.Positive(tb, cmp.Or(cmp.Compare(before.main, r.main), cmp.Compare(before.sub, r.sub)),
-				"%+v stands before %+v", before, r)
+				"%+v must not precede %+v", before, r)
 		}
 		if newest && r.lease != 0 {
 			name := fmt.Sprintf("%d %q", r.lease, r.key)
@@ -623,5 +623,5 @@ func (s *script) checkLayout(tb testing.TB) {
 		require.NoError(tb, err)
 		taken += int64(30 + 2*(len(key)-3) + len(v))
 	})
-	require.Equal(tb, taken, s.store.Bytes(), "what the versions take")
+	require.Equal(tb, taken, s.store.Bytes(), "the byte count does not match the stored versions")
 }

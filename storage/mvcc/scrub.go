@@ -161,7 +161,7 @@ func (r *scrubRound) prepare(most int) (err error) {
 }
 
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
-var errTooMuch = errors.New("mvcc: a round of a scrub is too large")
+var errTooMuch = errors.New("mvcc: the scrub round exceeds the keeper's size limit")
 
 // bounded calls fn, which lists and examines about the given number of changes. If the replaced versions exceed
 // the Keeper's limit, bounded retries with a smaller number.

@@ -170,7 +170,7 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 		return 0, nil, err
 	}
 	if len(row) < 8 {
-		return 0, nil, fmt.Errorf("mvcc: bad row of the last decision: %x", row)
+		return 0, nil, fmt.Errorf("mvcc: malformed decision row: %x", row)
 	}
 	return binary.BigEndian.Uint64(row), row[8:], nil
 }
@@ -181,7 +181,7 @@ func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	lower, upper := s.group.bounds(tableMember)
 	return s.each(lower, upper, func(key, row []byte) error {
 		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: bad row of a member: %x", key)
+			return fmt.Errorf("mvcc: malformed member row: %x", key)
 		}
 		fn(binary.BigEndian.Uint64(key[tablePrefixLen:]), bytes.Clone(row))
 		return nil

@@ -31,7 +31,7 @@ func (b *Batch) addTime() error {
 
 func splitTime(key, row []byte) (Moment, error) {
 	if len(key) != tablePrefixLen+9 || len(row) != 8 {
-		return Moment{}, fmt.Errorf("mvcc: bad row of a time: %x: %x", key, row)
+		return Moment{}, fmt.Errorf("mvcc: malformed time row: %x: %x", key, row)
 	}
 	return Moment{
 		Revision: int64(binary.BigEndian.Uint64(key[tablePrefixLen:])),

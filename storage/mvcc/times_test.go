@@ -74,7 +74,7 @@ func TestTimes(t *testing.T) {
 
 	// The last time before the cutoff is kept, because it applies to the revisions after it.
 	require.NoError(t, store.ForgetTimes(time.Unix(15, 0)))
-	require.Equal(t, [2]int64{4, 10}, of(5), "few are not worth it")
+	require.Equal(t, [2]int64{4, 10}, of(5), "times less than an hour before the cutoff must be kept")
 	timed(t, store, 2, map[int64]int64{13: 8000, 14: 8001}, 13, 15)
 	for range 2 {
 		require.NoError(t, store.ForgetTimes(time.Unix(7000, 0)))

@@ -156,7 +156,7 @@ func (k *bulkKeys) close() error {
 
 // ErrBulkDiffers means that a BulkDelete found different keys than the sequencer counted, so this
 // replica differs from the sequencer's. The deletion is completed anyway.
-var ErrBulkDiffers = errors.New("mvcc: a bulk delete has found different keys than were counted")
+var ErrBulkDiffers = errors.New("mvcc: a bulk delete found different keys than the sequencer counted")
 
 // WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
 // remain. Any goroutine may call it. It blocks the applying goroutine while it writes.
@@ -198,7 +198,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	}
 	s.setPending(later)
 	if d.written != d.Keys || d.writtenBytes != d.KeyBytes {
-		err = fmt.Errorf("%w: %d keys of %d bytes at revision %d.%d, and not %d of %d",
+		err = fmt.Errorf("%w: found %d keys (%d bytes) at revision %d.%d, expected %d keys (%d bytes)",
 			ErrBulkDiffers, d.written, d.writtenBytes, d.Rev.Main, d.Rev.Sub, d.Keys, d.KeyBytes)
 	}
 	return len(later) > 0, err

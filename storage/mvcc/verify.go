@@ -51,7 +51,7 @@ type version struct {
 }
 
 // errUnfinished means that the member stopped during a large change, which its next start finishes.
-var errUnfinished = errors.New("mvcc: a large change was being applied when the member stopped: start it once, and look again")
+var errUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
 
 // Verify reads all rows of the store and checks them against the package's invariants. It calls
 // report for each violation, and returns an error only if something cannot be read. owns reports
@@ -91,7 +91,7 @@ func (s *Store) Verify(ctx context.Context, owns func(key []byte) bool, report f
 		}
 	}
 	if have := s.Bytes(); have != v.rows.Bytes {
-		v.damage("the versions take %d bytes, and the group has counted %d", v.rows.Bytes, have)
+		v.damage("the versions take %d bytes, but the group's counter is %d", v.rows.Bytes, have)
 	}
 	return v.rows, nil
 }
@@ -167,7 +167,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 		}
 	}
 	if rev.Main > v.applied.Revision {
-		v.damage("key %q has a version at revision %d, and the group is at %d", user, rev.Main, v.applied.Revision)
+		v.damage("key %q has a version at revision %d, above the group's revision %d", user, rev.Main, v.applied.Revision)
 	}
 	if this.tombstone {
 		v.rows.Tombstones++
@@ -203,7 +203,7 @@ func (v *verifier) chain(older version) {
 		return // a bad record, which was already reported
 	}
 	at := func(what string) {
-		v.damage("key %q at revision %d %s, after the version at %d", v.key, newer.rev.Main, what, older.rev.Main)
+		v.damage("key %q at revision %d %s (the previous version is at revision %d)", v.key, newer.rev.Main, what, older.rev.Main)
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
@@ -214,10 +214,10 @@ func (v *verifier) chain(older version) {
 	case newer.tombstone:
 	case older.tombstone:
 		if newer.Version != 1 {
-			at(fmt.Sprintf("is version %d of a key that was deleted", newer.Version))
+			at(fmt.Sprintf("is version %d, but must be version 1 after a deletion", newer.Version))
 		}
 	case newer.Create != older.Create || newer.Version != older.Version+1:
-		at(fmt.Sprintf("is version %d, created at %d, and not version %d, created at %d",
+		at(fmt.Sprintf("is version %d, created at %d, but must be version %d, created at %d",
 			newer.Version, newer.Create, older.Version+1, older.Create))
 	}
 }
@@ -244,7 +244,7 @@ func (v *verifier) pair(user []byte, rev Revision) error {
 		if string(row) == string(user) {
 			v.paired++
 		} else {
-			v.damage("revision %d.%d is of key %q in the index, and key %q has a version of it", rev.Main, rev.Sub, row, user)
+			v.damage("the index maps revision %d.%d to key %q, but the revision belongs to key %q", rev.Main, rev.Sub, row, user)
 		}
 	})
 	if err == nil && !found {
@@ -264,7 +264,7 @@ func (v *verifier) attachment(user []byte, lease int64) error {
 	if found {
 		v.joined++
 	} else if err == nil {
-		v.damage("key %q names lease %016x, to which it is not attached", user, uint64(lease))
+		v.damage("key %q has lease %016x, but is missing from the lease index", user, uint64(lease))
 	}
 	return err
 }
@@ -277,7 +277,7 @@ func (v *verifier) revsRow(key, user []byte) error {
 		return nil
 	}
 	if rev.Main <= 0 || rev.Main == math.MaxInt64 {
-		v.damage("the index has revision %d.%d", rev.Main, rev.Sub)
+		v.damage("the index has the invalid revision %d.%d", rev.Main, rev.Sub)
 		return nil
 	}
 	v.keyBuf = v.group.dataKey(v.keyBuf[:0], user, rev)
@@ -291,7 +291,7 @@ func (v *verifier) revsRow(key, user []byte) error {
 // attachRow checks that an 'a' row matches the newest version of its key.
 func (v *verifier) attachRow(key, _ []byte) error {
 	if len(key) < tablePrefixLen+9 {
-		v.damage("bad row of an attached key: %x", key)
+		v.damage("malformed lease attachment row: %x", key)
 		return nil
 	}
 	lease := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
@@ -300,7 +300,7 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	case err != nil:
 		v.damage("key %q, which is attached to lease %016x: %v", user, uint64(lease), err)
 	case !live || h.Lease != lease:
-		v.damage("key %q is attached to lease %016x, which its newest version does not name", user, uint64(lease))
+		v.damage("the lease index lists key %q under lease %016x, but the key does not have that lease", user, uint64(lease))
 	}
 	return nil
 }
@@ -355,7 +355,7 @@ func (s *Store) RecordTables(fn func(RecordTable)) error {
 			n++
 		}
 		if n == 0 || n == len(rest) {
-			return fmt.Errorf("mvcc: bad row of a record: %x", key)
+			return fmt.Errorf("mvcc: malformed record row: %x", key)
 		}
 		if name := string(rest[:n]); name != at.Name {
 			if at.Name != "" {

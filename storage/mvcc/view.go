@@ -214,7 +214,7 @@ func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
 func (v *View) Members(fn func(id uint64, row []byte)) error {
 	return v.each(tableMember, func(key, row []byte) error {
 		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: bad row of a member: %x", key)
+			return fmt.Errorf("mvcc: malformed member row: %x", key)
 		}
 		fn(binary.BigEndian.Uint64(key[tablePrefixLen:]), bytes.Clone(row))
 		return nil

@@ -132,7 +132,7 @@ func checkLabel(s string) error {
 // checkDomain returns an error unless s is a dot-separated sequence of labels.
 func checkDomain(s string) error {
 	if len(s) > maxDomainBytes {
-		return errors.New("it is too long")
+		return errors.New("the name is too long")
 	}
 	for label := range strings.SplitSeq(s, ".") {
 		if err := checkLabel(label); err != nil {

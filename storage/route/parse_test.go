@@ -153,7 +153,7 @@ func TestParseErrors(t *testing.T) {
 		{"/registry/pods/#a", "", `--resource-groups: resource "/registry/pods/": "registry/pods/" is not a valid name`},
 		{"Apps/x#a", "", `--resource-groups: API group of "Apps/x": "Apps" is not a valid name`},
 		{"a..b/x#a", "", `--resource-groups: API group of "a..b/x": "" is not a valid name`},
-		{strings.Repeat("a.", 150) + "b/x#a", "", "it is too long"},
+		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is too long"},
 		{
 			"app/deployments#a", "",
 			`--resource-groups: resource "app/deployments": Kubernetes has no API group "app", and the groups of custom resources have a dot in their name; give the group in full, or the resource alone if it is Kubernetes' own`,
@@ -205,7 +205,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestDecodeErrors(t *testing.T) {
-	const begin = "do not begin with etcd-prefix=, core=1 and a group"
+	const begin = "does not begin with etcd-prefix=, core=1 and a group"
 	for _, c := range []struct{ text, want string }{
 		{" ", begin},
 		{"core=2", begin},
@@ -214,7 +214,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/registry a=2:/x core=1", begin},
 		{"etcd-prefix=/registry/ core=1 a=2:/x", `"/registry/" is not a valid key prefix`},
 		{"etcd-prefix=a\tb core=1 a=2:/x", "is not a valid key prefix"},
-		{"etcd-prefix=/ core=1 a", `routes "etcd-prefix=/ core=1 a" cannot be read: "a": it is not of the form name=number:keys`},
+		{"etcd-prefix=/ core=1 a", `routes "etcd-prefix=/ core=1 a" cannot be read: "a": the field is not of the form name=number:keys`},
 		{"etcd-prefix=/ core=1 a=2", "not of the form"},
 		{"etcd-prefix=/ core=1 ", "not of the form"},
 		{"etcd-prefix=/ core=1 A=2:/x", `"A" is not a valid name`},
@@ -222,12 +222,12 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/ core=1 a=-2:/x", "is not a group ID"},
 		{"etcd-prefix=/ core=1 a=16:/x", "is not a group ID"},
 		{"etcd-prefix=/ core=1 a=65538:/x", "is not a group ID"},
-		{"etcd-prefix=/ core=1 a=0:/x", "is there twice, or out of order"},
-		{"etcd-prefix=/ core=1 a=1:/x", "is there twice, or out of order"},
-		{"etcd-prefix=/ core=1 core=2:/x", "is there twice, or out of order"},
-		{"etcd-prefix=/ core=1 a=2:/x b=2:/y", "is there twice, or out of order"},
-		{"etcd-prefix=/ core=1 a=3:/x b=2:/y", "is there twice, or out of order"},
-		{"etcd-prefix=/ core=1 a=2:/x a=3:/y", "is there twice, or out of order"},
+		{"etcd-prefix=/ core=1 a=0:/x", "is a duplicate or out of order"},
+		{"etcd-prefix=/ core=1 a=1:/x", "is a duplicate or out of order"},
+		{"etcd-prefix=/ core=1 core=2:/x", "is a duplicate or out of order"},
+		{"etcd-prefix=/ core=1 a=2:/x b=2:/y", "is a duplicate or out of order"},
+		{"etcd-prefix=/ core=1 a=3:/x b=2:/y", "is a duplicate or out of order"},
+		{"etcd-prefix=/ core=1 a=2:/x a=3:/y", "is a duplicate or out of order"},
 		{"etcd-prefix=/ core=1 a=2:", `"" is not a valid key, or is out of order`},
 		{"etcd-prefix=/ core=1 a=2:x", "is not a valid key"},
 		{"etcd-prefix=/ core=1 a=2:/y,/x", `"/x" is not a valid key, or is out of order`},
@@ -236,8 +236,8 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", "/x/ (of group a) and /x/y (of group a) have keys in common"},
 		{"etcd-prefix=/ core=1 a=2:/x/ b=3:/x/y/", "have keys in common"},
 		{"etcd-prefix=/ core=1 a=2:/x b=3:/x", "have keys in common"},
-		{"etcd-prefix=/ core=1 a=02:/x", `they should be "etcd-prefix=/ core=1 a=2:/x"`},
-		{strings.Repeat("x", 40_000), "they have 40000 bytes, and the limit is 32768"},
+		{"etcd-prefix=/ core=1 a=02:/x", `the text is not in the canonical form "etcd-prefix=/ core=1 a=2:/x"`},
+		{strings.Repeat("x", 40_000), "the text of 40000 bytes exceeds the limit of 32768"},
 	} {
 		_, err := Decode(c.text)
 		require.ErrorContains(t, err, c.want, "%q", c.text)

@@ -58,12 +58,12 @@ func decode(text string) (*Table, error) {
 		return CoreOnly(), nil
 	}
 	if len(text) > maxTextBytes {
-		return nil, fmt.Errorf("they have %d bytes, and the limit is %d", len(text), maxTextBytes)
+		return nil, fmt.Errorf("the text of %d bytes exceeds the limit of %d", len(text), maxTextBytes)
 	}
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
 	if !ok || len(fields) < 3 || fields[1] != coreField {
-		return nil, fmt.Errorf("they do not begin with %s, %s and a group", prefixField, coreField)
+		return nil, fmt.Errorf("the text does not begin with %s, %s and a group", prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
 		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)
@@ -77,14 +77,14 @@ func decode(text string) (*Table, error) {
 			return nil, fmt.Errorf("%q: %w", field, err)
 		}
 		if g.ID <= last || names[g.Name] {
-			return nil, fmt.Errorf("%q is there twice, or out of order", field)
+			return nil, fmt.Errorf("%q is a duplicate or out of order", field)
 		}
 		last, names[g.Name] = g.ID, true
 		groups = append(groups, g)
 	}
 	t, err := build(prefix, groups)
 	if err == nil && t.text != text {
-		err = fmt.Errorf("they should be %q", t.text)
+		err = fmt.Errorf("the text is not in the canonical form %q", t.text)
 	}
 	return t, err
 }
@@ -93,7 +93,7 @@ func decodeGroup(field string) (routed, error) {
 	name, rest, _ := strings.Cut(field, "=")
 	number, list, ok := strings.Cut(rest, ":")
 	if !ok {
-		return routed{}, errors.New("it is not of the form name=number:keys")
+		return routed{}, errors.New("the field is not of the form name=number:keys")
 	}
 	if err := checkLabel(name); err != nil {
 		return routed{}, err

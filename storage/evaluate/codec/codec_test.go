@@ -160,7 +160,7 @@ func values(t *testing.T, typ, owner reflect.Type) map[string]reflect.Value {
 	case reflect.Interface:
 		v.Set(reflect.ValueOf(&evaluate.DeleteRange{Key: []byte("k")}))
 	default:
-		t.Fatalf("nothing here makes a %s", typ)
+		t.Fatalf("cannot generate a value of type %s", typ)
 	}
 	out[""] = v
 	return out
@@ -231,7 +231,7 @@ func TestUnknownIsRefused(t *testing.T) {
 		"version":               append([]byte{2}, put[1:]...),
 		"kind":                  {1, 99},
 		"put's flags":           {1, 2, 1 << 3, 1, 'k', 0, 0},
-		"bytes behind the end":  append(slices.Clone(put), 0),
+		"trailing bytes":        append(slices.Clone(put), 0),
 		"a length past the end": {1, 3, 0, 200, 'k', 0},
 		"a count past the end":  {1, 4, 0xff, 0xff, 0xff, 0xff, 0x0f},
 		"a number past 64 bits": {1, 5, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
@@ -242,7 +242,7 @@ func TestUnknownIsRefused(t *testing.T) {
 	}
 	for n := range put {
 		_, err := codec.DecodeOp(put[:n])
-		require.ErrorIs(t, err, codec.ErrMalformed, "%d bytes of it", n)
+		require.ErrorIs(t, err, codec.ErrMalformed, "truncated to %d bytes", n)
 	}
 	require.Panics(t, func() { codec.AppendOp(nil, nil) })
 }

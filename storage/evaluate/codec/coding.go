@@ -8,7 +8,7 @@ import (
 )
 
 // ErrMalformed means that the input is invalid, or uses an unknown version of the format.
-var ErrMalformed = errors.New("malformed")
+var ErrMalformed = errors.New("malformed encoding")
 
 // The minimum encoded sizes of list elements. decoder.count uses them to reject impossible list lengths.
 const (
@@ -62,7 +62,7 @@ type decoder struct {
 func newDecoder(b []byte) *decoder {
 	d := &decoder{b: b}
 	if v := d.byte(); d.err == nil && v != version {
-		d.fail(fmt.Sprintf("version %d", v))
+		d.fail(fmt.Sprintf("unknown version %d", v))
 	}
 	return d
 }
@@ -92,7 +92,7 @@ func (d *decoder) peek() byte {
 
 func (d *decoder) byte() byte {
 	if len(d.b) == 0 {
-		d.fail("cut short")
+		d.fail("unexpected end of input")
 		return 0
 	}
 	v := d.b[0]
@@ -131,7 +131,7 @@ func (d *decoder) int() int64 { return int64(d.uint()) }
 func (d *decoder) bytes() []byte {
 	n := d.uint()
 	if n > uint64(len(d.b)) {
-		d.fail("a length beyond the end")
+		d.fail("a string length exceeds the input")
 		return nil
 	}
 	if n == 0 {
@@ -146,7 +146,7 @@ func (d *decoder) bytes() []byte {
 func (d *decoder) count(least int) int {
 	n := d.uint()
 	if n > uint64(len(d.b)/least) {
-		d.fail("a count beyond the end")
+		d.fail("a list length exceeds the input")
 		return 0
 	}
 	return int(n)

@@ -119,7 +119,7 @@ func appendOp(b []byte, op evaluate.Op) []byte {
 	case *evaluate.Mirror:
 		return appendMirror(append(b, kindMirror), op)
 	default:
-		panic(fmt.Sprintf("codec: no encoding of %T", op))
+		panic(fmt.Sprintf("codec: cannot encode %T", op))
 	}
 }
 
