@@ -62,8 +62,9 @@ func (s *fakeServer) Serve() error {
 func (s *fakeServer) Ready() <-chan struct{} { return s.ready }
 
 func (s *fakeServer) Stop(ctx context.Context) error {
-	if _, ok := ctx.Deadline(); !ok || ctx.Err() != nil {
-		return errors.New("Stop has no time")
+	// The deadline may already have passed on a busy machine, but the context must not be canceled.
+	if _, ok := ctx.Deadline(); !ok || errors.Is(ctx.Err(), context.Canceled) {
+		return errors.New("the context of Stop is canceled or has no deadline")
 	}
 	close(s.stopped)
 	return s.stopErr
