@@ -75,7 +75,7 @@ var rules = []rule{
 		Level: Warn, What: "All watchers have had to catch up in the last 15 minutes.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
 	}},
 	{"pebbledash_flowcontrol_rejected_requests_total", short, 0, Finding{
-		Level: Warn, What: "Requests have been rejected for overload in the last 5 minutes.", Advice: whoseRequests,
+		Level: Warn, What: "Requests have been rejected for overload in the last 5 minutes.", Advice: overloadAdvice,
 	}},
 	{"pebbledash_gateway_refused_connections_total", short, 0, Finding{
 		Level: Warn, What: "Client connections have been refused in the last 5 minutes: there are too many.",
@@ -83,7 +83,7 @@ var rules = []rule{
 	}},
 }
 
-const whoseRequests = "/debug/flowcontrol/ on --listen-metrics-urls shows which client sends them. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
+const overloadAdvice = "/debug/flowcontrol/ on --listen-metrics-urls shows which client sends them. Slow that client down, or raise --max-requests-inflight and --max-mutating-requests-inflight."
 
 // sample holds the values of the metrics at one time.
 type sample struct {
@@ -188,7 +188,7 @@ func (s *sample) judge(r *Report, ago func(time.Duration) *sample) {
 		})
 	}
 	if p99(s.waits, ago(short).waits, fewOutliers) > slowWait {
-		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests wait more than a second for their turn.", Advice: whoseRequests})
+		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests wait more than a second for their turn.", Advice: overloadAdvice})
 	}
 	for _, rule := range rules {
 		for labels, value := range s.series[rule.metric] {

@@ -41,7 +41,7 @@ type changesPage struct {
 	// Of names the scope; empty for all objects.
 	Of, From, To string
 	Status       bool
-	Changes      []told // the newest first
+	Changes      []versionRow // the newest first
 	// Left is the number of status-only changes that are omitted.
 	Left int64
 	// Older is the newest revision of the next page, or 0 if there is no next page. Partly is set if changes may
@@ -292,7 +292,7 @@ func (c *console) tell(ctx context.Context, p *changesPage, all *pairs) error {
 			p.Left++
 			continue
 		}
-		p.Changes = append(p.Changes, c.tellOf(record))
+		p.Changes = append(p.Changes, c.rowOf(record))
 	}
 	if n := len(all.all); all.cut {
 		p.Older = all.all[n-1].after.Revision - 1

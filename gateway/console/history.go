@@ -20,8 +20,8 @@ const (
 	maxVersionBytes = 16 << 20
 )
 
-// told describes a version for display on a page.
-type told struct {
+// versionRow describes a version for display on a page.
+type versionRow struct {
 	Revision, Millis     int64
 	Key, What, By, Notes string
 	Agent, AuditID       string
@@ -34,10 +34,10 @@ type told struct {
 }
 
 // Before returns the preceding revision.
-func (t *told) Before() int64 { return t.Revision - 1 }
+func (t *versionRow) Before() int64 { return t.Revision - 1 }
 
-func (c *console) tellOf(r *historyclient.Record) told {
-	return told{
+func (c *console) rowOf(r *historyclient.Record) versionRow {
+	return versionRow{
 		Short: c.short(r.Key), Revision: r.Revision, Millis: r.Millis, Key: r.Key, What: r.What, IsStatus: r.OnlyStatus(),
 		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Byline()), Notes: r.Summary(),
 		Agent: historyclient.UserAgents(r.Authors), AuditID: historyclient.AuditIDs(r.Authors),
@@ -72,8 +72,8 @@ func shorten(value []byte) string {
 type versionsPage struct {
 	Key      string
 	Folder   string
-	Versions []told // newest first
-	Older    int64  // the newest revision of the next page
+	Versions []versionRow // newest first
+	Older    int64        // the newest revision of the next page
 	Head     *historypb.Head
 	Now      bool // Versions includes the current version
 	Command  string
@@ -107,7 +107,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	}
 	before := historyclient.Past{Plain: c.note, Authors: c.Authors}
 	for i, v := range last {
-		if t := c.tellOf(before.Tell(v)); i > 0 || !isCut {
+		if t := c.rowOf(before.Tell(v)); i > 0 || !isCut {
 			p.Versions = append(p.Versions, t)
 		}
 	}
@@ -120,7 +120,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 }
 
 // place positions versions on the timeline.
-func place(all []told) {
+func place(all []versionRow) {
 	if len(all) == 0 {
 		return
 	}

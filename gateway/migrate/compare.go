@@ -9,7 +9,7 @@ import (
 )
 
 // errCompactedMeanwhile means that the two hashes cover different revisions and cannot be compared.
-const errCompactedMeanwhile = passingError("the source was compacted during the comparison")
+const errCompactedMeanwhile = transientError("the source was compacted during the comparison")
 
 // compareKeys compares the hashes of all versions up to a revision. Both clusters hash all their data,
 // concurrently. The hashes match only if both are compacted at the same revision.

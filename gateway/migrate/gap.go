@@ -71,7 +71,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 		return nil, fmt.Errorf("destination: %w", err)
 	}
 	if now.Revision != at {
-		return nil, passingError("another migration is writing to the destination")
+		return nil, transientError("another migration is writing to the destination")
 	}
 	for key, revision := range g.kept {
 		if revision <= at && revision != have[key] {

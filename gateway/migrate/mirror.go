@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// lookInterval is the time between two polls of the source's revision.
-	lookInterval = time.Second
+	// pollInterval is the time between two polls of the source's revision.
+	pollInterval = time.Second
 	// followLooks is the number of polls between two checks of leases and compactions.
 	followLooks = 5
 	// retryInterval is the pause after a failed attempt.
@@ -103,7 +103,7 @@ func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror)
 		err := attempt(ctx, cfg, n, do)
 		// The end of a migration may enable authentication. The next attempt then logs in.
 		unknown := cfg.To.User != "" && err != nil && strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
-		if err == nil || ctx.Err() != nil || !isPassing(err) && !unknown {
+		if err == nil || ctx.Err() != nil || !isTransient(err) && !unknown {
 			return err
 		}
 		cfg.Retrying(err)
@@ -117,14 +117,14 @@ func attempts(ctx context.Context, cfg Config, do func(context.Context, *mirror)
 	}
 }
 
-// passingError is a transient error, after which another attempt is made.
-type passingError string
+// A transientError causes another attempt.
+type transientError string
 
-func (e passingError) Error() string { return string(e) }
+func (e transientError) Error() string { return string(e) }
 
-// isPassing reports whether an error is transient.
-func isPassing(err error) bool {
-	if errors.Is(err, io.EOF) || errors.As(err, new(passingError)) {
+// isTransient reports whether an error is transient.
+func isTransient(err error) bool {
+	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) {
 		return true
 	}
 	s, ok := status.FromError(err)
@@ -172,7 +172,7 @@ func (m *mirror) prepare(ctx context.Context) error {
 	// Ignore other errors: some network file systems cannot lock a directory. A collision then shows as a wrong
 	// snapshot hash.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
-		return passingError("another migration in the work directory is still copying")
+		return transientError("another migration in the work directory is still copying")
 	}
 	if err := m.begin(ctx); err != nil {
 		return err
@@ -303,8 +303,8 @@ func (m *mirror) isFinished(st *migrationpb.StatusResponse) error {
 	return fmt.Errorf("%w, at revision %d: there is nothing to mirror any more", ErrFinished, st.FinishedRevision)
 }
 
-// tellCompacted adds the source's compaction to the batch, once the batch has reached the compacted revision.
-func (m *mirror) tellCompacted() {
+// forwardCompaction adds the source's compaction to the batch, once the batch has reached the compacted revision.
+func (m *mirror) forwardCompaction() {
 	if m.compacted > m.told && m.compacted <= m.batch.after {
 		m.batch.next.CompactRevision, m.told = m.compacted, m.compacted
 	}
@@ -313,7 +313,7 @@ func (m *mirror) tellCompacted() {
 // follow mirrors the watched changes until the destination reaches revision until, or forever if
 // that is 0.
 func (m *mirror) follow(ctx context.Context, until int64) error {
-	ticker := m.cfg.Clock.NewTicker(lookInterval)
+	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for looks := 0; ; {
 		if err := m.mirrorWatched(ctx); err != nil {
@@ -405,7 +405,7 @@ func (m *mirror) followOthers(ctx context.Context) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	m.compacted = max(m.compacted, compacted)
-	m.tellCompacted()
+	m.forwardCompaction()
 	if err := m.followLeases(ctx, false); err != nil {
 		return err
 	}

@@ -179,6 +179,6 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 	}
 	m.head = max(m.head, last)
 	m.compacted = compacted
-	m.tellCompacted()
+	m.forwardCompaction()
 	return m.batch.drain(ctx)
 }

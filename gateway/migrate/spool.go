@@ -113,7 +113,7 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 }
 
 // errLeftBehind means that the source no longer has the next changes. The next attempt finds a gap.
-const errLeftBehind = passingError("the source has compacted changes that were not mirrored yet")
+const errLeftBehind = transientError("the source has compacted changes that were not mirrored yet")
 
 // watchFrom fills the spool with the source's changes from a revision on, until ctx ends. It
 // returns once the watch is created.

@@ -96,7 +96,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 
 // askProgress makes a watch report revisions without changes, until ctx ends.
 func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
-	ticker := m.cfg.Clock.NewTicker(lookInterval)
+	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}}) == nil {
 		select {

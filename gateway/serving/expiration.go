@@ -51,8 +51,8 @@ func validFrom(pair *dynamiccertificates.DynamicCertKeyPairContent) (last time.T
 	return last
 }
 
-// sayExpired logs an error, once per certificate, if a certificate in use has expired or is not valid yet.
-func (t *TLS) sayExpired() {
+// logExpired logs an error, once per certificate, if a certificate in use has expired or is not valid yet.
+func (t *TLS) logExpired() {
 	for i := range t.sources {
 		s := &t.sources[i]
 		if end := expirationOf(s.pair); !end.IsZero() && t.clock.Now().After(end) && !end.Equal(s.expired) {

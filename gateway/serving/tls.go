@@ -123,7 +123,7 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 		}
 		t.sources = append(t.sources, source{file: cfg.CRLFile, load: func(context.Context) error { return t.revoked.load() }})
 	}
-	t.sayExpired()
+	t.logExpired()
 	if t.cert == nil {
 		return t, nil
 	}
@@ -239,7 +239,7 @@ func (t *TLS) check(ctx context.Context) {
 		}
 		s.broken = problem
 	}
-	t.sayExpired()
+	t.logExpired()
 }
 
 // Server returns the configuration for listeners, or nil if there is no certificate. It always uses

@@ -31,9 +31,9 @@ const (
 	formatYAML   = "yaml"
 )
 
-// newLook returns a command that opens a data directory and calls look with a buffered writer. args are the names
-// of the positional arguments. formats are the values of --write-out, with the default first.
-func newLook(
+// newDataDirCommand returns a command that opens a data directory and calls look with a buffered writer. args are
+// the names of the positional arguments. formats are the values of --write-out, with the default first.
+func newDataDirCommand(
 	name, short string, args, formats []string,
 	look func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
 ) *cobra.Command {

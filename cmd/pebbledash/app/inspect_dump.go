@@ -15,7 +15,7 @@ func newDump() *cobra.Command {
 	var prefix string
 	var revision int64
 	var keysOnly bool
-	cmd := newLook("dump", "Print the keys in a stopped member's data directory",
+	cmd := newDataDirCommand("dump", "Print the keys in a stopped member's data directory",
 		[]string{"DATA_DIR"}, []string{formatSimple, formatJSON, formatTable, formatYAML},
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, _ []string) error {
 			if revision < 0 {

@@ -13,7 +13,7 @@ import (
 )
 
 func newGroups() *cobra.Command {
-	return newLook("groups", "Show which member a data directory belongs to, and the state of its raft groups",
+	return newDataDirCommand("groups", "Show which member a data directory belongs to, and the state of its raft groups",
 		[]string{"DATA_DIR"}, []string{formatTable, formatJSON},
 		func(_ *cobra.Command, dir *inspect.Dir, out io.Writer, format string, _ []string) error {
 			r, err := newGroupsReport(dir)

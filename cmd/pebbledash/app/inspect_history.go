@@ -16,7 +16,7 @@ import (
 // newHistory returns the command "history". It reads a data directory, and its subcommands ask a
 // running member.
 func newHistory(environ []string) *cobra.Command {
-	cmd := newLook("history", "Show what changed, when and by whom, and restore earlier versions of objects",
+	cmd := newDataDirCommand("history", "Show what changed, when and by whom, and restore earlier versions of objects",
 		[]string{"DATA_DIR", "KEY"}, []string{formatTable, formatSimple, formatJSON, formatYAML},
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error {
 			if err := noteUnapplied(cmd.ErrOrStderr(), dir); err != nil {

@@ -16,7 +16,7 @@ import (
 const maxDamage = 20
 
 func newVerify() *cobra.Command {
-	cmd := newLook("verify", "Check a stopped member's data directory for damage", []string{"DATA_DIR"}, nil,
+	cmd := newDataDirCommand("verify", "Check a stopped member's data directory for damage", []string{"DATA_DIR"}, nil,
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, _ string, args []string) error {
 			return verify(cmd.Context(), dir, out, args[0])
 		})

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// crowded is the processor count at and above which GOMAXPROCS keeps Go's default.
-const crowded = 8
+// manyProcessors is the processor count at and above which GOMAXPROCS keeps Go's default.
+const manyProcessors = 8
 
 // shareProcessors doubles GOMAXPROCS on a machine with few processors, unless it is set. With one
 // thread for each processor, a long list, a flush or a compaction blocks other goroutines for ten
@@ -40,7 +40,7 @@ func threads(processors, now int, given bool) (n int, why string) {
 		// More threads would use up the quota sooner. The kernel would then stop the whole process,
 		// heartbeats too, for the rest of the period.
 		return now, "the control group has a CPU quota"
-	case now < crowded:
+	case now < manyProcessors:
 		return 2 * now, "extra threads reduce latency on few processors"
 	}
 	return now, "one thread per processor"

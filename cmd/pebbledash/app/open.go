@@ -249,7 +249,7 @@ func (j *joined) gatewayConfig(ver string, prefix route.Prefix, limits *admissio
 		Profiling:             c.EnablePprof,
 		ExtensiveMetrics:      c.ExtensiveMetrics,
 		TracerProvider:        j.traces.provider(),
-		TracesPerMillion:      j.traces.chance(),
+		TracesPerMillion:      j.traces.samplingRate(),
 		Routes:                c.Routes,
 		Registerer:            env.Registry,
 		Gatherer:              env.Registry,
@@ -335,7 +335,7 @@ func (j *joined) Serve() error {
 		select {
 		case <-late.C():
 			if ready != nil {
-				j.sayWhoIsMissing()
+				j.logMissingMembers()
 			}
 		case <-ready:
 			ready = nil // once
@@ -371,7 +371,7 @@ func (j *joined) Serve() error {
 // soonReady is how long a start may take before the log names the members that are missing.
 const soonReady = 10 * time.Second
 
-func (j *joined) sayWhoIsMissing() {
+func (j *joined) logMissingMembers() {
 	var missing []string
 	members, self := j.member.Members(), j.member.Status().MemberID
 	for _, m := range members {

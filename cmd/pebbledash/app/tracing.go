@@ -35,7 +35,7 @@ func (t *traces) provider() trace.TracerProvider {
 	return t
 }
 
-func (t *traces) chance() int32 {
+func (t *traces) samplingRate() int32 {
 	if t == nil {
 		return 0
 	}

@@ -47,7 +47,7 @@ func TestNewTraces(t *testing.T) {
 	require.NoError(t, err)
 	require.Nil(t, none)
 	require.Nil(t, none.provider(), "a nil provider, not one that holds nil")
-	require.Zero(t, none.chance())
+	require.Zero(t, none.samplingRate())
 	none.stop(t.Context())
 
 	to, err := newTraces(&options.CompletedConfig{
@@ -55,6 +55,6 @@ func TestNewTraces(t *testing.T) {
 	}, logger)
 	require.NoError(t, err)
 	require.NotNil(t, to.provider())
-	require.EqualValues(t, 7, to.chance())
+	require.EqualValues(t, 7, to.samplingRate())
 	to.stop(t.Context())
 }

@@ -142,14 +142,14 @@ func (o *FormerOptions) Complete() {
 	for _, f := range formerFlags {
 		if flag := o.fs.Lookup(f.name); flag.Changed {
 			o.warnings = append(o.warnings, "--"+f.name+" "+f.effect())
-			if err := o.giveOn(f, flag.Value.String()); err != nil {
+			if err := o.setSuccessor(f, flag.Value.String()); err != nil {
 				o.errs = append(o.errs, fmt.Errorf("--%s: %w", f.name, err))
 			}
 		}
 	}
 }
 
-func (o *FormerOptions) giveOn(f former, value string) error {
+func (o *FormerOptions) setSuccessor(f former, value string) error {
 	switch name, fixed, isFixed := strings.Cut(f.now, "="); {
 	case f.only != nil && !slices.Contains(f.only, strings.ToLower(value)):
 		return fmt.Errorf("%s is not supported: %s", value, f.why)

@@ -44,8 +44,8 @@ func forCreation(m, was *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropNotes removes the annotations that controllers set, because they describe the deleted object.
-func dropNotes(m *unstructured.Unstructured, by owners) {
+// dropControllerAnnotations removes the annotations that controllers set, because they describe the deleted object.
+func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
 	if len(annotations) == 0 {

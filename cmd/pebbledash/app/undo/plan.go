@@ -270,7 +270,7 @@ func (p *Plan) prepareCreation(s *Step) {
 	by := p.owners(s.was)
 	forCreation(s.After, s.was, by)
 	if s.naming != ByName && by.declare(s.was) {
-		dropNotes(s.After, slices.Concat(by, p.owners(s.is)))
+		dropControllerAnnotations(s.After, slices.Concat(by, p.owners(s.is)))
 	}
 	if s.Resource == volumes {
 		s.reserve(cmp.Or(claimOf(s.is), claimOf(s.was)))
