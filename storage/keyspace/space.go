@@ -43,7 +43,7 @@ func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	s := &Space{Router: router}
 	for _, g := range slices.Sorted(maps.Keys(stores)) {
 		if g >= maxGroups {
-			panic(fmt.Sprintf("keyspace: group %d is too many", g))
+			panic(fmt.Sprintf("keyspace: group ID %d is out of range", g))
 		}
 		s.stores[g] = stores[g]
 		s.all = append(s.all, stores[g])

@@ -133,7 +133,7 @@ func TestWait(t *testing.T) {
 			synctest.Wait()
 			select {
 			case err := <-woken:
-				t.Fatal("it has woken up", err)
+				t.Fatal("Wait returned early:", err)
 			default:
 			}
 		}

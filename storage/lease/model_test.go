@@ -278,7 +278,7 @@ func runModel(t *testing.T, seed uint64) bool {
 			ids := le.Expired(limit)
 			require.Equal(t, m.expired(limit), ids)
 			for _, id := range ids {
-				require.LessOrEqual(t, m.leases[id].promised, m.now, "lease %d was promised more", id)
+				require.LessOrEqual(t, m.leases[id].promised, m.now, "lease %d expired before its TTL", id)
 			}
 
 		case op < 82: // A revocation succeeds or fails.

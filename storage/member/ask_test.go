@@ -58,5 +58,5 @@ func TestJoinPrefersInformedMember(t *testing.T) {
 
 	answer, err = askFirst(t.Context(), Config{}, urls[:1], currentMembers, added.PeerURLs)
 	require.NoError(t, err)
-	require.Equal(t, []Info{old}, answer.Members, "nobody knows it")
+	require.Equal(t, []Info{old}, answer.Members, "if no member knows the caller, any answer is accepted")
 }

@@ -22,7 +22,7 @@ import (
 const maxCheckpoints = 2
 
 // ErrTooManyBackups means that too many backups of this member are in progress.
-var ErrTooManyBackups = fmt.Errorf("pebbledash: %d backups are being taken of this member already", maxCheckpoints)
+var ErrTooManyBackups = fmt.Errorf("pebbledash: %d backups of this member are already in progress", maxCheckpoints)
 
 // backups makes checkpoints, change sets and snapshot files of the running member.
 type backups struct {
@@ -131,7 +131,7 @@ const maxBulkTries = 5
 func (bk *backups) revision(ctx context.Context) (int64, error) {
 	rev, err := bk.reads.readIndex(ctx)
 	if errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader) {
-		bk.cfg.Logger.Warn("no quorum confirms the newest revision; the backup will have only this member's data", "error", err)
+		bk.cfg.Logger.Warn("cannot confirm the newest revision with a quorum; the backup may lack the latest writes", "error", err)
 		rev, err = bk.reads.closedRevision(ctx)
 	}
 	return rev, err

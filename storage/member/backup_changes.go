@@ -17,7 +17,7 @@ import (
 )
 
 // ErrDiverged means that a mark is not part of this cluster's history, or too old to be confirmed.
-var ErrDiverged = errors.New("pebbledash: the cluster's history does not continue that of the backup")
+var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
 // lineage is the content of backup.Mark.Lineage. The cluster ID and the origin do not distinguish two clusters
 // that were restored from one backup, or a cluster that was rolled back. Moment does, and it survives compactions.

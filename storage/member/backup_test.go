@@ -140,13 +140,13 @@ func TestBackup(t *testing.T) {
 			sameStore(t, m, again)
 			_, rows, err := again.Records(auth.Table)
 			require.NoError(t, err)
-			require.Equal(t, map[string][]byte{"k": []byte("v")}, rows, "and no secret")
+			require.Equal(t, map[string][]byte{"k": []byte("v")}, rows, "the secret must not be restored")
 			_, rows, err = again.Records(alarm.Table)
 			require.NoError(t, err)
 			require.Equal(t, map[string][]byte{"k": []byte("v")}, rows)
 			_, rows, err = again.Records("other")
 			require.NoError(t, err)
-			require.Empty(t, rows, "what has to do with the old cluster")
+			require.Empty(t, rows, "other tables of the old cluster must not be restored")
 			goesOn(t, m, again)
 			third := fromBackup(t, backUp(t, again, fs), fs, 0)
 			sameStore(t, again, third)
@@ -205,7 +205,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for settled := false; !settled; {
-		require.NoError(t, ctx.Err(), "each backup adds much")
+		require.NoError(t, ctx.Err(), "the backups never became incremental")
 		next := backUp(t, m, fs)
 		require.Equal(t, last.ID, next.BasedOn)
 		added := int64(0)
@@ -230,7 +230,7 @@ func TestBackupIsIncremental(t *testing.T) {
 			known++
 			_, read, err := cp.Sum(t.Context(), f)
 			require.NoError(t, err)
-			require.Zero(t, read, "the checksum of %s is known", f.Name)
+			require.Zero(t, read, "the checksum of %s was not cached", f.Name)
 		}
 	}
 	require.Positive(t, known)

@@ -173,7 +173,7 @@ func (w *benchWriter) put(ps []*group.Proposal) {
 		key := fmt.Appendf(nil, "/registry/%s/%06d", resource, n*7919%10_000)
 		p.Set(context.Background(), &evaluate.Put{Key: key, Value: w.value}, w)
 		if !all.Add(p, member.TableVersion{}) {
-			w.failed("a put that does not go together")
+			w.failed("WriteBatch.Add refused a put")
 		}
 	}
 	all.Submit()

@@ -27,7 +27,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
 	if known, isOld := dir.Identity(); isOld {
 		if err == nil && !cfg.PresumedCluster && !known.Joined && initial.ID != known.ClusterID {
-			cfg.Logger.Warn("the data directory belongs to another cluster than the one --initial-cluster describes; the flag has no effect",
+			cfg.Logger.Warn("ignoring --initial-cluster, because the data directory belongs to another cluster",
 				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
 				"remedy", "if the first start had wrong flags and this member has never served clients, stop it and delete its data directory")
 		}

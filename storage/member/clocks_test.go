@@ -34,7 +34,7 @@ func TestTokensWhereClocksDiffer(t *testing.T) {
 			}
 		}
 		return true
-	}, "members do not tell their times and keys")
+	}, "the members did not exchange their times and token keys")
 
 	st, err := auth.Load(1, map[string][]byte{
 		"meta": []byte(`{"enabled":true,"revision":5}`), "secret": []byte("secret"), "user/alice": []byte(`{"name":"alice","since":2}`),
@@ -51,7 +51,7 @@ func TestTokensWhereClocksDiffer(t *testing.T) {
 		require.NoError(t, err)
 		for _, other := range c.nodes {
 			who, ok := tokens[other].Verify(st, token)
-			require.True(t, ok, "%s does not take a token of %s", other.name, n.name)
+			require.True(t, ok, "%s rejected a token of %s", other.name, n.name)
 			require.Equal(t, "alice", who.User)
 		}
 	}

@@ -134,7 +134,7 @@ func TestStartOnASilentDisk(t *testing.T) {
 	_, err := openOn(ctx, t, fs, impatient{})
 	require.ErrorIs(t, err, context.Canceled)
 	_, err = openOn(t.Context(), t, disk, clock.Real{})
-	require.ErrorIs(t, err, member.ErrLocked, "it may still be written to")
+	require.ErrorIs(t, err, member.ErrLocked, "the directory must stay locked while a write hangs")
 	close(quiet.over)
 	require.Eventually(t, func() bool {
 		m, err := openOn(t.Context(), t, disk, clock.Real{})
@@ -196,7 +196,7 @@ func TestStopWhileFlushesFail(t *testing.T) {
 	cancel()
 	writers.Wait()
 	before := tries.Load()
-	require.Never(t, func() bool { return tries.Load() > before+2 }, 50*time.Millisecond, time.Millisecond, "it tries for ever")
+	require.Never(t, func() bool { return tries.Load() > before+2 }, 50*time.Millisecond, time.Millisecond, "the failed database keeps retrying")
 }
 
 // Every read during a stop returns, and none uses a closed database.
@@ -364,7 +364,7 @@ func TestHandOverWaits(t *testing.T) {
 	go func() { closed <- leader.Close() }()
 	select {
 	case err := <-closed:
-		t.Errorf("it has not waited: %v", err)
+		t.Errorf("Close did not wait for the pending write: %v", err)
 		closed <- err
 	case <-clock.Real{}.After(time.Second): // the latency of the disks
 	}

@@ -315,7 +315,7 @@ func (c *cluster) leader() *node {
 			}
 		}
 		return leader != nil
-	}, "nobody leads")
+	}, "the members do not agree on a leader")
 	return leader
 }
 
@@ -428,7 +428,7 @@ func TestClusterMembers(t *testing.T) {
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-		}, "a member does not tell its client URLs")
+		}, "a member did not publish its client URLs")
 		members := n.Members()
 		require.Len(t, members, 3)
 		for _, m := range members {
@@ -543,9 +543,9 @@ func TestMoveLead(t *testing.T) {
 		leader := c.leader()
 		to := c.nodes[(slices.Index(c.nodes, leader)+1+round%2)%3]
 		require.NoError(t, leader.MoveLeader(t.Context(), to.id()))
-		c.eventually(func() bool { return c.leader() == to }, "the lead does not move")
+		c.eventually(func() bool { return c.leader() == to }, "the leadership did not move")
 		before := to.put("moved", fmt.Sprint(round))
-		c.eventually(func() bool { return to.Revision() > before+20 }, "the callers stand still")
+		c.eventually(func() bool { return to.Revision() > before+20 }, "the writers make no progress")
 	}
 	close(stop)
 	callers.Wait()
@@ -595,7 +595,7 @@ func TestMemberJoins(t *testing.T) {
 	c.same()
 	_, err = c.nodes[2].MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)
-	c.eventually(func() bool { return !added.IsLearner() }, "the learner does not know that it votes")
+	c.eventually(func() bool { return !added.IsLearner() }, "the learner did not apply its promotion")
 
 	gone := c.nodes[1]
 	left, err := c.nodes[0].MemberRemove(t.Context(), gone.id())
@@ -648,7 +648,7 @@ func (c *cluster) stopped(n *node) {
 	case err := <-n.failed:
 		require.ErrorIs(c.t, err, member.ErrRemoved)
 	case <-ctx.Done():
-		c.t.Fatalf("member %s goes on", n.name)
+		c.t.Fatalf("member %s did not stop", n.name)
 	}
 	require.ErrorIs(c.t, n.Err(), member.ErrRemoved)
 	_, err := n.Do(c.t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
@@ -780,7 +780,7 @@ func TestLaggingMember(t *testing.T) {
 	require.NoError(t, c.leader().MoveLeader(t.Context(), lags.id()))
 	rev := lags.put(groupKeys[2], "of the one that lagged")
 	require.Equal(t, "of the one that lagged", c.nodes[0].get(groupKeys[2]))
-	c.eventually(func() bool { return len(lags.sink.from(rev)) == 1 }, "nothing is published any more")
+	c.eventually(func() bool { return len(lags.sink.from(rev)) == 1 }, "the put was not published")
 }
 
 // TestRoutesAreChecked: a member refuses a data directory or a cluster with other routes.
@@ -838,7 +838,7 @@ func TestJoinIsRefused(t *testing.T) {
 	// A member that has served cannot rejoin without its data.
 	c.eventually(func() bool {
 		return !slices.ContainsFunc(first.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-	}, "a member does not tell its client URLs")
+	}, "a member did not publish its client URLs")
 	added.close()
 	added.fs = engine.NewMem()
 	added.refused("has already been bootstrapped, but its data directory is empty")
@@ -876,7 +876,7 @@ func TestPromoteWithSpreadLeaders(t *testing.T) {
 		leaders := c.nodes[0].GroupLeaders()
 		slices.Sort(leaders)
 		return leaders[0] != 0 && len(slices.Compact(leaders)) == 3
-	}, "the leads are not spread")
+	}, "the leaders are not spread over the members")
 	c.open(added)
 	_, err = c.nodes[1].MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)

@@ -53,7 +53,7 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.NoError(t, <-done)
 	require.EqualValues(t, 15, l.Compacted())
 	l.decide(15, 20)
-	require.EqualValues(t, 20, l.Compacted(), "what is closed is compacted at once")
+	require.EqualValues(t, 20, l.Compacted(), "a compaction at a closed revision must take effect at once")
 }
 
 // The number of pending compactions is bounded, and the newest is never dropped.

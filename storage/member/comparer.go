@@ -65,7 +65,7 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for {
 		// Checksums are comparable only after the same compaction, so try to catch up first.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
-			cp.cfg.Logger.Warn("this member has not caught up, and is compared at an older revision", "error", err)
+			cp.cfg.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
 		}
 		rev, err := cp.reads.closedRevision(ctx)
 		if err != nil {
@@ -143,7 +143,7 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, en
 		case a := <-answers:
 			left--
 			if a.err != nil || a.CompactRevision != own.CompactRevision {
-				cp.cfg.Logger.Info("a member could not be compared", "member", FormatID(a.id), "error", a.err)
+				cp.cfg.Logger.Info("cannot compare a member's checksum", "member", FormatID(a.id), "error", a.err)
 				again.note(a)
 				continue
 			}

@@ -85,7 +85,7 @@ func TestCompare(t *testing.T) {
 			got, err = n.Compare(t.Context())
 			require.NoError(t, err)
 			return len(got.Missing) == 0
-		}, "a member that is back is not compared")
+		}, "the restarted member was not compared")
 		require.Equal(t, []uint64{id}, got.Different)
 	}
 

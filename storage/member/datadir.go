@@ -103,7 +103,7 @@ func (id Identity) check() error {
 	}
 	if id.Joined {
 		if len(id.Voters) > 0 {
-			return errors.New("a member that joined later has initial members")
+			return errors.New("initial members are listed, but this member joined an existing cluster")
 		}
 		return nil
 	}
@@ -355,7 +355,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		default:
 			return v, nil
 		}
-		return nil, fmt.Errorf("data directory %s has lost its %s/: restore it from a backup, or replace the member with an empty one", d.dir, lost)
+		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore it from a backup, or replace the member with an empty one", d.dir, lost)
 	}
 	return nil, d.inspectNew(names)
 }
@@ -381,7 +381,7 @@ func (d *DataDir) inspectNew(names []string) error {
 		case tempName, lockName, holderName, peersName, originName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			if data, err := d.holds(name); err != nil || len(data) > 0 {
-				return fmt.Errorf("data directory %s has no %s, but there is something in %s/ (%s): it cannot be opened; empty the directory if you no longer need the data", d.dir, versionName, name, enumerate(data))
+				return fmt.Errorf("data directory %s has no %s, but %s/ is not empty (%s): cannot open it; empty the directory if you no longer need the data", d.dir, versionName, name, enumerate(data))
 			}
 		default:
 			d.others = append(d.others, name)
@@ -437,7 +437,7 @@ func (d *DataDir) exists(path string) bool {
 
 func (d *DataDir) warnOfMode(logger *slog.Logger) {
 	if info, err := d.fs.Stat(d.dir); err == nil && info.Mode().Perm()&^dirMode != 0 {
-		logger.Warn("the data directory may be read by others; its mode should be 0700",
+		logger.Warn("the data directory is accessible to other users; its mode should be 0700",
 			"dir", d.dir, "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
 	}
 }

@@ -54,9 +54,9 @@ func (e *env) fail(err error) {
 	}
 	close(e.failed)
 	if errors.Is(err, ErrRemoved) {
-		e.cfg.Logger.Warn("this member was removed from the cluster and stops; its data directory can be deleted", "data_dir", e.cfg.Dir)
+		e.cfg.Logger.Warn("stopping because this member was removed from the cluster; its data directory can be deleted", "data_dir", e.cfg.Dir)
 	} else {
-		e.cfg.Logger.Error("the member has failed and stops; acknowledged writes are safe", "error", err)
+		e.cfg.Logger.Error("stopping the member after a fatal error; acknowledged writes are safe", "error", err)
 	}
 	e.stop()
 	if e.cfg.Fatal != nil {

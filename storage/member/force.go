@@ -43,7 +43,7 @@ func (be *backend) forceNewCluster() error {
 		}
 	}
 	if alone {
-		be.cfg.Logger.Warn("--force-new-cluster has nothing to do: this member is the only one; remove the flag")
+		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
 	for i, r := range slices.Backward(be.replicas) {
@@ -54,7 +54,7 @@ func (be *backend) forceNewCluster() error {
 			return err
 		}
 	}
-	be.cfg.Logger.Warn("this member is the only one of its cluster now; remove --force-new-cluster before its next start; do not start the others again until you have deleted their data directories and added them anew")
+	be.cfg.Logger.Warn("this member is now the only member of its cluster; remove --force-new-cluster before the next start; before you start the other members, delete their data directories and add them again")
 	return nil
 }
 

@@ -83,7 +83,7 @@ func (fm *formats) stored() (group.Formats, error) {
 	}
 	level, err := strconv.Atoi(string(row))
 	if err != nil {
-		return 0, fmt.Errorf("member: bad level of formats: %w", err)
+		return 0, fmt.Errorf("member: invalid format level: %w", err)
 	}
 	return group.Formats(level), nil
 }
@@ -105,7 +105,7 @@ func (fm *formats) raise(ctx context.Context) {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
 		if fm.seq.isLocal.Load() {
 			if err := fm.maybeRaise(ctx); err != nil {
-				fm.cfg.Logger.Debug("cannot raise the level of formats yet", "formats", fm.level(), "error", err)
+				fm.cfg.Logger.Debug("cannot raise the format level yet", "formats", fm.level(), "error", err)
 			}
 		}
 		if fm.awaitEither(ctx, news, changed, fm.cfg.electionTimeout()) != nil {
@@ -125,7 +125,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 		level = min(level, theirs)
 	}
 	if level <= fm.level() {
-		return fmt.Errorf("a member reads formats only up to level %d", level)
+		return fmt.Errorf("a member supports format levels only up to %d", level)
 	}
 	if err := fm.reconfig.begin(ctx); err != nil {
 		return err
@@ -191,7 +191,7 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 		level = fm.level()
 	}
 	if theirs < level {
-		return fmt.Errorf("the members of the cluster write formats of level %d, and this version reads them up to level %d: start a version at least as new as theirs", level, theirs)
+		return fmt.Errorf("the cluster writes format level %d, but this binary reads only up to level %d: upgrade it to the version of the other members", level, theirs)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ func TestFormats(t *testing.T) {
 			return times
 		}
 		before := asked()
-		c.eventually(func() bool { return asked() > before }, "the leader does not ask")
+		c.eventually(func() bool { return asked() > before }, "the leader did not try to raise the level")
 		for _, n := range c.nodes {
 			require.Equal(t, older, n.Formats(), n.name)
 		}
@@ -75,7 +75,7 @@ func TestFormats(t *testing.T) {
 	_, _, err := a.MemberAdd(t.Context(), []string{e.url}, true)
 	require.NoError(t, err)
 	reads["d"] = older
-	e.refused("start a version at least as new as theirs")
+	e.refused("upgrade it to the version of the other members")
 	reads["d"], reads["b"] = newer, newer
 	c.open(b, e)
 	require.Equal(t, newer, e.Formats())
@@ -107,4 +107,4 @@ func TestFormatsAlone(t *testing.T) {
 }
 
 // levelStays is logged when the sequencer has polled the members and cannot raise the level.
-const levelStays = "cannot raise the level of formats yet"
+const levelStays = "cannot raise the format level yet"

@@ -68,7 +68,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 		seen.each = func(p *group.Proposal) {
 			res, err := p.Outcome()
 			if err != nil || n != leader && n.Closed() < res.Revision {
-				t.Errorf("%s: revision %d, %v, and shown is %d", n.name, res.Revision, err, n.Closed())
+				t.Errorf("%s: revision %d, error %v, closed revision %d", n.name, res.Revision, err, n.Closed())
 			}
 		}
 		n.together(t.Context(), &seen, ops...)
@@ -162,7 +162,7 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 			}
 		}
 		done := had(nil)
-		c.eventually(func() bool { return had(nil) > done }, "nothing is done any more")
+		c.eventually(func() bool { return had(nil) > done }, "no write succeeded after the transfer")
 	}
 	close(over)
 	writers.Wait()
@@ -242,7 +242,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	require.Zero(t, told.Load())
 	stalls.Store(false)
 	goOn()
-	c.eventually(func() bool { return told.Load() > 0 && behind.Unshown() == 0 }, "nothing is shown any more")
+	c.eventually(func() bool { return told.Load() > 0 && behind.Unshown() == 0 }, "the pending writes were not answered")
 	c.same()
 }
 

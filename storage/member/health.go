@@ -88,14 +88,14 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 // other members do not receive or accept them.
 func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	if inFlight > 0 && stalled >= hl.stallTimeout() {
-		return fmt.Errorf("nothing was committed for %v, and %d entries are proposed", stalled, inFlight)
+		return fmt.Errorf("nothing was committed for %v, although %d proposals are pending", stalled, inFlight)
 	}
 	return nil
 }
 
 func (hl *health) closedProblem(closed, present int64, stalled time.Duration) error {
 	if closed < present && stalled >= hl.stallTimeout() {
-		return fmt.Errorf("the closed revision has been %d for %v, below %d", closed, stalled, present)
+		return fmt.Errorf("the closed revision has been stuck at %d for %v; the current revision is %d", closed, stalled, present)
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func (hl *health) diskProblem() error {
 	left, total, known, err := engine.SpaceLeft(hl.cfg.FS, hl.cfg.Dir)
 	switch {
 	case err != nil:
-		return fmt.Errorf("cannot ask for the space that is left: %w", err)
+		return fmt.Errorf("cannot determine the free disk space: %w", err)
 	case known && left < minFreeBytes:
 		return fmt.Errorf("the file system is full: %d MiB of %d MiB are left", left>>20, total>>20)
 	}

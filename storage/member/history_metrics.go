@@ -13,11 +13,11 @@ func newHistoryMetrics() historyMetrics {
 	}
 	return historyMetrics{
 		versions: desc("versions_total", "Versions that were added to the history."),
-		bytes:    desc("bytes_total", "Bytes of the keys and values of these versions, before they are packed."),
-		lost:     desc("failures_total", "How often versions that a compaction has freed could not be kept."),
-		slots:    desc("forgotten_slots_total", "Times of ten minutes of which the history was forgotten, for good or for one resource."),
+		bytes:    desc("bytes_total", "Bytes of keys and values that were added to the history, before they are packed."),
+		lost:     desc("failures_total", "Failures to add compacted versions to the history."),
+		slots:    desc("forgotten_slots_total", "Ten-minute slots that were dropped from the history, entirely or for one resource."),
 		disk:     desc("disk_bytes", "Size of the history on disk."),
-		limit:    desc("disk_limit_bytes", "Limit of disk_bytes."),
+		limit:    desc("disk_limit_bytes", "Maximum size of the history on disk."),
 	}
 }
 

@@ -63,11 +63,11 @@ type PastVersion struct {
 
 var (
 	// ErrNoTimes means that a time cannot be resolved to a revision, because no revision has a timestamp.
-	ErrNoTimes = errors.New("pebbledash: it is not known here when changes were made; ask by a revision. Times are noted once all members are of this version")
+	ErrNoTimes = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
 	// ErrMoments means that From is after To.
-	ErrMoments = errors.New("pebbledash: the first moment is after the second")
+	ErrMoments = errors.New("pebbledash: the start of the interval is after its end")
 	// ErrForgotten means that requested versions were dropped while they were being read.
-	ErrForgotten = errors.New("pebbledash: the oldest history was forgotten while it was read; ask again")
+	ErrForgotten = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
 
 const (
@@ -261,7 +261,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 			return err
 		}
 		if err := a.ReadSince(ctx, span, since, w.add); err != nil {
-			return fmt.Errorf("pebbledash: the history can't be read: %w", err)
+			return fmt.Errorf("pebbledash: cannot read the history: %w", err)
 		}
 	}
 	w.shrink()

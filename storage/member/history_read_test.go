@@ -193,7 +193,7 @@ func TestEachVersion(t *testing.T) {
 		return nil
 	}))
 	require.Len(t, want, count)
-	require.Greater(t, most, before+100_000, "it was copied")
+	require.Greater(t, most, before+100_000, "the scan did not go through the block cache")
 	require.InDelta(t, before, n.CachedBytes(), 100_000, "the cache has grown")
 }
 

@@ -72,7 +72,7 @@ func TestWindow(t *testing.T) {
 		}
 		require.Equal(t, want, got, "seed %d", seed)
 	}
-	require.Greater(t, windows, 900, "all has fitted into one")
+	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
 // TestWindowOfChanges spreads versions over the state and the history, with some in both. Unchanged keys

@@ -161,7 +161,7 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 // sameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
 func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	if len(a) != len(b) {
-		return fmt.Errorf("%d URLs against %d", len(a), len(b))
+		return fmt.Errorf("the lists have %d and %d URLs", len(a), len(b))
 	}
 	plain := func(u *url.URL) (string, error) { return normalizeHost(u.Host), nil }
 	if differ(a, b, plain) == nil {

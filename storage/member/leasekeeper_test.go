@@ -19,7 +19,7 @@ func TestRevocationsAreBounded(t *testing.T) {
 		}
 		ids := revocationBatch(expired, func(int64) int { return keys })
 		require.Len(t, ids, want, "%d keys each", keys)
-		require.EqualValues(t, want, next, "none is forgotten")
+		require.EqualValues(t, want, next, "a lease was taken but not returned")
 	}
 	require.Empty(t, revocationBatch(func(int) []int64 { return nil }, func(int64) int { return 1 }))
 }

@@ -94,7 +94,7 @@ func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) err
 			return err
 		}
 		if len(payload)+len(chunk) > maxLongMessage {
-			return fmt.Errorf("member: a raft message of more than %d bytes", maxLongMessage)
+			return fmt.Errorf("member: raft message exceeds the limit of %d bytes", maxLongMessage)
 		}
 		payload = append(payload, chunk...)
 	}

@@ -167,11 +167,11 @@ func (m *Member) register(reg prometheus.Registerer) {
 	is("go_version", "server_go_version", runtime.Version(),
 		"Which Go version server is running with. 1 for 'server_go_version' label with current version.")
 
-	gauge("pebbledash", "member", "backups", "Backups that are being taken of this member.",
+	gauge("pebbledash", "member", "backups", "Backups of this member that are in progress.",
 		func() float64 { return float64(m.backups.count()) })
-	gauge("pebbledash", "member", "backups_limit", "Limit of backups.", func() float64 { return maxCheckpoints })
+	gauge("pebbledash", "member", "backups_limit", "Maximum number of concurrent backups of this member.", func() float64 { return maxCheckpoints })
 	gauge("pebbledash", "member", "missing_tombstones",
-		"Keys that are deleted, and whose tombstones are still to be written in the background.",
+		"Deleted keys whose tombstones have yet to be written in the background.",
 		m.backend.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
 	gauge("etcd", "server", "has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.",
 		func() float64 { return oneIf(m.Leader() != 0) })
@@ -265,11 +265,11 @@ func newDBCollector(m *Member) *dbCollector {
 		walBytes: desc("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
 		known:    desc("etcd_network_known_peers", "The current number of known peers.", "Local", "Remote"),
 		groupBytes: desc("pebbledash_member_group_disk_bytes",
-			"Approximate size of a group's keys and their history on disk, without what is only in memory.", "group"),
+			"Approximate size of a group's keys and their history on disk, excluding unflushed data.", "group"),
 		versions: desc("pebbledash_member_group_versions_bytes",
-			"Size of a group's keys and their history before compression, which quotas limit.", "group"),
+			"Uncompressed size of a group's keys and their history. Quotas apply to this size.", "group"),
 		heldLog: desc("pebbledash_member_held_log_bytes",
-			"Bytes that are kept of a group's log, and of others in the same files, for members that were sent a snapshot and have not caught up yet.", "group"),
+			"Log bytes retained for members that are catching up after a snapshot of the group, including other groups' entries in the same files.", "group"),
 	}
 }
 

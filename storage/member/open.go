@@ -245,7 +245,7 @@ func (m *Member) advanced() {
 // forgot is called when the revision line has dropped events that waited for a slow group.
 func (m *Member) forgot() {
 	if skipped, ok := m.forgotten.Allow(m.cfg.Clock.Now()); ok {
-		m.cfg.Logger.Warn("too many events wait for a group that is behind: watches will read them from the store",
+		m.cfg.Logger.Warn("dropped buffered events because a group lags behind; watches will read them from the store",
 			"suppressed", skipped)
 	}
 }
@@ -253,7 +253,7 @@ func (m *Member) forgot() {
 func (m *Member) minTTL() int64 { return lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks) }
 
 func (m *Member) panicked(op evaluate.Op, cause any, stack []byte) {
-	m.cfg.Logger.Error("evaluation of a request panicked, the request had no effect",
+	m.cfg.Logger.Error("evaluation of a request panicked; the request had no effect",
 		"request", fmt.Sprintf("%T", op), "cause", cause, "stack", string(stack))
 }
 

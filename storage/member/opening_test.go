@@ -39,7 +39,7 @@ func TestFailureWhileOpening(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Error(t, m.Close())
-	require.Zero(t, clk.tickers.Load(), "something still runs")
+	require.Zero(t, clk.tickers.Load(), "a ticker was not stopped")
 }
 
 // A later start need not repeat --initial-cluster. If the flag describes a different cluster, the member logs a

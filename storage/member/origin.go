@@ -59,7 +59,7 @@ func (o origin) admit(encoded string) error {
 	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
 		return nil
 	}
-	return fmt.Errorf("the refused member began with %s, the refusing one with %s: restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
+	return fmt.Errorf("the members have different origins: the refused member was created from %s, the other from %s: restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
 }
 
 // writeOrigin writes ORIGIN durably.
@@ -86,7 +86,7 @@ func (be *backend) loadOrigin(core *replica) error {
 		err = json.Unmarshal(content, &be.origin)
 	}
 	if err != nil {
-		return fmt.Errorf("member: cannot read %s; every member of the cluster has a copy: %w", be.dir.path(originName), err)
+		return fmt.Errorf("member: cannot read %s (you can copy it from any other member): %w", be.dir.path(originName), err)
 	}
 	return nil
 }

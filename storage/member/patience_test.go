@@ -21,10 +21,10 @@ func TestLargeDeletesWaitForProgress(t *testing.T) {
 		worked []int64
 		waits  time.Duration
 	}{
-		{"nothing large goes on", []int64{7, 7}, first + step},
-		{"it ends", []int64{7, 8, 9, 20, 20}, first + 4*step},
+		{"no progress", []int64{7, 7}, first + step},
+		{"progress stops", []int64{7, 8, 9, 20, 20}, first + 4*step},
 		{"the sequencer is gone", []int64{7, 8}, first + 2*step},
-		{"there is none", nil, first},
+		{"no sequencer", nil, first},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

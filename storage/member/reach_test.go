@@ -26,7 +26,7 @@ func TestNoLeadDuringRestore(t *testing.T) {
 		other = l.nodes[1]
 	}
 	leader.close()
-	l.eventually(func() bool { return other.Leader() == other.id() }, "the member that has everything does not lead")
+	l.eventually(func() bool { return other.Leader() == other.id() }, "the up-to-date member did not become the leader")
 	require.Zero(t, leader.log.count("could not transfer leadership before stopping"))
 	open()
 	l.lags.ready()

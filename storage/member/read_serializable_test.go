@@ -121,7 +121,7 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	// Revision 5 was already in the log, so it is applied and acknowledged.
 	l.apply(0, 5, &mvcc.Outcome{})
 	require.EqualValues(t, 5, l.Revision())
-	require.Equal(t, answer{2, nil}, <-waits, "3 may come yet, and nobody says so")
+	require.Equal(t, answer{2, nil}, <-waits, "revision 3 may still be applied, so the read must stay below it")
 	l.seq.isLocal.Store(false)
 	require.EqualValues(t, 5, shown(mvcc.OnlyCore))
 	l.apply(1, 3, &mvcc.Outcome{})

@@ -63,7 +63,7 @@ func (m *Member) publish(ctx context.Context) {
 		// features.
 		if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 			if err := m.formats.maybeRaise(ctx); err != nil {
-				m.cfg.Logger.Debug("cannot raise the level of formats yet", "formats", m.Formats(), "error", err)
+				m.cfg.Logger.Debug("cannot raise the format level yet", "formats", m.Formats(), "error", err)
 			}
 		}
 		m.readiness.published.Store(true)

@@ -20,9 +20,9 @@ var (
 	// ErrMemberNotFound means that no member has the ID.
 	ErrMemberNotFound = errors.New("member: no such member")
 	// ErrMemberExists means that a current or former member has the ID.
-	ErrMemberExists = errors.New("member: the member is there already")
+	ErrMemberExists = errors.New("member: the member ID already exists")
 	// ErrPeerURLExists means that another member has one of the peer URLs.
-	ErrPeerURLExists = errors.New("member: a member has this peer URL already")
+	ErrPeerURLExists = errors.New("member: the peer URL belongs to another member")
 	// ErrNotLearner means that the member to promote is not a learner.
 	ErrNotLearner = errors.New("member: only a learner can be promoted")
 	// ErrLearnerNotReady means that a learner lags too far behind to be promoted.

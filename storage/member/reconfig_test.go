@@ -49,7 +49,7 @@ func TestAddWhileOneIsDown(t *testing.T) {
 		}
 		id := down.id()
 		down.close()
-		c.eventually(func() bool { return !leader.IsConnected(id) }, "nobody misses a member")
+		c.eventually(func() bool { return !leader.IsConnected(id) }, "the leader did not notice the stopped member")
 		leader.do(&evaluate.Put{Key: []byte("k")})
 		if size == 3 {
 			require.ErrorIs(t, add(), member.ErrUnhealthy)
@@ -73,7 +73,7 @@ func TestAddThatLosesTheQuorum(t *testing.T) {
 	}
 	id := down.id()
 	down.close()
-	c.eventually(func() bool { return !leader.IsConnected(id) }, "nobody misses a member")
+	c.eventually(func() bool { return !leader.IsConnected(id) }, "the leader did not notice the stopped member")
 	n := c.add(true)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

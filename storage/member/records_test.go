@@ -59,12 +59,12 @@ func TestRecords(t *testing.T) {
 	_, rows, err := c.nodes[0].RecordsNow(t.Context(), "of-tes")
 	require.NoError(t, err)
 	require.Empty(t, rows)
-	require.Equal(t, before, c.nodes[1].Revision(), "records take a revision")
+	require.Equal(t, before, c.nodes[1].Revision(), "records must not take a revision")
 	c.eventually(func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return told == 3*30
-	}, "not every member was told of every change")
+	}, "RecordsChanged was not called for every change on every member")
 
 	for _, n := range c.nodes {
 		n.close()

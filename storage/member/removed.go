@@ -56,7 +56,7 @@ func (ms *membership) load() error {
 	case len(members) == 0:
 		ms.fail(ErrRemoved)
 	case news:
-		ms.cfg.Logger.Info("this member was removed from the cluster, and stops when another member confirms it")
+		ms.cfg.Logger.Info("this member was removed from the cluster; it will stop once another member confirms the removal")
 	}
 	return nil
 }

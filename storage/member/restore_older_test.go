@@ -112,7 +112,7 @@ func TestRestoreOfOlder(t *testing.T) {
 			require.Greater(t, seen["rev"], 30)
 			require.Contains(t, buckets["authRoles"], "reader")
 			_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("a"), Revision: 29}, false, member.TableVersion{})
-			require.Error(t, err, "it is compacted")
+			require.Error(t, err, "the revision must be compacted")
 		})
 	}
 }

@@ -72,7 +72,7 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 	gone, alive := others[0], others[1]
 	id := gone.id()
 	gone.close()
-	c.eventually(func() bool { return leader.IsSilent(id) }, "still heard")
+	c.eventually(func() bool { return leader.IsSilent(id) }, "the stopped member does not count as silent")
 	require.True(t, leader.IsConnected(id), "the host has refused a connection")
 
 	_, err := leader.MemberRemove(t.Context(), alive.id())

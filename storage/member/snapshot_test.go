@@ -165,7 +165,7 @@ func goesOn(t *testing.T, m, again *member.Member) {
 		for _, key := range info.Keys {
 			got, err := again.Read(t.Context(), &evaluate.Range{Key: key}, false, member.TableVersion{})
 			require.NoError(t, err)
-			require.Empty(t, got.KVs, "%s goes with its lease", key)
+			require.Empty(t, got.KVs, "%s was not deleted with its lease", key)
 		}
 	}
 	do(t, again, &evaluate.Compact{Revision: again.Revision()})
@@ -285,7 +285,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 			require.NoError(t, err)
 			require.Len(t, got.KVs, len(had.KVs))
 			for i := range had.KVs {
-				require.True(t, proto.Equal(had.KVs[i], got.KVs[i]), "%v, and it was %v", got.KVs[i], had.KVs[i])
+				require.True(t, proto.Equal(had.KVs[i], got.KVs[i]), "got %v, want %v", got.KVs[i], had.KVs[i])
 			}
 			compared++
 		}
@@ -417,7 +417,7 @@ func TestRestoreRefuses(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err = member.Restore(ctx, cfg)
-	require.NoError(t, err, "it is done before anybody looks")
+	require.NoError(t, err, "a small restore finishes before it checks the context")
 	_, err = member.Restore(t.Context(), cfg)
 	require.ErrorContains(t, err, "is not empty")
 	require.NoError(t, fs.RemoveAll("a"))
@@ -452,7 +452,7 @@ func TestRestoreRefuses(t *testing.T) {
 		}
 		if at == other {
 			_, err := fs.Stat(fmt.Sprintf("f%d/other", at))
-			require.NoError(t, err, "what is somebody else's is gone")
+			require.NoError(t, err, "the restore removed another process's directory")
 			require.NoError(t, fs.Remove(fmt.Sprintf("f%d/other", at)))
 			_, err = fs.Stat(cfg.Dir)
 			require.ErrorIs(t, err, os.ErrNotExist)

@@ -48,8 +48,8 @@ func TestGroupAndClosedProblems(t *testing.T) {
 	require.EqualError(t, h.groupProblem(1, 10, 9, long), "nothing was applied for 3s: applied 9 of 10 committed")
 	require.NoError(t, h.proposalProblem(0, long))
 	require.NoError(t, h.proposalProblem(2, long-1))
-	require.EqualError(t, h.proposalProblem(2, long), "nothing was committed for 3s, and 2 entries are proposed")
+	require.EqualError(t, h.proposalProblem(2, long), "nothing was committed for 3s, although 2 proposals are pending")
 	require.NoError(t, h.closedProblem(7, 7, long))
 	require.NoError(t, h.closedProblem(6, 7, long-1))
-	require.EqualError(t, h.closedProblem(6, 7, long), "the closed revision has been 6 for 3s, below 7")
+	require.EqualError(t, h.closedProblem(6, 7, long), "the closed revision has been stuck at 6 for 3s; the current revision is 7")
 }

@@ -32,7 +32,7 @@ func TestTableVersion(t *testing.T) {
 		require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
 		res, err := asker.Read(t.Context(), &evaluate.Range{Key: key}, false, member.TableVersion{})
 		require.NoError(t, err)
-		require.Zero(t, res.Count, "what was checked against an older version was done")
+		require.Zero(t, res.Count, "a put that was checked against an older version took effect")
 		require.Equal(t, before, res.Revision)
 
 		b.Version = version

@@ -28,7 +28,7 @@ func TestTokenKeysAreRenewed(t *testing.T) {
 		}
 		signs := string(keys[0])
 		if _, ok := used[signs]; !ok && len(used) > 0 {
-			require.GreaterOrEqual(t, now.Sub(told[signs]), 2*tokenKeyInterval, "nobody else has heard of it")
+			require.GreaterOrEqual(t, now.Sub(told[signs]), 2*tokenKeyInterval, "the key was used before the other members could fetch it")
 		}
 		used[signs] = now
 		now = now.Add(tokenKeyInterval)

@@ -130,7 +130,7 @@ func (tr *truncator) followLaggards(ctx context.Context) {
 		r.laggards.follow(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.giveUp() {
-				tr.cfg.Logger.Warn("a member lags too far behind to keep the log for it: it needs another snapshot, "+
+				tr.cfg.Logger.Warn("cannot retain the log for a member that lags too far behind; it needs another snapshot, "+
 					"and a faster link or fewer writes", "group", r.name, "member", FormatID(id), "log_bytes", held)
 			}
 		}

@@ -70,7 +70,7 @@ func TestSnapshotCount(t *testing.T) {
 		require.GreaterOrEqual(t, metricOf(t, registries[n.name], "pebbledash_group_log_entries", "pods"), 5.0)
 	}
 	c.open(lags)
-	c.eventually(func() bool { return lags.log.count("receiving a snapshot") > 0 }, "the member needs no snapshot")
+	c.eventually(func() bool { return lags.log.count("receiving a snapshot") > 0 }, "the member did not receive a snapshot")
 	c.same()
 }
 
@@ -185,9 +185,9 @@ func TestHeldLogIsBounded(t *testing.T) {
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 20_000)
 	l.truncated(leader, at)
-	const message = "a member lags too far behind to keep the log for it: it needs another snapshot, " +
+	const message = "cannot retain the log for a member that lags too far behind; it needs another snapshot, " +
 		"and a faster link or fewer writes"
-	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader does not say that it keeps the log no more")
+	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader did not log that it released the log")
 	open()
 	l.lags.ready()
 	l.same()
@@ -250,7 +250,7 @@ func TestLargeEntriesInDatabase(t *testing.T) {
 	require.NoError(t, err)
 	cfg := member.Config{CatchUpEntries: 80}
 	require.EqualValues(t, 98, cfg.CatchUpBehind(log, 100))
-	require.EqualValues(t, 50, cfg.CatchUpBehind(log, 50), "what is behind is kept in any case")
+	require.EqualValues(t, 50, cfg.CatchUpBehind(log, 50), "entries after the applied index must be kept")
 }
 
 // TestNoRoom: a snapshot that does not fit is retried with backoff, logged once, and accepted when there is
@@ -267,7 +267,7 @@ func TestNoRoom(t *testing.T) {
 	began := clock.Real{}.Now()
 	require.NoError(t, l.lags.open())
 	l.eventually(func() bool { return failures() >= failed+4 }, "no snapshot is offered again")
-	require.Greater(t, clock.Real{}.Since(began), 2900*time.Millisecond, "there are no pauses")
+	require.Greater(t, clock.Real{}.Since(began), 2900*time.Millisecond, "the retries had no backoff")
 	disk.left.Store(1 << 30)
 	l.lags.ready()
 	l.same()

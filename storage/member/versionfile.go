@@ -101,7 +101,7 @@ func decodeVersion(content []byte, newest group.Formats) (*versionFile, error) {
 			errNewerFormat, head.Format, newest, head.CreatedBy)
 	}
 	if head.Format < 1 {
-		return nil, fmt.Errorf("there is no format %d", head.Format)
+		return nil, fmt.Errorf("invalid format %d", head.Format)
 	}
 
 	var j versionJSON

@@ -119,7 +119,7 @@ func TestVanishedLeader(t *testing.T) {
 		_, err := asker.MembersNow(member.Patient(t.Context()))
 		read <- err
 	}()
-	c.eventually(func() bool { return asker.IsSilent(id) }, "the leader is still heard")
+	c.eventually(func() bool { return asker.IsSilent(id) }, "the paused leader does not count as silent")
 	require.NoError(t, put("kept"), "a write does not go to a silent leader")
 	require.NoError(t, <-read)
 	err := <-sent
@@ -259,7 +259,7 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 	disk.on.Store(true)
 	defer close(disk.over)
 	other.put("k", "v")
-	c.eventually(func() bool { return leader.log.count("the log's disk has stalled; transferring leadership") > 0 }, "the leader stays")
+	c.eventually(func() bool { return leader.log.count("the log's disk has stalled; transferring leadership") > 0 }, "the leader did not start a transfer")
 	for _, key := range groupKeys {
 		other.put(key, "v")
 	}

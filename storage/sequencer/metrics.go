@@ -44,7 +44,7 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 			}
 			return 0
 		})
-	gauge("pending_crossings", "Requests of several groups that wait, or for which groups are held.",
+	gauge("pending_crossings", "Multi-group requests that are queued or running.",
 		func() float64 {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -56,11 +56,11 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 		})
 	counter("begun_total", "Epochs that this member has begun as the sequencer.", &s.counts.begun)
 	counter("read_points_total", "Read points that this member has served as the sequencer.", &s.counts.points)
-	counter("crossing_requests_total", "Requests of several groups that were taken into a round.", &s.counts.calls)
-	counter("crossing_rounds_total", "Rounds of requests of several groups.", &s.counts.rounds)
+	counter("crossing_requests_total", "Multi-group requests that were taken into a round.", &s.counts.calls)
+	counter("crossing_rounds_total", "Rounds (batches) of multi-group requests.", &s.counts.rounds)
 	auto.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: subsystem, Name: "crossing_hold_seconds_total",
-		Help: "Time for which rounds of requests of several groups have held groups.",
+		Help: "Total time for which multi-group requests have blocked their groups.",
 	}, func() float64 { return float64(s.counts.heldMicros.Load()) / 1e6 })
 }
 

@@ -28,7 +28,7 @@ func TestRest(t *testing.T) {
 			resumed <- resume
 		}()
 		r.settle(func() bool { return r.inRound() })
-		require.Empty(t, resumed, "something is in flight")
+		require.Empty(t, resumed, "Rest returned while a request was in flight")
 		r.gate.open()
 		resume := <-resumed
 		require.NoError(t, (<-busy).err)

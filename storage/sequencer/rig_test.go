@@ -313,7 +313,7 @@ func (r *rig) until(done func() bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	for !done() {
-		require.NoError(r.t, ctx.Err(), "it does not happen")
+		require.NoError(r.t, ctx.Err(), "timed out waiting for the condition")
 		r.settle(done)
 		if r.gate.closed.Load() && !done() {
 			select {

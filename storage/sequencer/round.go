@@ -362,7 +362,7 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-var errShortEffects = errors.New("the effects of a decision are cut short")
+var errShortEffects = errors.New("the effects of a decision are truncated")
 
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 	var effects []evaluate.GroupEffects
@@ -376,7 +376,7 @@ func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 			return nil, errShortEffects
 		}
 		if g == 0 || g > 1<<16-1 {
-			return nil, fmt.Errorf("effects on group %d", g)
+			return nil, fmt.Errorf("effects on group %d, which is not a valid ID", g)
 		}
 		data = data[n+m:]
 		effects = append(effects, evaluate.GroupEffects{Group: mvcc.GroupID(g), Effects: data[:size:size]})

@@ -45,6 +45,6 @@ func TestRoundsAreShort(t *testing.T) {
 	}
 	a := <-waiting
 	require.NoError(t, a.err)
-	require.Less(t, a.res.Revision, last, "it has waited for all of them")
+	require.Less(t, a.res.Revision, last, "the single-group put waited for all rounds")
 	require.EqualValues(t, 3, r.counts.rounds.Load()-before)
 }

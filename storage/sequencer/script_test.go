@@ -148,7 +148,7 @@ func (s *script) evaluate(t *testing.T, crash int) {
 	s.evaluation = nil
 	synctest.Wait()
 	if crash > 0 {
-		t.Fatal("the log was not synced so often")
+		t.Fatal("the log was synced fewer than crash=N times")
 	}
 	if found == nil {
 		return

@@ -149,7 +149,7 @@ func (s *Sequencer) completeLocked() {
 			return
 		}
 	}
-	s.cfg.Fatal(fmt.Errorf("sequencer: the last decision: %w", err))
+	s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the last decision: %w", err))
 }
 
 func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffects) {

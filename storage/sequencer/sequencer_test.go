@@ -203,7 +203,7 @@ func TestRounds(t *testing.T) {
 			require.EqualValues(t, 8, c.res.Revision)
 			require.Equal(t, "3", string(c.res.Responses[0].KVs[0].Value))
 		case 7:
-			require.EqualValues(t, 8, c.res.Revision, "it has changed nothing")
+			require.EqualValues(t, 8, c.res.Revision, "a transaction without changes takes no revision")
 			require.Equal(t, "read", string(c.res.Responses[0].KVs[0].Value))
 		default:
 			require.EqualValues(t, i+2, c.res.Revision)
@@ -213,7 +213,7 @@ func TestRounds(t *testing.T) {
 		}
 	}
 	require.Equal(t, []string{"read@8", "read@8", "6@7", "6@7"}, r.all())
-	require.LessOrEqual(t, r.members[0].AppliedIndex()-before, uint64(4), "they share a decision")
+	require.LessOrEqual(t, r.members[0].AppliedIndex()-before, uint64(4), "the requests must share a decision")
 }
 
 func (r *rig) inRound() bool {
@@ -332,7 +332,7 @@ func TestLeases(t *testing.T) {
 		require.Equal(t, "none", r.get(k+"a"))
 		kv, err := r.space.Get([]byte(k+"a"), rev-1)
 		require.NoError(t, err)
-		require.NotNil(t, kv, "not before")
+		require.NotNil(t, kv, "the key must exist before the revocation")
 		require.Equal(t, rev, r.applied(g).Revision, "at one revision")
 	}
 	require.Empty(t, r.leases.Groups(7))
@@ -566,7 +566,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 	for range 2 {
 		r.Lead(0)
 	}
-	require.EqualValues(t, 1, r.ends.Load(), "only one had begun")
+	require.EqualValues(t, 1, r.ends.Load(), "only one epoch had begun")
 	r.gate.open()
 	r.begin()
 	require.Equal(t, same("y@3"), r.all())
@@ -645,7 +645,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		require.Equal(t, same(fmt.Sprintf("next@%d", n+2)), r.all())
 		r.stop()
 	}
-	t.Logf("%d crashes, %d with a decision to complete, %d with one that nobody was told of", len(crashes), counted, lost)
+	t.Logf("%d crashes, %d with a decision to complete, %d with an unacknowledged transaction", len(crashes), counted, lost)
 	require.Greater(t, counted, 5)
 }
 
