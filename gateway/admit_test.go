@@ -30,8 +30,8 @@ func limiter(t *testing.T, wait time.Duration) *admission.Limiter {
 	return l
 }
 
-// A call over the limits gets etcd's error, and exempt calls pass. Seats come back when a call panics or
-// its client leaves.
+// A call that exceeds the limits gets etcd's error, while exempt calls pass. Seats are released when a call
+// panics or its client cancels.
 func TestAdmit(t *testing.T) {
 	store := newFakeStore()
 	enter, leave := make(chan struct{}), make(chan string)
@@ -94,13 +94,13 @@ func TestListsHoldSeats(t *testing.T) {
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 2}, errors.Join(emit(chunk()...), emit(chunk()...))
 	}
-	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // For a list that is expected to be long.
+	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // Used once the list is expected to be long.
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 1, KVs: chunk()}, nil
 	}
 	for _, method := range []string{pb.KV_Range_FullMethodName, pb.KV_RangeStream_FullMethodName} {
 		t.Run(method, func(t *testing.T) {
-			l, err := admission.New(admission.Config{MaxInflight: 16}) // Eight seats for lists, at most two for one.
+			l, err := admission.New(admission.Config{MaxInflight: 16}) // Eight seats for lists, and at most two per list.
 			require.NoError(t, err)
 			_, addr := serve(t, Config{Admission: l}, store)
 			all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
@@ -188,8 +188,8 @@ func TestListsWithoutQuorum(t *testing.T) {
 	waiting.Wait()
 }
 
-// The call that gets a long list's seats may free that list's answer, because it writes to the same
-// connection. That must not deadlock.
+// The call that inherits a long list's seats may free that list's answer, because it writes to the same
+// connection. This must not deadlock.
 func TestSeatsMeetTheAnswer(t *testing.T) {
 	limits, err := admission.ParseResourceLimits("pods#1")
 	require.NoError(t, err)

@@ -19,8 +19,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// A comparison raises an alarm for a member that differs. As in etcd, keys can then be neither read nor
-// written.
+// A comparison raises the CORRUPT alarm for a member whose data differs. As in etcd, keys can then be
+// neither read nor written.
 func TestCorrupt(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
@@ -42,7 +42,7 @@ func TestCorrupt(t *testing.T) {
 	require.Empty(t, alarmsNow(), "nobody differs")
 	store.different = []uint64{fakeVoter}
 	s.compareMembers(t.Context())
-	s.compareMembers(t.Context()) // It raises no second alarm.
+	s.compareMembers(t.Context()) // The second comparison must not raise another alarm.
 	got := alarmsNow()
 	require.Len(t, got, 1)
 	require.EqualValues(t, fakeVoter, got[0].MemberID)

@@ -33,7 +33,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// openMember opens a cluster of one member. prepare changes its configuration.
+// openMember opens a single-member cluster. The prepare functions may change its configuration.
 func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare ...func(*member.Config)) *member.Member {
 	tb.Helper()
 	cfg := member.Config{
@@ -73,7 +73,7 @@ type asyncRig struct {
 
 func (r *asyncRig) release() { r.once.Do(func() { close(r.over) }) }
 
-// newAsyncRig starts a rig. prepare changes the server before it serves.
+// newAsyncRig starts a rig. The prepare functions may change the server before it serves.
 func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	t.Helper()
 	r := &asyncRig{over: make(chan struct{})}
@@ -248,7 +248,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	login, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
 	require.NoError(t, err)
 	alice := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
-	for range 2 { // The first may have to read the users.
+	for range 2 { // The first round may have to read the users.
 		r.taken.Store(0)
 		require.NoError(t, put(alice, "a"))
 		_, err = r.Txn(alice, kubeTxn("a", 0))
@@ -257,7 +257,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		require.NoError(t, err)
 	}
 	r.requireTaken(t, 3)
-	// To check the keys of a lease takes a linearizable read, and so a goroutine.
+	// Checking the keys of a lease needs a linearizable read, so the call is not asynchronous.
 	root := asRoot(ctx, t, pb.NewAuthClient(conn))
 	lease, err := pb.NewLeaseClient(conn).LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
@@ -366,7 +366,8 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 	return metadata.NewIncomingContext(metadata.NewOutgoingContext(ctx, md), md)
 }
 
-// While the disk hangs, calls end in time and free their seats, wherever they wait.
+// While the disk hangs, calls end in time and free their seats, whether they wait for a seat or for a
+// commit.
 func TestAsyncCallsEnd(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Three seats, and one for leases.
 	require.NoError(t, err)
@@ -395,7 +396,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	r.taken.Store(0)
 	r.stuck.Store(true)
 
-	// Three have seats: one is in the log, and the others wait for it.
+	// Three calls have seats. The first is being logged, and the other two wait behind it.
 	first := begin(t.Context(), "first")
 	require.Eventually(t, func() bool { return r.taken.Load() == 1 }, 20*time.Second, time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -419,7 +420,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCTimeout, <-first)
 	require.Eventually(t, free, 20*time.Second, time.Millisecond)
 
-	// A client that is gone leaves nothing behind.
+	// A client that disconnects leaks no seat.
 	conn := dial(t, r.addr)
 	gone := make(chan error, 1)
 	go func() {
@@ -444,7 +445,8 @@ func TestAsyncCallsEnd(t *testing.T) {
 	require.Len(t, resp.Kvs, 3, "before, first, z")
 }
 
-// Far more calls than seats are all answered, although some are cancelled and the server stops.
+// With far more calls than seats, every call is answered, even though some are cancelled and the server
+// stops.
 func TestAsyncCallsTakeTurns(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxInflight: 4})
 	require.NoError(t, err)
@@ -499,7 +501,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 	}
 }
 
-// A reused answer keeps nothing of the previous one.
+// A reused answer retains nothing from its previous use.
 func TestReusedAnswers(t *testing.T) {
 	var reuse reusedAnswers
 	first := cleared(&reuse.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// switchOn adds root and turns authentication on, without telling the server.
+// switchOn adds root and enables authentication in the store, without notifying the server.
 func switchOn(t *testing.T, store *fakeStore) {
 	t.Helper()
 	for _, change := range []func(*auth.State) ([]auth.Write, error){
@@ -41,7 +41,8 @@ func toRecords(writes []auth.Write) (records []mvcc.RecordWrite) {
 	return records
 }
 
-// A member does not know yet that there are users. The store refuses the writes that it lets pass.
+// If a member has not yet learned that authentication is enabled, the store refuses the writes that the
+// member lets through.
 func TestMemberThatLags(t *testing.T) {
 	store := newFakeStore()
 	done := 0
@@ -75,7 +76,7 @@ func TestMemberThatLags(t *testing.T) {
 	}
 }
 
-// Reads are refused if the first users appear while they wait.
+// A read is refused if authentication is enabled while the read is in progress.
 func TestReadOfMemberThatLags(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{{Key: []byte("a"), Value: []byte("secret")}}
 	r := &pb.RangeRequest{Key: []byte("a")}

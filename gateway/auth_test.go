@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// populate adds root and alice, who may read and write the key a, and turns authentication on.
+// populate adds the users root and alice, and enables authentication. alice may read and write the key a.
 func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	t.Helper()
 	ctx := within(t)
@@ -42,7 +42,7 @@ func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	s.users.Invalidate()
 }
 
-// revoke revokes alice's role without telling the server, as on a member that lags.
+// revoke revokes alice's role without notifying the server, as happens on a lagging member.
 func (f *fakeStore) revoke(t *testing.T) {
 	t.Helper()
 	version, rows, err := f.Records(auth.Table)
@@ -55,7 +55,7 @@ func (f *fakeStore) revoke(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A server that has not applied a revocation yet refuses the revoked requests all the same.
+// A server refuses requests that need a revoked role, even before it has applied the revocation.
 func TestRevokedWhereItLags(t *testing.T) {
 	for name, call := range map[string]func(ctx context.Context, kv pb.KVClient) error{
 		"put": func(ctx context.Context, kv pb.KVClient) error {

@@ -25,8 +25,8 @@ func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
-// Clients read a backup and a snapshot slowly. stallGuard needs a timer, so only copyLimit can end the
-// calls. The member then releases the files.
+// Clients read a backup and a snapshot slowly. Timers never fire, so stallGuard is disabled and only
+// copyLimit can end the calls. The member must then release the files.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10
@@ -45,7 +45,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 
 	t.Run("snapshot", func(t *testing.T) {
 		stream, err := pb.NewMaintenanceClient(conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
-		for ; err == nil; manual.Advance(pause / 2) { // Its messages have half the size.
+		for ; err == nil; manual.Advance(pause / 2) { // Snapshot messages are half as large as backup messages.
 			_, err = stream.Recv()
 		}
 		require.ErrorContains(t, err, errStalled.Error())

@@ -27,8 +27,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// certify returns a server's TLS configuration and one of a client that trusts
-// it.
+// certify returns the TLS configurations of a server and of a client that trusts it.
 func certify(t *testing.T) (server, client *tls.Config) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -49,14 +48,14 @@ func certify(t *testing.T) (server, client *tls.Config) {
 	return &tls.Config{Certificates: []tls.Certificate{pair}}, &tls.Config{RootCAs: roots}
 }
 
-// put makes a call on a connection of its own.
+// put sends a Put on a new connection.
 func put(t *testing.T, addr string, opts ...grpc.DialOption) error {
 	t.Helper()
 	_, err := pb.NewKVClient(dial(t, addr, opts...)).Put(within(t), &pb.PutRequest{Key: []byte("k")})
 	return err
 }
 
-// get fetches a page on a connection of its own.
+// get fetches a page on a new connection.
 func get(t *testing.T, url string, config *tls.Config) (proto, body string, err error) {
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true, DisableKeepAlives: true}
@@ -184,14 +183,14 @@ func TestSilentConnections(t *testing.T) {
 	require.Eventually(t, func() bool { return s.mux.Connections().Pending() == 1 }, 20*time.Second, time.Millisecond)
 	second := open("")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
-	// There is no room for a third, so it replaces the oldest.
+	// A third pending connection exceeds the limit, so it replaces the oldest.
 	require.NoError(t, put(t, addr))
 	ended(first)
 	third := open("PRI *")
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
 	require.Zero(t, s.mux.Connections().Refused())
 
-	// gRPC alone would wait for the silent connections until their handshakes time out.
+	// Without connmux, gRPC would wait for the silent connections until their handshakes time out.
 	s.Stop(within(t))
 	ended(second)
 	ended(third)
@@ -226,12 +225,13 @@ func TestHandshakeTimeout(t *testing.T) {
 	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 }
 
-// TestClientsOnNetHTTP: a client that offers HTTP/2 and HTTP/1.1 gets calls, pages and JSON on one connection.
+// TestClientsOnNetHTTP checks that a client that offers both HTTP/2 and HTTP/1.1 can use gRPC, pages and
+// JSON on one connection.
 func TestClientsOnNetHTTP(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
 			serverTLS, clientTLS := certify(t)
-			// Only plain text is checked against the list.
+			// The whitelist applies only to requests without TLS.
 			s, addr := serve(t, Config{Transport: by, TLS: serverTLS, HostWhitelist: []string{"other"}}, newFakeStore())
 			client := &http.Transport{TLSClientConfig: clientTLS, ForceAttemptHTTP2: true}
 			const putK = "\x00\x00\x00\x00\x03\x0a\x01k"

@@ -39,7 +39,7 @@ func (s *socket) Read(b []byte) (int, error) {
 type line struct {
 	*grpc.ClientConn
 	socket atomic.Pointer[socket]
-	// After leaving is set no new calls begin. After cut is set running calls may fail.
+	// Once leaving is set, no new calls begin. Once cut is set, running calls may fail.
 	leaving, cut atomic.Bool
 }
 
@@ -57,7 +57,7 @@ func (l *line) hold() (release func()) {
 	}
 }
 
-// breakOff resets the connection, like a host that has lost it.
+// breakOff closes the connection with a TCP reset.
 func (l *line) breakOff() {
 	l.cut.Store(true)
 	if s := l.socket.Load(); s != nil {
@@ -76,7 +76,7 @@ type worker struct {
 	dice   *rand.Rand
 	line   *line
 	ctx    context.Context //nolint:containedctx // It is the line's.
-	// mods has the last revision of each key, as far as the worker knows.
+	// mods maps each key to its last revision known to the worker.
 	mods map[spot]int64
 	puts int
 }
@@ -192,7 +192,7 @@ func (w *worker) put(ctx context.Context) error {
 	return w.wrote("put", at, resp.Header.Revision, before, value)
 }
 
-// update creates, changes or deletes a key as kube-apiserver does it.
+// update creates, changes or deletes a key the way kube-apiserver does.
 func (w *worker) update(ctx context.Context) error {
 	at, before := w.key(), w.latest.Load()
 	key, mod, value := at.String(), w.mods[at], w.value(at)
@@ -253,7 +253,7 @@ func (w *worker) get(ctx context.Context) error {
 	return w.read("get", at, resp.Header.Revision, resp.Kvs)
 }
 
-// forbidden asks for another client's key.
+// forbidden accesses another client's key, and expects to be denied.
 func (w *worker) forbidden(ctx context.Context) error {
 	if w.plain {
 		return nil // Without users nothing is forbidden.
@@ -309,7 +309,7 @@ func (w *worker) list(ctx context.Context) error {
 		for more := true; more; {
 			resp, err := w.kv().Range(ctx, r)
 			if status.Convert(err).Message() == status.Convert(rpctypes.ErrGRPCCompacted).Message() && r.Revision > 0 {
-				return nil // It took too long.
+				return nil // The revision was compacted between two pages.
 			}
 			if err == nil {
 				err = note(resp)
@@ -355,7 +355,7 @@ func (w *worker) pause(most time.Duration) {
 	}
 }
 
-// watch watches for a while, and changes a key that it must see.
+// watch watches a range for a while, changes a key in that range, and waits for the events.
 func (w *worker) watch(ctx context.Context) error {
 	own := w.key()
 	at := own
@@ -426,7 +426,7 @@ func (w *worker) watch(ctx context.Context) error {
 	}
 }
 
-// lease has a key that ends with its lease.
+// lease grants a lease, attaches a key, renews the lease and revokes it.
 func (w *worker) lease(ctx context.Context) error {
 	leases := pb.NewLeaseClient(w.line)
 	lease, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(lastsAtMost / time.Second)})
@@ -463,7 +463,7 @@ func (w *worker) lease(ctx context.Context) error {
 	return w.wrote("revoked lease", at, revoked.Header.Revision, resp.Header.Revision, nil)
 }
 
-// work makes calls until its client leaves.
+// work makes calls until its client disconnects.
 func (w *worker) work() {
 	all := []struct {
 		what  string
@@ -494,7 +494,7 @@ func (w *worker) work() {
 	}
 }
 
-// visit connects a client, runs its workers for a while, and leaves in one of several ways.
+// visit connects a client, runs its workers for a while, and disconnects in one of several ways.
 func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	l := c.dial(client)
 	ctx, cancel := context.WithCancel(c.t.Context())
@@ -511,23 +511,23 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	}
 	pause(1500 * time.Millisecond)
 	switch dice.IntN(6) {
-	case 0: // It finishes its calls.
-	case 1: // It cancels all calls.
+	case 0: // The client finishes its calls.
+	case 1: // The client cancels all calls.
 		l.leaving.Store(true)
 		cancel()
-	case 2: // It closes the connection.
+	case 2: // The client closes the connection.
 		l.leaving.Store(true)
 		l.cut.Store(true)
 		_ = l.Close()
-	case 3: // It disappears.
+	case 3: // The client resets the connection.
 		l.leaving.Store(true)
 		l.breakOff()
-	case 4: // It reads nothing for a while.
+	case 4: // The client stops reading for a while.
 		release := l.hold()
 		pause(silent)
 		release()
 		pause(time.Second)
-	case 5: // It reads nothing, and then disappears.
+	case 5: // The client stops reading, and then resets the connection.
 		release := l.hold()
 		pause(silent)
 		l.leaving.Store(true)

@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// spot is a key below /registry: resource, client and name. Without a name it is all keys of the
-// client, without a client all of the resource.
+// spot names a key below /registry by resource, client and name. If name is empty, it stands for all keys
+// of the client. If client is empty too, it stands for all keys of the resource.
 type spot struct{ resource, client, name string }
 
 func (s spot) String() string {
@@ -77,7 +77,8 @@ func factOf(e *mvccpb.Event) fact {
 	return f
 }
 
-// standing is the state of a spot after a revision: its number of keys, their sums, and its last change.
+// standing is the state of a spot at a revision: the number of its keys, the XOR of their hashes, and the
+// revision of its last change.
 type standing struct {
 	count   int64
 	sum     uint64
@@ -89,7 +90,7 @@ func (s *standing) add(kv *mvccpb.KeyValue) {
 	s.sum ^= sumOf(kv)
 }
 
-// claim is an answer's statement about the state of a spot at a revision.
+// claim is the state of a spot at a revision, according to one answer of the server.
 type claim struct {
 	call string
 	at   spot
@@ -100,7 +101,7 @@ type claim struct {
 
 const unknown = -1
 
-// sighting has the events that a watch has sent between two revisions.
+// sighting holds the events that a watch has received between two revisions.
 type sighting struct {
 	at       spot
 	from, to int64

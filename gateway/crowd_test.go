@@ -45,8 +45,8 @@ var (
 	crowdSeed = flag.Uint64("crowd-seed", 0, "the seed of TestCrowd; 0 is a new one. With an odd one there are neither TLS nor users")
 )
 
-// crowd is a server and clients that act at random. There are far fewer seats than calls. It has either
-// both TLS and users, or neither.
+// crowd is a server and clients that act at random. There are far fewer seats than calls. TLS and
+// authentication are either both enabled or both disabled.
 type crowd struct {
 	t       *testing.T
 	server  *Server
@@ -137,7 +137,7 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	return c
 }
 
-// dial connects a client, by its certificate.
+// dial connects a client, using its certificate.
 func (c *crowd) dial(client string) *line {
 	l := new(line)
 	by := credentials.NewTLS(c.identities[client])
@@ -204,8 +204,8 @@ func (c *crowd) furnish() {
 	}
 }
 
-// follow passes all events from a revision on to the judge. The returned function waits for the remaining
-// events, and stops.
+// follow passes all events, starting at revision from, to the judge. The returned function waits for the
+// remaining events and stops the watch.
 func (c *crowd) follow(from int64) (finish func()) {
 	t := c.t
 	root := c.dial(auth.Root)
@@ -271,7 +271,7 @@ func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-c
 	return ended
 }
 
-// quiet is a modest client whose requests must all succeed, until stopping is set.
+// quiet runs a low-rate client until stopping is set. All its requests must succeed.
 func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
 	l := c.dial("quiet")
 	defer l.Close()
@@ -337,8 +337,8 @@ func (c *crowd) busy(atZero ...string) (list []string) {
 	return list
 }
 
-// storeAtZero are the metrics that are 0 when the store is idle. It finishes writes whose callers have
-// left.
+// storeAtZero are the metrics that are 0 when the store is idle. They may lag behind serverAtZero, because
+// the store finishes writes whose callers have cancelled.
 var storeAtZero = []string{
 	"etcd_server_proposals_pending",
 	"pebbledash_group_inflight_bytes",
@@ -375,7 +375,8 @@ func heap() int {
 	return int(m.HeapAlloc >> 20)
 }
 
-// round lets all clients come and go for a while, and then checks their answers against the history.
+// round lets all clients connect and disconnect for a while, and then checks their answers against the
+// history.
 func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Duration) {
 	t := c.t
 	finish := c.follow(c.latest.Load() + 1)
@@ -405,7 +406,7 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 		c.calls.Swap(0), c.failed.Swap(0), c.refused.Swap(0), worst, runtime.NumGoroutine(), heap())
 }
 
-// stop stops the server while all clients are connected, and some do not read.
+// stop stops the server while all clients are connected and some of them are not reading.
 func (c *crowd) stop(clients map[string][]*worker) {
 	var all sync.WaitGroup
 	for name, workers := range clients {
@@ -454,7 +455,8 @@ func assertEventually(done func() bool) bool {
 	return false
 }
 
-// Whatever clients do and however they leave, calls end, answers are right, and nothing leaks.
+// TestCrowd checks that calls end, answers are correct and nothing leaks, however clients behave and
+// disconnect.
 func TestCrowd(t *testing.T) {
 	length, seed := *crowdFor, *crowdSeed
 	if length == 0 {
@@ -491,7 +493,7 @@ func TestCrowd(t *testing.T) {
 		switch now := heap(); {
 		case i == 0:
 			goroutines, mib = runtime.NumGoroutine(), now
-		// A connection's goroutines end shortly after it.
+		// A connection's goroutines exit shortly after it is closed.
 		case !assertEventually(func() bool { return runtime.NumGoroutine() <= goroutines+20 }):
 			t.Errorf("%d goroutines after the first round, and %d now", goroutines, runtime.NumGoroutine())
 		case now > mib+64:

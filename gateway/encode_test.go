@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// TestEncodeRange compares with the encoding that protobuf makes, byte by byte.
+// TestEncodeRange compares our encoding with protobuf's, byte by byte.
 func TestEncodeRange(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)

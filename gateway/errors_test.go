@@ -20,7 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// notShown has the sentinels below storage that never reach a client, and the reasons.
+// notShown lists the sentinel errors of the storage packages that need no translation, with the reason for
+// each.
 var notShown = map[string]string{
 	"snapshot.ErrDamaged":        "restoring fails with it, without a server",
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",
@@ -47,7 +48,8 @@ var notShown = map[string]string{
 	"history.ErrNextSlot":        "only readers of the history see it",
 }
 
-// TestEverySentinelHasARow reads the storage's sources for exported errors.
+// TestEverySentinelHasARow scans the sources of the storage packages for exported errors, and checks that
+// each is translated.
 func TestEverySentinelHasARow(t *testing.T) {
 	inTable := selectors(t, "errors.go")
 	found := map[string]bool{}
@@ -100,7 +102,7 @@ func sentinels(t *testing.T, path string) (names []string) {
 	return names
 }
 
-// selectors returns all x.Y of a file.
+// selectors returns all selector expressions x.Y in a file.
 func selectors(t *testing.T, path string) map[string]bool {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)

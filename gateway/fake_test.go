@@ -29,7 +29,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fakeStore answers with the functions that a test sets. A nil function answers with only revision 7.
+// fakeStore is a Store that calls the functions that a test sets. If a function is nil, the result has only
+// the revision fakeRevision.
 type fakeStore struct {
 	// dead is the result of Alive.
 	dead error
@@ -40,7 +41,7 @@ type fakeStore struct {
 	// extent is the measurement of a long list. streams counts the long lists.
 	extent  evaluate.Extent
 	streams atomic.Int64
-	// confirm waits for a quorum. If it is nil, there is one.
+	// confirm waits for a quorum. If it is nil, a quorum is always available.
 	confirm func(context.Context) error
 	leader  atomic.Uint64
 	// learner makes this member a learner.
@@ -54,7 +55,7 @@ type fakeStore struct {
 	// bytes is the size of the store, and of each group.
 	bytes atomic.Int64
 
-	// different are the members that differ.
+	// different lists the members that Compare reports as different.
 	different []uint64
 
 	// changed is called after each change of records.
@@ -311,7 +312,7 @@ func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64,
 	}
 	f.versions[table]++
 	if f.changed != nil {
-		// changed reads the table.
+		// Release the lock, because f.changed reads the table.
 		f.recordsMu.Unlock()
 		f.changed(table)
 		f.recordsMu.Lock()
@@ -323,7 +324,7 @@ func (f *fakeStore) MembersNow(context.Context) ([]member.Info, error) { return 
 
 func (f *fakeStore) CompactWait(context.Context, int64) error { return nil }
 
-// serve runs a server of store on a loopback port for as long as the test.
+// serve serves store on a loopback port until the test ends.
 func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {
 	tb.Helper()
 	cfg.Transport = cmp.Or(cfg.Transport, Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT")))
@@ -339,7 +340,7 @@ func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {
 	return s, l.Addr().String()
 }
 
-// dial connects to addr, in plain text unless told otherwise.
+// dial connects to addr. Without opts the connection is plaintext.
 func dial(tb testing.TB, addr string, opts ...grpc.DialOption) *grpc.ClientConn {
 	tb.Helper()
 	if len(opts) == 0 {
@@ -351,7 +352,7 @@ func dial(tb testing.TB, addr string, opts ...grpc.DialOption) *grpc.ClientConn 
 	return cc
 }
 
-// within returns a context with a timeout for calls that hang.
+// within returns a context with a generous timeout, which only a hanging call reaches.
 func within(tb testing.TB) context.Context {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), 20*time.Second)

@@ -146,7 +146,7 @@ func readsOnly(txn *evaluate.Txn) bool {
 	return true
 }
 
-// answerTo makes up an answer of the shape that txn has.
+// answerTo returns a fake result that matches the structure of txn.
 func answerTo(txn *evaluate.Txn, succeeded bool) evaluate.Result {
 	res := evaluate.Result{Revision: 5, Succeeded: succeeded}
 	list := txn.Failure

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// tell returns the keys of the versions that a server sends.
+// tell calls Versions, and returns the keys of the versions that it receives.
 func tell(ctx context.Context, client historypb.HistoryClient, r *historypb.VersionsRequest) (keys []string, err error) {
 	stream, err := client.Versions(ctx, r)
 	if err != nil {
@@ -70,7 +70,7 @@ func TestHistoryPermission(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
-// patient is a clock that reports each request for a turn.
+// patient is a clock that signals on waits whenever a read of the history asks for its turn.
 type patient struct {
 	*clock.Manual
 	waits chan struct{}

@@ -48,7 +48,8 @@ func TestProbesOfStore(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, code, "profiles are served by default")
 }
 
-// These rows of the table of probes in docs/http.md pass too quickly to be tested with a real process.
+// This test covers the states in the table of probes in docs/http.md that are too brief to observe in a
+// real process.
 func TestProbesFromStartToStop(t *testing.T) {
 	store, serving := newFakeStore(), make(chan struct{})
 	s := New(Config{Serving: serving}, store)
@@ -170,7 +171,7 @@ func TestOps(t *testing.T) {
 	expect("/readyz?exclude=disk", http.StatusOK, "ok\n")
 	expect("/readyz/disk", http.StatusServiceUnavailable, "[-]disk failed: full\n\n")
 	expect("/readyz/group_core", http.StatusOK, "ok\n")
-	// A failure that a restart cannot mend does not affect liveness.
+	// A failure that a restart cannot fix does not affect liveness.
 	expect("/livez?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/healthz?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/readyz/nonsense", http.StatusNotFound, "404 page not found\n")

@@ -83,7 +83,8 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 	require.Equal(t, "127.0.0.1", <-came)
 }
 
-// Each message is bounded, but the body is not, because a watch may be endless.
+// The size limit applies to each message and not to the whole body, because a watch may send requests
+// forever.
 func TestJSONIsBounded(t *testing.T) {
 	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
 	limit := 2 * (1000 + recvOverhead)
@@ -129,7 +130,7 @@ func TestWebSocketsAreForAllowedOrigins(t *testing.T) {
 	require.ErrorIs(t, open("http://example.net:80"), websocket.ErrBadHandshake)
 }
 
-// A browser sends a form without a preflight, so the server must refuse it.
+// A browser sends a cross-origin form without a preflight request, so the server itself must refuse it.
 func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	store := newFakeStore()
 	var puts atomic.Int64

@@ -78,13 +78,13 @@ func TestLongLists(t *testing.T) {
 	for range 3 {
 		list(all, true)
 	}
-	// Other kinds of lists are built in memory.
+	// Compressed, sorted, keys-only and filtered lists are built in memory.
 	list(all, false, grpc.UseCompressor(gzip.Name))
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortOrder: pb.RangeRequest_DESCEND}, false)
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, KeysOnly: true}, false)
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, MinModRevision: 1}, false)
 
-	// The client never gets a part of a list as the whole.
+	// The client never mistakes a truncated list for a complete list.
 	stream, res := store.stream, evaluate.Result{Revision: fakeRevision, Count: want.Count, More: true}
 	for _, sent := range []int{0, 10, 2500, 2999} {
 		for fault, code := range map[error]codes.Code{errors.New("a disk that does not answer"): codes.Unavailable, nil: codes.Internal} {
@@ -109,7 +109,7 @@ func TestLongLists(t *testing.T) {
 	list(all, true)
 }
 
-// A list that is expected to be long turns out to be empty.
+// A list that is expected to be long may turn out to be empty.
 func TestLongListIsEmpty(t *testing.T) {
 	store := longStore(nil)
 	store.extent = evaluate.Extent{Revision: fakeRevision}
@@ -147,7 +147,7 @@ func TestPaddingFits(t *testing.T) {
 	}
 }
 
-// A list that is not read first frees its seats, and later releases the store.
+// If the client does not read a list, the call is ended and releases the store.
 func TestLongListIsNotRead(t *testing.T) {
 	store, manual := longStore(manyKVs(600, 64<<10)), clock.NewManual(time.Unix(1, 0))
 	l, err := admission.New(admission.Config{MaxInflight: 16})
@@ -169,7 +169,7 @@ func TestLongListIsNotRead(t *testing.T) {
 	require.Error(t, stream.RecvMsg(new(pb.RangeResponse)))
 }
 
-// A list that is not read takes only a few buffers, however long it is.
+// An unread list occupies only a few buffers, however long it is.
 func TestLongListsTakeLittle(t *testing.T) {
 	const lists, keys, most = 16, 1000, 4 * streamChunkBytes
 	store, manual := longStore(nil), clock.NewManual(time.Unix(1, 0))
@@ -194,7 +194,7 @@ func TestLongListsTakeLittle(t *testing.T) {
 		return int64(stats.HeapAlloc)
 	}
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
-	_, err = pb.NewKVClient(conn).Range(within(t), &pb.RangeRequest{Key: []byte("a")}) // The server has begun.
+	_, err = pb.NewKVClient(conn).Range(within(t), &pb.RangeRequest{Key: []byte("a")}) // Warm up the server and the connection.
 	require.NoError(t, err)
 	timers := manual.Timers()
 	before := heap()
@@ -204,7 +204,7 @@ func TestLongListsTakeLittle(t *testing.T) {
 		require.NoError(t, stream.SendMsg(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}))
 		require.NoError(t, stream.CloseSend())
 	}
-	manual.WaitForTimers(timers + lists) // Each waits for its client.
+	manual.WaitForTimers(timers + lists) // Each list is now blocked on its client.
 	require.Less(t, heap()-before, int64(lists*most))
 }
 

@@ -31,7 +31,8 @@ func callerOf(ctx context.Context) string {
 	return "nobody"
 }
 
-// The calls that take a lock act for the lock's caller. No client can claim to act for another.
+// The internal calls of the Lock service act for the lock's caller. A client cannot impersonate another
+// caller.
 func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	serverTLS, clientTLS := certify(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
@@ -90,8 +91,8 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	require.Equal(t, "nobody", (<-calls).name)
 }
 
-// The limit on a connection's streams does not apply to the loopback, so waiting locks and JSON calls keep
-// nobody out.
+// The limit on a connection's streams does not apply to the loopback, so blocked lock and JSON calls do not
+// hold up other calls.
 func TestCallsThatWaitKeepNobodyOut(t *testing.T) {
 	const calls = 5
 	store := newFakeStore()

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
-// endless is a mirror whose revision has no end.
+// endless is a Mirror stream that sends a single, never-ending revision.
 type endless struct {
 	grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
 	messages int

@@ -61,15 +61,15 @@ func TestCheckOverlaps(t *testing.T) {
 			want = nil
 		}
 		require.Equal(t, want, checkOverlaps(c.list), c.name)
-		// A longer list takes the other algorithm.
+		// A longer list exercises changesOf instead of checkSmall.
 		require.Equal(t, want, checkOverlaps(append(filler[:len(filler):len(filler)], c.list...)), c.name)
 	}
 }
 
-// A change is one put or delete, with the branches that lead to it. txn names a nested transaction, and
-// branch one of its two branches.
+// A change is one put or delete, with the path of branches that lead to it. In each step of the path, txn
+// is a nested transaction, and branch is one of its two branches.
 type change struct {
-	put, end []byte // put, or start and end of a delete
+	put, end []byte // put is the key of a put, or the start of a delete
 	isPut    bool
 	path     []step
 }
@@ -142,8 +142,8 @@ func overlapsByDefinition(list ops) bool {
 	return false
 }
 
-// TestCheckOverlapsAgainstDefinition compares with the definition on random
-// lists: few changes over many keys, so that both answers are frequent.
+// TestCheckOverlapsAgainstDefinition compares checkOverlaps with overlapsByDefinition on random lists. The
+// lists have few changes over many keys, so that both outcomes are frequent.
 func TestCheckOverlapsAgainstDefinition(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)

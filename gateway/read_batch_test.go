@@ -29,7 +29,7 @@ func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, 
 	return s.Store.Read(ctx, op, serializable, checked)
 }
 
-// A read that gets its seat from a batch does not wait for a slow read in that batch.
+// A read that inherits its seat from a batch does not wait for a slow read in that batch.
 func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Two seats, and two for lists.
 	require.NoError(t, err)

@@ -400,7 +400,7 @@ func TestStopIsBounded(t *testing.T) {
 	entered := make(chan struct{})
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		close(entered)
-		<-ctx.Done() // The stop ends it; the timeout is seconds away.
+		<-ctx.Done() // Stop cancels ctx long before the timeout.
 		return evaluate.Result{}, ctx.Err()
 	}
 	s, addr := serve(t, Config{}, store)
@@ -436,7 +436,7 @@ func TestSlowCallsAreLoggedOnceASecond(t *testing.T) {
 	}
 	_, addr := serve(t, Config{Logger: slog.New(slog.NewTextHandler(logged, nil)), Clock: manual}, store)
 	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
-	for range 6 { // Logged at 0.4 s, 1.6 s; the others fall between.
+	for range 6 { // Only the calls at 0.4 s and 1.6 s are logged.
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("the-key"), Value: []byte("secret")})
 		require.NoError(t, err)
 	}

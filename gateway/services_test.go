@@ -21,15 +21,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// anyLease knows every lease.
+// anyLease is a store in which every lease exists.
 type anyLease struct{ *fakeStore }
 
 func (anyLease) LeaseTimeToLive(_ context.Context, id int64, _ bool) (member.LeaseInfo, error) {
 	return member.LeaseInfo{ID: id, GrantedTTL: 9, TTL: 9}, nil
 }
 
-// Two idempotent requests are repeated after a change of the leader: the grant of a lease with a random
-// ID, and the request for a place in a lock's queue.
+// Two idempotent requests are retried after a leader change: the grant of a lease with a random ID, and the
+// transaction that joins a lock's queue.
 func TestAskedAgainOfTheNextLeader(t *testing.T) {
 	for _, wasDone := range []bool{false, true} {
 		store := newFakeStore()
@@ -72,7 +72,8 @@ func TestAskedAgainOfTheNextLeader(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 2, places)
 
-		// With the client's ID, an existing lease may belong to another client.
+		// A grant with a client-chosen ID is not retried, because an existing lease could belong to another
+		// client.
 		grants = nil
 		_, err = pb.NewLeaseClient(cc).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 5, TTL: 9})
 		requireRPC(t, rpctypes.ErrGRPCLeaderChanged, err)
@@ -180,7 +181,7 @@ func TestMaintenance(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, alarms.Alarms)
 	}
-	for range 2 { // The second time it is raised already.
+	for range 2 { // The second time, the alarm is already raised.
 		raised, err := client.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 7})
 		require.NoError(t, err)
 		require.Len(t, raised.Alarms, 1)
@@ -411,7 +412,7 @@ func TestLearner(t *testing.T) {
 	snapshot, err := maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
 	require.NoError(t, err)
 	_, err = snapshot.Recv()
-	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // The learner does not refuse it.
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // The error comes from the store, so the learner has accepted the call.
 }
 
 func TestAuth(t *testing.T) {

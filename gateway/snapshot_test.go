@@ -18,7 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// snapshotSink is a stream that records its messages, and fails after some of them.
+// snapshotSink is a stream that records its messages. If fail is positive, Send fails after that many
+// messages.
 type snapshotSink struct {
 	grpc.ServerStreamingServer[pb.SnapshotResponse]
 	got  []*pb.SnapshotResponse
@@ -39,8 +40,8 @@ func (s *snapshotSink) Send(r *pb.SnapshotResponse) error {
 	return nil
 }
 
-// TestSnapshotMessages writes files of all lengths, in pieces of all lengths. All messages but the last
-// are full, and the checksum has its own.
+// TestSnapshotMessages writes files of various lengths, in pieces of various lengths. All data messages but
+// the last must be full, and the checksum must be a separate message.
 func TestSnapshotMessages(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)
@@ -83,8 +84,8 @@ func TestSnapshotMessages(t *testing.T) {
 	}
 }
 
-// The stream ends with an error if the store fails in the middle, writes less than it announced, or the
-// client leaves.
+// The stream ends with an error if the store fails in the middle, the store writes less than it announced,
+// or the client disconnects.
 func TestSnapshotFails(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	page := make([]byte, snapshotChunk)

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A list and a snapshot release the store if their connected client reads nothing. A slow client gets
-// everything.
+// A list and a snapshot release the store if their client stays connected but reads nothing. A slow client
+// receives everything.
 func TestWhoDoesNotReadIsNotWaitedFor(t *testing.T) {
 	const chunks = 600 // More than the client's largest window and the sockets hold.
 	chunk := make([]byte, 64<<10)
@@ -69,7 +69,7 @@ func TestWhoDoesNotReadIsNotWaitedFor(t *testing.T) {
 			late := within(t).Done()
 			for over := false; !over; {
 				select {
-				case <-sent: // The connection's buffers take these.
+				case <-sent: // The chunk fit into the connection's buffers.
 				case err := <-ended:
 					require.ErrorIs(t, err, errStalled)
 					over = true

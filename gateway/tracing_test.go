@@ -99,7 +99,7 @@ func TestSpans(t *testing.T) {
 		{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"commit", 5, 6}, {"apply", 6, 7},
 	}, got)
 
-	// Another member writes the log, so this one has no such steps.
+	// The entry commits before this member has logged it, so there is no step Logged.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		steps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
 			tracing.Committed, tracing.Applied)

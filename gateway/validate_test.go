@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// Operations, short enough for tables.
+// These constructors keep the test tables short.
 
 func opRange(key, end string) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{
@@ -148,8 +148,8 @@ func TestCheckTxnOperations(t *testing.T) {
 	require.Equal(t, rpctypes.ErrGRPCTooManyOps, checkTxn(&pb.TxnRequest{Success: ops{nested(200)}}, 1000))
 }
 
-// The limit is that of etcd 3.7.3, to the byte. With a key of one byte, a value of 1,572,838 bytes passes,
-// and one of 1,572,840 does not.
+// The size limit matches that of etcd 3.7.3 to the byte. With a one-byte key, a value of 1,572,838 bytes
+// passes, and a value of 1,572,840 bytes does not.
 func TestRequestSize(t *testing.T) {
 	const limit = defaultMaxRequestBytes
 	put := func(n int) *pb.PutRequest { return &pb.PutRequest{Key: []byte("x"), Value: make([]byte, n)} }

@@ -90,7 +90,7 @@ func TestEventsMessage(t *testing.T) {
 	}
 }
 
-// Our encoder would lose a field that is added to the message.
+// This test fails if a message gains a field, because our encoder would silently omit it.
 func TestEventsMessageKnowsAllFields(t *testing.T) {
 	for want, m := range map[string]proto.Message{
 		"header watch_id created canceled compact_revision cancel_reason fragment events": &pb.WatchResponse{},

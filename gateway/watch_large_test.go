@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// largeRevision puts keys at revision 2 and deletes them at 3. Each has more events than the cache keeps,
-// so they are read from the store.
+// largeRevision puts keys at revision 2 and deletes them at revision 3. Both revisions are too large for
+// the cache, so their events are read from the store.
 func largeRevision(t *testing.T, cfg Config, keys int) *watched {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 1, ChunkEvents: 7})
@@ -36,7 +36,7 @@ func largeRevision(t *testing.T, cfg Config, keys int) *watched {
 	return w
 }
 
-// next receives the events of a revision, which may come in fragments.
+// next receives the events of one revision, which may arrive in fragments.
 func (w *watched) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, responses int) {
 	w.Helper()
 	for {
@@ -49,8 +49,8 @@ func (w *watched) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, res
 	}
 }
 
-// A revision with very many events comes in one response, as in etcd, or in fragments if the watch asks
-// for them. Previous values and filters work with both.
+// A revision with very many events arrives in one response, as in etcd, or in fragments if the watch asks
+// for them. Previous values and filters work in both cases.
 func TestWatchLargeRevision(t *testing.T) {
 	const keys = 200
 	w := largeRevision(t, Config{}, keys)
@@ -83,7 +83,7 @@ func TestWatchLargeRevision(t *testing.T) {
 			}
 		}
 	}
-	// A watch of other keys gets no response.
+	// A watch that filters out all events gets no response.
 	r := on("0", "1")
 	r.StartRevision, r.Filters = 2, []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE}
 	w.create(r)
@@ -93,7 +93,8 @@ func TestWatchLargeRevision(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(w.server.metrics.largeWatchBytes))
 }
 
-// A revision that does not fit into a response ends only that watch, with a reason. In fragments it fits.
+// A revision that does not fit into a response ends only that watch, with a reason. A watch with fragments
+// still receives it.
 func TestWatchResponseIsBounded(t *testing.T) {
 	w := largeRevision(t, Config{MaxWatchResponseBytes: 1 << 20}, 100)
 	r := on("0", "1")
@@ -109,7 +110,7 @@ func TestWatchResponseIsBounded(t *testing.T) {
 	require.Len(t, events, 100)
 }
 
-// The call of a client that does not read a large response ends, and the next client gets its response.
+// If a client does not read a large response, its call is ended, and the next client gets its response.
 func TestLargeResponsesAreTaken(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
 	w := largeRevision(t, Config{Clock: manual}, 1000)
@@ -158,7 +159,8 @@ func (w *watched) watchLarge() pb.Watch_WatchClient {
 	return stream
 }
 
-// A client gets its large responses while two others do not read theirs, and no time passes.
+// A client gets its large responses while two other clients do not read theirs. The clock is stopped, so no
+// timeout helps.
 func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
@@ -183,8 +185,8 @@ func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 	}
 }
 
-// A stream that fails inside a response delivers no part of the revision. Its code makes etcd's clients
-// resume.
+// A stream that fails in the middle of a response delivers no part of the revision. Its error code makes
+// etcd's clients resume the watch.
 func TestResponseInPartsIsBrokenOff(t *testing.T) {
 	w := largeRevision(t, Config{Transport: TransportPebbledash}, 200)
 	sent := func(n int64) {

@@ -28,7 +28,7 @@ func TestReadPushesProgress(t *testing.T) {
 		require.NoError(t, err)
 	}
 	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
-	// A notification that is due comes within a few turns of the stream.
+	// A pending notification would arrive within a few turns of the stream.
 	expectNothing := func(revision string) {
 		t.Helper()
 		for range 8 {
@@ -44,7 +44,7 @@ func TestReadPushesProgress(t *testing.T) {
 	w.create(on("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
-	// Only the watch of the resource that accepts notifications gets one, and only one.
+	// Only the watch that covers the resource and accepts notifications is notified, and only once.
 	w.store.write("/r/leases/a=1")
 	readAt(2, root)
 	w.expect("#0@2")
@@ -53,7 +53,7 @@ func TestReadPushesProgress(t *testing.T) {
 	w.cancel(3)
 	w.expect("#3@2 canceled")
 
-	// Other reads cause none.
+	// Other reads trigger no notification.
 	w.store.write("/r/leases/a=2")
 	for _, r := range []*pb.RangeRequest{
 		{Key: root.Key, Serializable: true},
@@ -79,7 +79,7 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=3")
 	w.expect("#0@6")
 
-	// Watches that have ended leave nothing behind.
+	// Ended watches are removed from resourceWatches.
 	enlisted := func() int {
 		w.server.resourceWatches.mu.RLock()
 		defer w.server.resourceWatches.mu.RUnlock()

@@ -126,7 +126,7 @@ func (s *watchStore) Previous(key []byte, rev int64) (prev *mvccpb.KeyValue, err
 	return prev, nil
 }
 
-// watched is a server of a watchStore, and one stream to it.
+// watched is a server of a watchStore, with one Watch stream to that server.
 type watched struct {
 	*testing.T
 	store  *watchStore
@@ -167,7 +167,7 @@ func (w *watched) requestProgress() {
 	}}))
 }
 
-// expect receives a response for each line.
+// expect receives one response for each string in want, and compares them.
 func (w *watched) expect(want ...string) {
 	w.Helper()
 	for _, s := range want {
@@ -240,7 +240,7 @@ func TestWatch(t *testing.T) {
 	w.store.write("\x00=zero")
 	w.expect("#3@5 \x00=zero")
 
-	// The past, the present and the past again.
+	// A watch that starts in the past receives the history, with previous values.
 	r := on("a", "\x00")
 	r.StartRevision, r.PrevKv = 2, true
 	w.create(r)
@@ -377,7 +377,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	require.Equal(t, map[string]bool{"#0@2 a=1": true, "#1@2 a=1": true}, got)
 	w.store.write("other=1")
 	c.Advance(jittered)
-	w.requestProgress() // It is dropped, because one watch has not begun.
+	w.requestProgress() // The request is dropped, because one watch starts in the future.
 	w.cancel(2)
 	w.expect("#2@3 canceled")
 	c.Advance(jittered)
@@ -389,8 +389,8 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.expect("#1@3 canceled")
 }
 
-// A client that sends many requests and then closes its side still gets events. Only grpc-go needs a
-// goroutine to receive them.
+// A client that sends many requests and then half-closes the stream still gets events. Only grpc-go needs a
+// goroutine to receive the requests.
 func TestWatchHalfClosed(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
@@ -468,7 +468,7 @@ func TestWatchEnds(t *testing.T) {
 	})
 }
 
-// A client that does not read delays no other, and gets all events when it reads again.
+// A client that stops reading gets all events when it resumes.
 func TestWatchSlowReader(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{WindowBytes: 1 << 20})
 	w.create(on("a", "z"))

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// BenchmarkWrite sends writes to a member on a file system in memory. The figures include the client.
-// With 4 seats nearly every write waits in a queue.
+// BenchmarkWrite sends writes to a member on an in-memory file system. The figures include the client. With
+// 4 seats nearly every write waits in a queue.
 func BenchmarkWrite(b *testing.B) {
 	put, txn := putOf("k"), kubeTxn("k", 0)
 	txn.Compare[0].Result = pb.Compare_NOT_EQUAL

@@ -72,7 +72,7 @@ func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 	return nil
 }
 
-// waitAsync does what Wait does, with the calls that the gateway's asynchronous path uses.
+// waitAsync is like Wait, but uses the calls of the gateway's asynchronous path.
 func (v *Visit) waitAsync(ctx context.Context, req any) (err error) {
 	refused, notified := make(chan error, 1), make(chan struct{})
 	maxWait := v.limiter.MaxWait()
@@ -294,7 +294,7 @@ func TestFairness(t *testing.T) {
 	})
 }
 
-// apart returns two clients whose requests about a resource have no queue in common.
+// apart returns two clients whose requests for a resource have no queue in common.
 func apart(ctx context.Context, l *Limiter, resource string) [2]context.Context {
 	hand := func(ctx context.Context) (mask uint64) {
 		dealer.Deal(l.flowOf(resource, clientOf(ctx)), func(i int) { mask |= 1 << i })
@@ -308,7 +308,7 @@ func apart(ctx context.Context, l *Limiter, resource string) [2]context.Context 
 	}
 }
 
-// Two greedy clients get equal shares of seats times time, and not equal numbers of requests.
+// Two greedy clients get equal shares of seat time, rather than equal numbers of requests.
 func TestFairTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxMutatingInflight: 8, MaxWait: time.Hour})
@@ -335,8 +335,7 @@ func TestFairTime(t *testing.T) {
 	})
 }
 
-// fill takes all seats, of reads and writes alike, until the returned function is
-// called.
+// fill takes all seats of reads and writes, until the returned function is called.
 func fill(t *testing.T, l *Limiter) (release func()) {
 	t.Helper()
 	var visits []Visit
@@ -418,7 +417,7 @@ func TestExempt(t *testing.T) {
 	}
 }
 
-// Storms of other classes leave the leases' seats alone.
+// Floods in other classes do not take the seats of leases.
 func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 	l := newLimiter(t, Config{MaxInflight: 20, MaxMutatingInflight: 10})
 	var visits []Visit
@@ -439,7 +438,7 @@ func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 	}
 }
 
-// While a request waits, no other bypasses the queues, even if seats are free.
+// While a request waits, no other request bypasses the queues, even if seats are free.
 func TestNoOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
@@ -470,7 +469,7 @@ func TestNoOvertaking(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		arrive("wide", wide) // It needs ten seats, and there are five.
+		arrive("wide", wide) // It needs ten seats, and five are free.
 		arrive("narrow", narrow)
 		require.Empty(t, order)
 		inside[3].Leave()
@@ -484,7 +483,7 @@ func TestNoOvertaking(t *testing.T) {
 	})
 }
 
-// A request that gives up makes room for those behind it.
+// When a waiting request is cancelled, the requests behind it get the free seats.
 func TestGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
@@ -516,7 +515,7 @@ func TestGivingUp(t *testing.T) {
 	})
 }
 
-// Seats come back, however a request ends.
+// Seats are released however a request ends.
 func TestSeatsComeBack(t *testing.T) {
 	limits, err := ParseResourceLimits("pods#2")
 	require.NoError(t, err)
@@ -542,7 +541,7 @@ func TestSeatsComeBack(t *testing.T) {
 	})
 }
 
-// The same with real goroutines, for the race detector.
+// TestRandom runs concurrent requests on the real clock, for the race detector.
 func TestRandom(t *testing.T) {
 	limits, err := ParseResourceLimits("pods#3")
 	require.NoError(t, err)
@@ -593,7 +592,7 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, 2, width(page))
 	require.Equal(t, 2, width(count))
 	require.Equal(t, 5, width(keys))
-	require.Equal(t, unknownSeats, width(part)) // A part has its own estimate.
+	require.Equal(t, unknownSeats, width(part)) // A part of a resource has its own estimate.
 
 	v = l.Arrive("", pods)
 	v.Learn(1_000_000, 10_000, 10_000<<10)
@@ -678,7 +677,7 @@ func BenchmarkUncontended(b *testing.B) {
 	}
 }
 
-// More goroutines than seats, all of one client.
+// BenchmarkContended runs more goroutines than there are seats, all for one client.
 func BenchmarkContended(b *testing.B) {
 	l, err := New(Config{MaxMutatingInflight: 4})
 	require.NoError(b, err)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// BenchmarkRequests takes in the requests of a client, some on each connection, and answers them.
+// BenchmarkRequests measures receiving and answering requests of various sizes, several per connection.
 func BenchmarkRequests(b *testing.B) {
 	for _, size := range []int{100, 1 << 10, 16 << 10, 100 << 10, 1 << 20} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {

@@ -11,11 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestLastAnswerArrives: an answer that was sent before the server stopped arrives, however late the
-// client reads it and whatever it sends meanwhile.
+// TestLastAnswerArrives checks that an answer sent before the server stopped still arrives, however late
+// the client reads it and whatever the client sends meanwhile.
 func TestLastAnswerArrives(t *testing.T) { testLastAnswer(t, true) }
 
-// TestLastAnswerNotTaken: a client that does not read the last answer does not block the stop.
+// TestLastAnswerNotTaken checks that a client that does not read the last answer does not block the stop.
 func TestLastAnswerNotTaken(t *testing.T) { testLastAnswer(t, false) }
 
 func testLastAnswer(t *testing.T, read bool) {
@@ -88,7 +88,7 @@ func testLastAnswer(t *testing.T, read bool) {
 	<-stopped
 }
 
-// TestClientStays: a client that keeps its connection open after the last answer does not block the stop.
+// TestClientStays checks that a client that keeps its connection open after the last answer does not block the stop.
 func TestClientStays(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
@@ -113,8 +113,8 @@ func TestClientStays(t *testing.T) {
 	<-stopped
 }
 
-// TestCallBeforeItIsHeard: a call that the client has sent before it heard that the server stops is
-// answered.
+// TestCallBeforeItIsHeard checks that a call is answered if the client sent it before acknowledging the
+// server's GOAWAY.
 func TestCallBeforeItIsHeard(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -35,7 +35,8 @@ func (p *proxy) awaitBytes(s *serverStream) {
 	p.until("a message", func() bool { return p.seen(s.call.id).bytes > 0 })
 }
 
-// TestCorksMakeOneWrite: nothing is written before the last stream is uncorked, and then everything.
+// TestCorksMakeOneWrite checks that nothing is written until the last stream is uncorked, and that
+// everything is written then.
 func TestCorksMakeOneWrite(t *testing.T) {
 	srv, socket := New(blanks(func() {})), &script{}
 	srv.corkPatience = time.Hour
@@ -58,7 +59,8 @@ func TestCorksMakeOneWrite(t *testing.T) {
 	require.Equal(t, 51*frame, socket.out.Len(), "a message without a cork waits")
 }
 
-// TestCorksEnd: a stream that never uncorks does not keep the messages of others.
+// TestCorksEnd checks that a stream that never uncorks does not hold back the messages of other streams
+// forever.
 func TestCorksEnd(t *testing.T) {
 	for name, c := range map[string]struct {
 		patience time.Duration

@@ -16,13 +16,14 @@ import (
 	"google.golang.org/grpc"
 )
 
-// peers serves with grpc-go, to compare the costs. No limits are checked then.
+// peers makes TestCosts use a grpc-go server, for comparison. No limits are checked then.
 var peers = flag.Bool("peers", false, "let grpc-go serve what TestCosts sends, and hold it to nothing")
 
 // cost is a kind of abusive client, with the limit on its cost.
 type cost struct {
 	name string
-	// conns connections do it at once. Each may cost most KiB, including the test's own end.
+	// conns is the number of concurrent connections. most limits the KiB per connection, including the
+	// client's side.
 	conns, most int
 	// deaf clients do not read.
 	deaf bool
@@ -84,7 +85,7 @@ func costs() []cost {
 	}
 }
 
-// TestCosts: whatever a client sends or leaves unread, its connection stays within its limits, and other
+// TestCosts checks that whatever a client sends or leaves unread, its connection stays within its limits, and other
 // clients are answered in time.
 func TestCosts(t *testing.T) {
 	if testing.Short() {
@@ -120,7 +121,7 @@ func TestCosts(t *testing.T) {
 						b := c.next(r, i)
 						_ = r.SetWriteDeadline(until)
 						if _, err := r.Write(b); err != nil || len(b) == 0 {
-							return // It was sent away, or is not read from.
+							return // The server has closed the connection or stopped reading.
 						}
 					}
 				})
@@ -134,16 +135,16 @@ func TestCosts(t *testing.T) {
 			t.Logf("%-32s %7d KiB a connection, others' p99 %v", c.name, each, p99.Round(10*time.Microsecond))
 			if !*peers {
 				require.LessOrEqual(t, each, c.most)
-				require.Less(t, p99, 5*time.Second) // on a machine that has much else to do
+				require.Less(t, p99, 5*time.Second) // Generous, for a busy machine.
 			}
 		})
 	}
 }
 
-// inUse is the memory in use, in bytes.
+// inUse returns the memory in use, in bytes.
 func inUse() int {
 	runtime.GC()
-	runtime.GC() // Pools let go of theirs in two steps.
+	runtime.GC() // A sync.Pool is emptied only by the second collection.
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int(m.HeapAlloc + m.StackInuse)
@@ -158,7 +159,7 @@ func serveCosts(t *testing.T) (address string) {
 		Stop()
 	} = New(Config{})
 	if *peers {
-		srv = grpc.NewServer(grpc.InitialConnWindowSize(connWindow)) // so that it says as much at first
+		srv = grpc.NewServer(grpc.InitialConnWindowSize(connWindow)) // newRaw expects an initial WINDOW_UPDATE.
 	}
 	srv.RegisterService(&echoDesc, e)
 	l := listen(t)

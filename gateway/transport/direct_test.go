@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestDirect answers calls together and later. Some are cancelled meanwhile, and some are handed to their
-// service.
+// TestDirect answers calls asynchronously, in batches. Some calls are cancelled meanwhile, and some are
+// passed on to their service.
 func TestDirect(t *testing.T) {
 	type asked struct {
 		call  *Call
@@ -90,13 +90,13 @@ func TestDirect(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	srv.GracefulStop() // which waits until all calls have come back
+	srv.GracefulStop() // It waits until all calls are answered.
 	close(stop)
 	<-stopped
 	require.NoError(t, <-served)
 }
 
-// TestDirectEnds: a call's handler is notified once when the client stops waiting.
+// TestDirectEnds checks that a call's handler is notified once when the client stops waiting.
 func TestDirectEnds(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})

@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestNoCallIsLost: whatever a server has done before it has stopped is answered.
+// TestNoCallIsLost checks that every call that the server ran before a graceful stop is answered.
 func TestNoCallIsLost(t *testing.T) {
-	from := httptest.NewTLSServer(nil) // which has a certificate
+	from := httptest.NewTLSServer(nil) // Only its certificate is used.
 	defer from.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(from.Certificate())

@@ -36,7 +36,7 @@ const (
 	askFail   = "fail"
 	askDetail = "detail"
 	askWait   = "wait"
-	// keyEcho is metadata that comes back in header and trailer.
+	// keyEcho is a metadata key whose value the server echoes in the header and the trailer.
 	keyEcho = "x-echo-bin"
 )
 
@@ -117,7 +117,7 @@ func listen(t *testing.T) net.Listener {
 	return l
 }
 
-// serveOn has a server listen until the test ends.
+// serveOn serves l with srv until the test ends.
 func serveOn(t *testing.T, srv interface {
 	Serve(l net.Listener) error
 	Stop()
@@ -132,7 +132,7 @@ func serveOn(t *testing.T, srv interface {
 	})
 }
 
-// serve runs a server of echo and returns it with its address.
+// serve runs a server with the echo service, and returns the server, the service and the address.
 func serve(t *testing.T, cfg Config) (*Server, *echo, string) {
 	t.Helper()
 	l := listen(t)
@@ -160,8 +160,8 @@ func call(ctx context.Context, c *grpc.ClientConn, value []byte, options ...grpc
 	return got.Value, err
 }
 
-// anySize returns a size of a message: small ones, and those around the bounds of frames and
-// windows.
+// anySize returns a random message size: usually small, and sometimes large or close to the size of a frame
+// or a window.
 func anySize() int {
 	switch rand.IntN(12) {
 	case 0:

@@ -15,10 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Clients that want too much. Each test says how much of it a connection takes, and that
-// others are served meanwhile.
+// These tests use abusive clients. Each test checks how much of the abuse a connection accepts, and that
+// other clients are served meanwhile.
 
-// requireServed calls the server as another client.
+// requireServed checks that the server answers a call on a new connection.
 func requireServed(t *testing.T, srv *Server) {
 	t.Helper()
 	r := dialRaw(t, srv, true)
@@ -32,7 +32,7 @@ func requireServed(t *testing.T, srv *Server) {
 	require.Equal(t, id, binary.BigEndian.Uint32(answer[5:]))
 }
 
-// TestFloods: frames that cost a client nothing end its connection soon.
+// TestFloods checks that a flood of cheap frames soon ends the connection.
 func TestFloods(t *testing.T) {
 	srv, _ := run(t, Config{})
 	headers := func(id uint32, flags byte, b []byte) []byte {
@@ -83,7 +83,8 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestWhoDoesNotReadIsNotRead: unsent frames of every kind are bounded.
+// TestWhoDoesNotReadIsNotRead checks that the server stops reading from a client that does not read,
+// whatever kind of output is pending.
 func TestWhoDoesNotReadIsNotRead(t *testing.T) {
 	srv, _ := run(t, Config{KeepaliveMinTime: 1})
 	for name, next := range map[string]func(r *raw) []byte{
@@ -107,10 +108,10 @@ func TestWhoDoesNotReadIsNotRead(t *testing.T) {
 	}
 }
 
-// TestRapidReset: calls that the client gives up count as long as they run.
+// TestRapidReset checks that canceled calls count against maxOrphans as long as their handlers run.
 func TestRapidReset(t *testing.T) {
 	srv, e := run(t, Config{})
-	e.entered, e.left = make(chan struct{}, 1<<20), make(chan error) // a handler that returns has to wait
+	e.entered, e.left = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.left before they return.
 	r := dialRaw(t, srv, false)
 	_, err := r.push(awhile, 64<<20, func(i int) []byte {
 		if i%2 == 1 {
@@ -129,7 +130,7 @@ func TestRapidReset(t *testing.T) {
 	}
 }
 
-// TestRefusedStreams: streams beyond the limit are refused.
+// TestRefusedStreams checks that streams beyond the limit are refused.
 func TestRefusedStreams(t *testing.T) {
 	srv, e := run(t, Config{MaxStreams: 10})
 	r := dialRaw(t, srv, false)
@@ -147,7 +148,7 @@ func TestRefusedStreams(t *testing.T) {
 	require.Empty(t, e.entered)
 }
 
-// TestHeaderBomb: a few bytes that stand for many fields are not kept.
+// TestHeaderBomb checks that a small header block that expands to many fields is not kept in memory.
 func TestHeaderBomb(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -163,7 +164,7 @@ func TestHeaderBomb(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, r.Close())
-	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, tickly) // Nobody uses c.
+	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, tickly) // Now c may be read without a lock.
 	for _, f := range c.decoder.recent {
 		require.True(t, f == nil || len(f.raw) <= recentBytes)
 	}
@@ -180,8 +181,7 @@ func connsOf(srv *Server) (all []*conn) {
 	return all
 }
 
-// TestUnfinishedMessages: the memory of unfinished messages is bounded, and a long message that ends
-// passes.
+// TestUnfinishedMessages checks that the memory of incomplete messages is bounded.
 func TestUnfinishedMessages(t *testing.T) {
 	srv, _ := run(t, Config{MaxMessageBytes: 2 << 20})
 	r := dialRaw(t, srv, false)
@@ -207,8 +207,8 @@ func TestUnfinishedMessages(t *testing.T) {
 	requireServed(t, srv)
 }
 
-// TestUntakenAnswers: a client with closed windows is served only up to the bound, and again once it has
-// read its answers.
+// TestUntakenAnswers checks that a client with closed windows is served only until its budget is full, and
+// is served again once it reads its answers.
 func TestUntakenAnswers(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -245,8 +245,8 @@ func (c *conn) queuedNow() int {
 	return c.queued
 }
 
-// TestStalledAnswers: an answer that stays unread for long is reset. One that has only just begun to wait
-// is not, however long the server has run.
+// TestStalledAnswers checks that an answer is reset if it stays unread for a long time. An answer that was
+// queued recently is not reset, however long the server has run.
 func TestStalledAnswers(t *testing.T) {
 	time := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: time})
@@ -261,7 +261,7 @@ func TestStalledAnswers(t *testing.T) {
 	}
 	_, err := r.write(h, data(id, flagEndStream, m))
 	require.NoError(t, err)
-	for taken := 0; taken < defaultWindow; { // all that the window lets through
+	for taken := 0; taken < defaultWindow; { // Read all that the window allows.
 		kind, _, b := r.next()
 		if kind == frameData {
 			taken += len(b)
@@ -279,7 +279,7 @@ func TestStalledAnswers(t *testing.T) {
 	require.Equal(t, codeInternal, errorCode(binary.BigEndian.Uint32(code)))
 }
 
-// pass lets time go on by ticks of the server.
+// pass advances the clock by the given number of server ticks.
 func pass(srv *Server, clk *clock.Manual, ticks int) {
 	for range ticks {
 		before := srv.ticks.Load()
@@ -289,13 +289,13 @@ func pass(srv *Server, clk *clock.Manual, ticks int) {
 	}
 }
 
-// TestSlowReader: a client that reads slowly stays connected, however long it takes. One that stops
-// reading is disconnected.
+// TestSlowReader checks that a client that reads slowly stays connected, however long it takes, and that a
+// client that stops reading is disconnected.
 func TestSlowReader(t *testing.T) {
 	const (
 		calls = 4
 		size  = 2 * maxOutput
-		rate  = 2 << 10 // bytes in a tick, which is a second
+		rate  = 2 << 10 // bytes per tick; a tick is one second
 	)
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})

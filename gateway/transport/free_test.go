@@ -10,7 +10,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// marked puts a buffer without bytes behind each answer, and calls freed when that is given back.
+// marked is a codec that appends an empty marker buffer to each answer, and calls freed when the marker is
+// released.
 type marked struct {
 	encoding.CodecV2
 	freed func()
@@ -26,7 +27,7 @@ func (marked) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
 func (m marked) Put(*[]byte) { m.freed() }
 
-// TestAnswersAreFreedOutside: the callback that frees an answer may use the connection, as gateway does
+// TestAnswersAreFreedOutside checks that the callback that frees an answer may use the connection, as gateway does
 // when it passes a seat on. This holds whether or not the answer was sent.
 func TestAnswersAreFreedOutside(t *testing.T) {
 	for name, end := range map[string]func(t *testing.T, e *echo, c *conn, r *raw){
@@ -53,7 +54,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			t.Helper()
 			_, err := r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 			require.NoError(t, err)
-			// The rest of the answer to it is not taken, so that the next one waits.
+			// Leave the rest of the SETTINGS ack unread, so that further output stays pending.
 			_, err = r.Read(make([]byte, 1))
 			require.NoError(t, err)
 			b, _ := r.call("hello")

@@ -54,7 +54,7 @@ func FuzzConnection(f *testing.F) {
 	})
 }
 
-// FuzzHeaderBlocks decodes blocks beside another implementation.
+// FuzzHeaderBlocks compares our HPACK decoder with that of x/net.
 func FuzzHeaderBlocks(f *testing.F) {
 	var b bytes.Buffer
 	e := hpack.NewEncoder(&b)
@@ -68,7 +68,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 		var got []hpack.HeaderField
 		theirs := hpack.NewDecoder(tableBytes, func(f hpack.HeaderField) { got = append(got, f) })
 		at := min(int(cut), len(b))
-		for _, block := range [][]byte{b[:at], b[at:]} { // two, for the table outlives a block
+		for _, block := range [][]byte{b[:at], b[at:]} { // Two blocks, because the table outlives a block.
 			got = nil
 			_, err := theirs.Write(block)
 			if err == nil {
@@ -81,7 +81,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 			fields := ours.fields
 			for _, want := range got {
 				if want.Name == headerTimeout && kindOf(want.Name, want.Value) == newField(want.Name, want.Value).kind {
-					continue // It does not stand with the others.
+					continue // The timeout is not in decoder.fields.
 				}
 				require.NotEmpty(t, fields)
 				require.Equal(t, want.Name, fields[0].name)
@@ -99,7 +99,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 	})
 }
 
-// FuzzMessages has a client divide messages of a stream as it likes.
+// FuzzMessages splits the messages of a stream into frames of arbitrary size.
 func FuzzMessages(f *testing.F) {
 	f.Add([]byte("hello"), uint8(3), uint8(1))
 	f.Fuzz(func(t *testing.T, value []byte, n, step uint8) {
@@ -135,6 +135,6 @@ func FuzzMessages(f *testing.F) {
 		s := &script{in: bytes.NewReader(append(appendFrame([]byte(preface), 0, frameSettings, 0, 0), b...))}
 		srv.newConn(s, nil).serve(func() {})
 		srv.handlers.Wait()
-		require.LessOrEqual(t, got, int(n)) // It may have ended before all was taken.
+		require.LessOrEqual(t, got, int(n)) // The connection may end before the handler has read everything.
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// TestLargeMetadata: headers and trailers of any length arrive.
+// TestLargeMetadata checks that headers and trailers of any length arrive.
 func TestLargeMetadata(t *testing.T) {
 	_, _, address := serve(t, Config{})
 	c := dial(t, address)
@@ -27,7 +27,7 @@ func TestLargeMetadata(t *testing.T) {
 	require.Equal(t, []string{sent}, trailer[keyEcho])
 }
 
-// TestHeaderIsSentOnce: also where the answer turns out not to be a short one.
+// TestHeaderIsSentOnce checks that the header is not sent again when Config.Short rejects the answer.
 func TestHeaderIsSentOnce(t *testing.T) {
 	around := func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		if err := grpc.SendHeader(ctx, metadata.Pairs("x", "y")); err != nil {
@@ -41,7 +41,8 @@ func TestHeaderIsSentOnce(t *testing.T) {
 	require.Equal(t, "hello", string(got))
 }
 
-// TestHeaderListFits: a status is cut to the header list that the client takes, between characters.
+// TestHeaderListFits checks that a status is truncated, at a character boundary, to fit the client's limit
+// on header lists.
 func TestHeaderListFits(t *testing.T) {
 	text := strings.Repeat("ü€%x", 1000)
 	_, _, address := serve(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
@@ -51,7 +52,7 @@ func TestHeaderListFits(t *testing.T) {
 		st, _ := status.New(codes.NotFound, text).WithDetails(durationpb.New(7))
 		return nil, st.Err()
 	}})
-	for _, limit := range []uint32{500, 501, 502, 503, 8192} { // The last is grpc-java's.
+	for _, limit := range []uint32{500, 501, 502, 503, 8192} { // The last limit is grpc-java's default.
 		_, err := call(within(t), dial(t, address, grpc.WithMaxHeaderListSize(limit)), nil)
 		require.Equal(t, codes.NotFound, status.Code(err), "%.200v", err)
 		got := status.Convert(err).Message()

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHTTP: net/http's client gets pages, with bodies beyond the windows in both directions.
+// TestHTTP serves pages to net/http's client, with request and response bodies that exceed the flow control
+// windows.
 func TestHTTP(t *testing.T) {
 	left := make(chan error, 1)
 	mux := http.NewServeMux()
@@ -62,7 +63,8 @@ func TestHTTP(t *testing.T) {
 	require.Len(t, connsOf(srv), 1)
 }
 
-// TestTooManyPages: a request beyond the bound is refused, calls are not, and an ended request makes room.
+// TestTooManyPages checks that an HTTP request beyond maxPages is refused, that gRPC calls still pass, and
+// that a finished request makes room for another.
 func TestTooManyPages(t *testing.T) {
 	cfg := blanks(func() {})
 	cfg.HTTP = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReceiverEndsWithHandler: a pending receive fails when the handler returns, even if the client sends
+// TestReceiverEndsWithHandler checks that a pending receive fails when the handler returns, even if the client sends
 // nothing more.
 func TestReceiverEndsWithHandler(t *testing.T) {
 	left := make(chan error, 1)
@@ -37,8 +37,9 @@ func TestReceiverEndsWithHandler(t *testing.T) {
 	}
 }
 
-// TestCallGivenUpBeforeItBegan: gRPC's C core numbers a call before it sends it, and resets it even if it
-// never does. The client's other calls continue, and calls with smaller numbers may still begin.
+// TestCallGivenUpBeforeItBegan imitates gRPC's C core, which assigns a stream ID before it sends a call,
+// and resets the stream even if it never sends the call. The client's other calls must continue, and calls
+// with lower IDs may still begin.
 func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// TestLongRefusal: the refusal of a call with a long name does not end the connection, which other calls
-// share.
+// TestLongRefusal checks that refusing a call with a very long method name does not end the connection,
+// which other calls share.
 func TestLongRefusal(t *testing.T) {
 	_, e, address := serve(t, Config{})
 	c := dial(t, address)
@@ -29,7 +29,7 @@ func TestLongRefusal(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(<-waits))
 }
 
-// TestLastStreams: a connection answers up to the greatest stream ID, and older streams continue.
+// TestLastStreams checks that a connection answers up to the greatest stream ID, and older streams continue.
 func TestLastStreams(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -41,7 +41,7 @@ func TestLastStreams(t *testing.T) {
 	for range 2 {
 		require.True(t, r.answered(t))
 	}
-	// The last two come together, and one of them is given up.
+	// Open the last stream, and cancel it and the first stream in the same write.
 	given, id := r.call(askWait)
 	_, err = r.write(given, appendReset(nil, id, codeCancel), appendReset(nil, first, codeCancel))
 	require.NoError(t, err)

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// answered calls the server by r, and returns whether there was an answer.
+// answered makes a call on r, and reports whether it was answered.
 func (r *raw) answered(t *testing.T) bool {
 	t.Helper()
 	b, id := r.call("hello")
@@ -29,8 +29,8 @@ func (r *raw) answered(t *testing.T) bool {
 	}
 }
 
-// TestManyCallsGivenUp: a client may give up all its calls at once, also where that crosses the
-// answers.
+// TestManyCallsGivenUp checks that a client may cancel all its calls at once, even if their answers are
+// already in flight.
 func TestManyCallsGivenUp(t *testing.T) {
 	for _, ask := range []string{askWait, "answered"} {
 		t.Run(ask, func(t *testing.T) { giveUpMany(t, ask) })
@@ -61,8 +61,8 @@ func giveUpMany(t *testing.T, ask string) {
 	require.True(t, r.answered(t))
 }
 
-// TestIdleFramesOverTime: a client that only listens may say now and then how much it takes, for
-// ever.
+// TestIdleFramesOverTime checks that a client that only listens may keep sending occasional SETTINGS frames
+// without being disconnected.
 func TestIdleFramesOverTime(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
@@ -74,7 +74,7 @@ func TestIdleFramesOverTime(t *testing.T) {
 			_, err := r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 			require.NoError(t, err)
 		}
-		_, err := r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // It is read behind the others.
+		_, err := r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This returns once the earlier frames are processed.
 		require.NoError(t, err)
 		require.Eventually(t, func() bool {
 			c.mu.Lock()
@@ -87,7 +87,7 @@ func TestIdleFramesOverTime(t *testing.T) {
 	}
 }
 
-// advance has the server see a tick.
+// advance advances the clock by one tick, and waits until the server has counted it.
 func advance(srv *Server, clk *clock.Manual) {
 	before := srv.ticks.Load()
 	for clk.Advance(srv.tickLength); srv.ticks.Load() == before; {
@@ -95,7 +95,7 @@ func advance(srv *Server, clk *clock.Manual) {
 	}
 }
 
-// TestSettingsOfManyCalls: the cost of a SETTINGS frame is proportional to its effect.
+// TestSettingsOfManyCalls checks that the cost of a SETTINGS frame is proportional to its effect.
 func TestSettingsOfManyCalls(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)

@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestEmptyFrameBeforeMessage: a message belongs to its call, also where an empty frame of DATA
-// came before it.
+// TestEmptyFrameBeforeMessage checks that a message is copied out of the read buffer even if an empty DATA
+// frame precedes it.
 func TestEmptyFrameBeforeMessage(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
@@ -28,7 +28,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 			c.Serve()
 		}
 		if in := &calls[0].conn.in; in.buffer != nil {
-			clear(in.buffer[:in.from]) // as the connection's reader does with the next bytes
+			clear(in.buffer[:in.from]) // The connection's next read would overwrite these bytes.
 		}
 	}, pathUnary)
 	l := listen(t)
@@ -48,7 +48,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	require.Equal(t, message("hello"), b)
 }
 
-// TestMessageIsKept: a message that a Direct handler has taken is never overwritten, however it arrived,
+// TestMessageIsKept checks that a message that a Direct handler has taken is never overwritten, however it arrived,
 // and holds no more memory than it needs.
 func TestMessageIsKept(t *testing.T) {
 	srv := New(Config{})
@@ -58,7 +58,7 @@ func TestMessageIsKept(t *testing.T) {
 		require.Len(t, calls, 1)
 		m := calls[0].Message()
 		if in := &calls[0].conn.in; in.buffer != nil {
-			clear(in.buffer[:in.from]) // as the connection's reader does with the next bytes
+			clear(in.buffer[:in.from]) // The connection's next read would overwrite these bytes.
 		}
 		taken <- m
 		var answers Answers
@@ -89,8 +89,8 @@ func TestMessageIsKept(t *testing.T) {
 	}
 }
 
-// usedAgain makes every answer a megabyte of the letter a, and overwrites freed memory as the next answer
-// would.
+// usedAgain is a codec that encodes an answer as a megabyte of the letter a. It overwrites freed buffers,
+// as reuse by the next answer would.
 type usedAgain struct{ encoding.CodecV2 }
 
 const usedBytes = 1 << 20
@@ -111,7 +111,7 @@ func (usedAgain) Put(b *[]byte) {
 	}
 }
 
-// TestResetWhileWritten: if an answer is cancelled while part of it is queued, that part is sent intact.
+// TestResetWhileWritten checks that if an answer is cancelled while part of it is queued, that part is sent intact.
 func TestResetWhileWritten(t *testing.T) {
 	srv, _, address := serve(t, Config{Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
@@ -138,7 +138,7 @@ func TestResetWhileWritten(t *testing.T) {
 		writing, waits := c.writing && len(c.line) > calls/2, c.outputLen() > 0
 		c.mu.Unlock()
 		if writing && !waits {
-			ask() // All has come before the socket was full: the next one waits.
+			ask() // No output is pending behind the blocked write yet, so add some.
 		}
 		return writing && waits
 	}, 10*time.Second, tickly)
@@ -166,7 +166,7 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "bytes of other answers")
 }
 
-// TestPostponedBound: calls that wait for the client to read are bounded by their memory.
+// TestPostponedBound checks that calls that wait for the client to read are bounded by their memory.
 func TestPostponedBound(t *testing.T) {
 	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: usedAgain{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
@@ -185,7 +185,7 @@ func TestPostponedBound(t *testing.T) {
 		for range 3 * maxUnfinished / 2 / len(value) {
 			b, id := r.call(value)
 			if earlier := uint32(2 * 16); resets && id > earlier+200 {
-				b = appendReset(b, id-earlier, codeCancel) // one that was read before
+				b = appendReset(b, id-earlier, codeCancel) // Cancel a call that the server has already read.
 			}
 			_, err = r.write(b)
 			require.NoError(t, err)
@@ -218,11 +218,11 @@ func (r remembered) Marshal(any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(b[:])}, nil
 }
 
-// TestIdleConnectionKeepsNothing: a connection keeps no reference to sent messages.
+// TestIdleConnectionKeepsNothing checks that a connection keeps no reference to sent messages.
 func TestIdleConnectionKeepsNothing(t *testing.T) {
 	var last weak.Pointer[[1 << 20]byte]
 	_, _, address := serve(t, Config{Codec: remembered{defaultCodec(), &last}})
-	_, _ = call(t.Context(), dial(t, address), nil) // The answer is no message.
+	_, _ = call(t.Context(), dial(t, address), nil) // The call fails, because the answer is not valid protobuf.
 	require.Eventually(t, func() bool {
 		runtime.GC()
 		return last.Value() == nil

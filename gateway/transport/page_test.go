@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPageComesOnce: a request that is not gRPC is answered once, even if the rest of it arrives while the
+// TestPageComesOnce checks that a request that is not gRPC is answered once, even if the rest of it arrives while the
 // answer waits for the client's window.
 func TestPageComesOnce(t *testing.T) {
 	srv, _ := run(t, Config{})

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// sendParts answers by a Long where it can.
+// sendParts is an interceptor that sends the answer as a Long if possible.
 func sendParts(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	answer, err := handle(ctx, r)
 	if err != nil || !CanSendLong(ctx) {
@@ -47,7 +47,8 @@ func (plainCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Aut
 	return struct{ net.Conn }{raw}, nil, nil
 }
 
-// TestLong: an answer that is sent while it is made is the same, whatever lies before the socket.
+// TestLong checks that an answer sent as a Long arrives intact, with and without direct access to the
+// socket.
 func TestLong(t *testing.T) {
 	for name, cfg := range map[string]Config{"socket": {Unary: sendParts}, "copies": {Unary: sendParts, Credentials: plainCredentials{}}} {
 		t.Run(name, func(t *testing.T) {
@@ -62,7 +63,7 @@ func TestLong(t *testing.T) {
 	}
 }
 
-// TestLongFails: a message that is not complete is none, and the connection goes on.
+// TestLongFails checks that an incomplete Long fails its call, and that the connection stays usable.
 func TestLongFails(t *testing.T) {
 	said, sent, fault := 0, 0, error(nil)
 	_, _, address := serve(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {

@@ -34,19 +34,20 @@ func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(c.zeros[:m.(blank).size])}, nil
 }
 
-// The first byte of a request to a server of blanks. The size of the answer follows.
+// These are the first byte of a request to a server of blanks. The size of the answer follows that byte.
 const (
 	askRead  = 'r'
 	askWrite = 'w'
-	// askLong is answered by a Long of two such parts, askStream by two such messages.
+	// askLong is answered by a Long with two parts of that size, and askStream by two messages of that
+	// size.
 	askLong   = 'l'
 	askStream = 's'
 )
 
 const mib = 1 << 20
 
-// blanks returns the configuration of a server that answers with blanks, and whose time stands still.
-// Unary handlers call enter first.
+// blanks returns the configuration of a server that answers with blanks and has a stopped clock. Unary
+// handlers call enter first.
 func blanks(enter func()) Config {
 	zeros := make([]byte, 8*mib)
 	parse := func(r any) (byte, int) {
@@ -81,12 +82,12 @@ func blanks(enter func()) Config {
 	}
 }
 
-// order is a request to a server of blanks, with padding bytes more.
+// order returns a request to a server of blanks, padded with padding bytes.
 func order(kind byte, size, padding int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padding)...)))
 }
 
-// proxy is a client that reads its socket, and opens the windows of streams only when it is told to.
+// proxy is a client that always reads its socket, but opens the windows of streams only on request.
 type proxy struct {
 	*raw
 	t    *testing.T
@@ -145,12 +146,12 @@ func (p *proxy) receive() {
 	}
 }
 
-// send returns when the server has taken the frames in.
+// send writes frames, and returns when the server has processed them.
 func (p *proxy) send(frames ...[]byte) {
 	p.t.Helper()
 	_, err := p.write(frames...)
 	require.NoError(p.t, err)
-	_, err = p.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // It is read after the others.
+	_, err = p.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This returns once the earlier frames are processed.
 	require.NoError(p.t, err)
 }
 
@@ -176,7 +177,7 @@ func (p *proxy) upload(part []byte) uint32 {
 	return id
 }
 
-// dataFrames divides b into frames, of which the last has flags.
+// dataFrames splits b into DATA frames, and sets flags on the last frame.
 func dataFrames(id uint32, flags byte, b []byte) (frames []byte) {
 	for ; len(b) > minMaxFrame; b = b[minMaxFrame:] {
 		frames = append(frames, data(id, 0, b[:minMaxFrame])...)
@@ -194,7 +195,7 @@ func (p *proxy) seen(id uint32) seen {
 	return p.streams[id]
 }
 
-// ends waits until the streams have ended, and counts them by their ends.
+// ends waits until the streams have ended, and counts them by outcome.
 func (p *proxy) ends(ids ...uint32) map[string]int {
 	p.t.Helper()
 	counts := map[string]int{}
@@ -210,7 +211,7 @@ func (p *proxy) requireOK(ids ...uint32) {
 	require.Equal(p.t, map[string]int{endOK: len(ids)}, p.ends(ids...))
 }
 
-// until waits for a condition, which is evaluated with the connection's lock.
+// until waits for a condition, which is evaluated with the connection locked.
 func (p *proxy) until(what string, cond func() bool) {
 	p.t.Helper()
 	require.Eventually(p.t, func() bool { return locked(p.conn, cond) }, patience, tickly, what)
@@ -229,7 +230,7 @@ func (p *proxy) settle() {
 	})
 }
 
-// pass lets seconds pass.
+// pass runs one tick of the connection for each second.
 func (p *proxy) pass(seconds int) {
 	p.t.Helper()
 	for range seconds {
@@ -238,7 +239,7 @@ func (p *proxy) pass(seconds int) {
 	}
 }
 
-// expire has the deadlines of calls pass.
+// expire makes the deadlines of the given calls expire now.
 func (p *proxy) expire(ids ...uint32) {
 	p.conn.mu.Lock()
 	for _, id := range ids {

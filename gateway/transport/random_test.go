@@ -12,13 +12,13 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// TestNoCallWaitsForNothing: whatever a client does, no call waits while nothing is queued, and all calls
-// end whether or not the client reads in the end.
+// TestNoCallWaitsForNothing checks that, whatever a client does, no call waits while nothing is queued. All
+// calls must end, whether or not the client eventually reads.
 func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
 	waits := []string{"to start", "to repeat", "to upload", "to send"}
-	unseen := func(wait string) bool { return !waited[wait] } // It depends on the scheduler, too.
+	unseen := func(wait string) bool { return !waited[wait] } // The waits also depend on the scheduler.
 	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
 	}
@@ -76,7 +76,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 		p.pass(1)
 		for id, s := range p.conn.callsNow() {
 			if seconds > 100 && locked(p.conn, func() bool { return s.incoming != nil && s.running }) {
-				p.cancel(id) // Only streams may pause for ever.
+				p.cancel(id) // Only streams may pause forever.
 			}
 		}
 		requireInvariants(t, p.conn, waited)
@@ -89,8 +89,8 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	}
 }
 
-// requireInvariants recounts everything, and checks that each wait has a cause. It notes the kinds of
-// waits.
+// requireInvariants recomputes the connection's counters, and checks that each wait has a cause. It records
+// the kinds of waits in waited.
 func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 	t.Helper()
 	c.mu.Lock()

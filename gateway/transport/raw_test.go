@@ -16,8 +16,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// raw is a client that sends frames over an unbuffered pipe. So the server has read everything that the
-// client could write.
+// raw is a client that writes raw frames. Over an unbuffered pipe, a write returns only when the server has
+// read it.
 type raw struct {
 	net.Conn
 	headers bytes.Buffer
@@ -35,7 +35,7 @@ func dialRaw(t *testing.T, srv *Server, reads bool) *raw {
 	return newRaw(t, client, reads)
 }
 
-// newEncoder returns one that is not connected, and only encodes.
+// newEncoder returns a raw client that is not connected and only encodes.
 func newEncoder() *raw {
 	r := &raw{stream: 1}
 	r.encoder = hpack.NewEncoder(&r.headers)
@@ -51,7 +51,7 @@ func newRaw(t *testing.T, client net.Conn, reads bool) *raw {
 	greeted := make(chan struct{})
 	go func() {
 		defer close(greeted)
-		// Its SETTINGS, its window, and that it has ours.
+		// Read the server's SETTINGS, its WINDOW_UPDATE and its SETTINGS ack.
 		for range 3 {
 			h := make([]byte, frameHeader)
 			if _, err := io.ReadFull(client, h); err == nil {
@@ -70,14 +70,14 @@ func newRaw(t *testing.T, client net.Conn, reads bool) *raw {
 
 func (r *raw) write(frames ...[]byte) (n int, err error) { return r.Write(bytes.Join(frames, nil)) }
 
-// request returns the HEADERS of a new call, and its number.
+// request returns the HEADERS frame of a new call, and its stream ID.
 func (r *raw) request(path string, flags byte, more ...string) ([]byte, uint32) {
 	r.headers.Reset()
 	fields := append([]string{
 		":method", "POST", ":scheme", "http", ":path", path, ":authority", "x", "content-type", baseContentType, "te", "trailers",
 	}, more...)
 	for i := 0; i < len(fields); i += 2 {
-		_ = r.encoder.WriteField(hpack.HeaderField{Name: fields[i], Value: fields[i+1]}) // to memory
+		_ = r.encoder.WriteField(hpack.HeaderField{Name: fields[i], Value: fields[i+1]}) // Writes to a buffer cannot fail.
 	}
 	id := r.stream
 	r.stream += 2
@@ -129,7 +129,7 @@ func run(t *testing.T, cfg Config) (*Server, *echo) {
 	return srv, e
 }
 
-// script is a connection whose client sends some bytes and leaves. It records the server's output.
+// script is a connection whose client sends fixed bytes and disconnects. It records the server's output.
 type script struct {
 	net.Conn
 	in *bytes.Reader

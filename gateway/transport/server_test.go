@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// TestCalls has many calls of all sizes, with deadlines, metadata, errors and compression.
+// TestCalls makes many calls of all sizes, with deadlines, metadata, errors and compression.
 func TestCalls(t *testing.T) {
 	for name, cfg := range map[string]Config{"plain": {}, "workers": {Workers: 4}} {
 		t.Run(name, func(t *testing.T) {
@@ -74,12 +74,12 @@ func callAll(t *testing.T, c *grpc.ClientConn) {
 	}
 }
 
-// TestEnds: a call's context ends with its deadline, its client's patience, and the
-// connection.
+// TestEnds checks that a call's context ends when its deadline passes, when the client cancels, and when
+// the connection closes.
 func TestEnds(t *testing.T) {
 	srv, e, address := serve(t, Config{})
 	c := dial(t, address)
-	r := dialRaw(t, srv, false) // which does not give up by itself
+	r := dialRaw(t, srv, false) // A raw client does not cancel the call at its deadline.
 	h, id := r.request(pathUnary, 0, headerTimeout, "5m")
 	_, err := r.write(h, data(id, flagEndStream, message(askWait)))
 	require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestEnds(t *testing.T) {
 	require.ErrorIs(t, <-e.left, context.Canceled)
 }
 
-// TestStreams has streams of messages in both directions.
+// TestStreams sends streams of messages in both directions.
 func TestStreams(t *testing.T) {
 	_, _, address := serve(t, Config{})
 	c := dial(t, address)
@@ -140,8 +140,8 @@ func streamAll(t *testing.T, c *grpc.ClientConn) {
 	assert.Equal(t, []string{"yes"}, s.Trailer()["x-end"])
 }
 
-// TestMessagesAreBounded: one that is too large is refused, whatever it says of itself, and
-// the connection goes on.
+// TestMessagesAreBounded checks that a message that is too large is refused, compressed or not, and that
+// the connection stays usable.
 func TestMessagesAreBounded(t *testing.T) {
 	_, _, address := serve(t, Config{MaxMessageBytes: 100_000})
 	c := dial(t, address)
@@ -153,7 +153,7 @@ func TestMessagesAreBounded(t *testing.T) {
 	}
 }
 
-// TestGracefulStop: started calls are answered, and then the connection ends.
+// TestGracefulStop checks that started calls are answered, and then the connection ends.
 func TestGracefulStop(t *testing.T) {
 	srv, _, address := serve(t, Config{})
 	c := dial(t, address)
@@ -184,7 +184,7 @@ func TestGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestStopEndsGracefulStop: Stop cuts off the calls that a graceful stop still waits for.
+// TestStopEndsGracefulStop checks that Stop cuts off the calls that a graceful stop still waits for.
 func TestStopEndsGracefulStop(t *testing.T) {
 	srv, e, address := serve(t, Config{})
 	c := dial(t, address)
@@ -201,7 +201,7 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	<-stopped
 }
 
-// TestArrivals: a handler that uses arrival notifications misses neither a message nor the end.
+// TestArrivals checks that a handler that uses arrival notifications misses neither a message nor the end.
 func TestArrivals(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&grpc.ServiceDesc{ServiceName: "test.Echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{

@@ -14,10 +14,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStopWaitsOnce: closing a TLS connection whose client does not read takes seconds. Stop waits for all
-// of them concurrently.
+// TestStopWaitsOnce checks that Stop closes connections concurrently. Closing a TLS connection takes
+// seconds if its client does not read.
 func TestStopWaitsOnce(t *testing.T) {
-	from := httptest.NewTLSServer(nil) // which has a certificate
+	from := httptest.NewTLSServer(nil) // Only its certificate is used.
 	defer from.Close()
 	synctest.Test(t, func(t *testing.T) {
 		srv := New(Config{Credentials: tlsCredentials{credentials.NewTLS(&tls.Config{
@@ -28,7 +28,7 @@ func TestStopWaitsOnce(t *testing.T) {
 			defer func() { _ = client.Close() }()
 			srv.accepting.Add(1)
 			go srv.serveConn(server)
-			newRaw(t, tls.Client(client, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}), true) //nolint:gosec // It is its own.
+			newRaw(t, tls.Client(client, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}), true) //nolint:gosec // The server is the test's own.
 		}
 		synctest.Wait()
 		require.Len(t, connsOf(srv), 10)

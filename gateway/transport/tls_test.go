@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// tlsCredentials are gRPC's, whose connections do not show the socket below them.
+// tlsCredentials wraps gRPC's TLS credentials, and hides the socket of their connections.
 type tlsCredentials struct {
 	credentials.TransportCredentials
 }
@@ -22,10 +22,9 @@ func (c tlsCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Aut
 	return struct{ net.Conn }{nc}, info, err
 }
 
-// TestOverTLS: where something lies between the server and the socket, calls and streams are the
-// same.
+// TestOverTLS checks that calls and streams work without direct access to the socket.
 func TestOverTLS(t *testing.T) {
-	from := httptest.NewTLSServer(nil) // which has a certificate
+	from := httptest.NewTLSServer(nil) // Only its certificate is used.
 	defer from.Close()
 	_, _, address := serve(t, Config{Credentials: tlsCredentials{credentials.NewTLS(&tls.Config{
 		Certificates: from.TLS.Certificates, NextProtos: []string{"h2"}, MinVersion: tls.VersionTLS12,

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestUploadsGivenUp: messages that wait for their turn leave nothing behind when their calls are
+// TestUploadsGivenUp checks that messages that wait for their turn leave nothing behind when their calls are
 // cancelled.
 func TestUploadsGivenUp(t *testing.T) {
 	srv, _ := run(t, Config{})
@@ -34,7 +34,7 @@ func TestUploadsGivenUp(t *testing.T) {
 	require.LessOrEqual(t, c.large.waiting.Len(), 1)
 }
 
-// TestUploadsWaitTheirTurn: a stream that sends more of a large message than its window allows is reset.
+// TestUploadsWaitTheirTurn checks that a stream that sends more of a large message than its window allows is reset.
 func TestUploadsWaitTheirTurn(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -63,7 +63,7 @@ func TestUploadsWaitTheirTurn(t *testing.T) {
 	require.Equal(t, codeFlowControl, errorCode(binary.BigEndian.Uint32(code)))
 }
 
-// TestPaddedUploads: a padded large message can be sent completely.
+// TestPaddedUploads checks that a padded large message can be sent completely.
 func TestPaddedUploads(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -86,7 +86,7 @@ func TestPaddedUploads(t *testing.T) {
 	_, err := r.write(b, data(id, 0, prefix))
 	require.NoError(t, err)
 	sent, padding := len(prefix), 0
-	for range 150 { // More than half of its window, so that it waits in the line.
+	for range 150 { // Use more than half of the window, so that the call queues for a turn.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
 		_, err = r.write(append(appendFrame(nil, len(p), frameData, flagPadded, id), p...))
@@ -107,7 +107,7 @@ func TestPaddedUploads(t *testing.T) {
 	}
 }
 
-// TestLongStreamMessage: to take a message in costs as much as it is long.
+// TestLongStreamMessage checks that the cost of receiving a message is linear in its length.
 func TestLongStreamMessage(t *testing.T) {
 	in := &incoming{err: io.EOF}
 	part := make([]byte, minMaxFrame)

@@ -24,8 +24,8 @@ import (
 
 // Tests of the waits that doc.go lists.
 
-// TestUnreadStreams: unread streams delay no other call. Those beyond the bound are reset, and the
-// others may pause for ever.
+// TestUnreadStreams checks that unread streams delay no other call. Streams beyond the memory limit are
+// reset, and the others may pause forever.
 func TestUnreadStreams(t *testing.T) {
 	cfg := blanks(func() {})
 	var stalled atomic.Int64
@@ -47,7 +47,7 @@ func TestUnreadStreams(t *testing.T) {
 	require.EqualValues(t, 36, stalled.Load())
 }
 
-// burst makes calls whose handlers all run before the first answers. runs counts the handlers.
+// burst makes n calls, whose handlers all start before any of them answers. runs counts the handler runs.
 func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runs *atomic.Int64) {
 	t.Helper()
 	var gate sync.WaitGroup
@@ -60,7 +60,8 @@ func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runs *atomic
 	return p, ids, runs
 }
 
-// TestBurstOfReads: the bound holds for reads that have begun, other calls pass them, and all are answered.
+// TestBurstOfReads checks that the budget also bounds reads that are already running. Other calls overtake
+// these reads, and all are answered.
 func TestBurstOfReads(t *testing.T) {
 	const n = 200
 	p, ids, runs := burst(t, n, askRead)
@@ -72,7 +73,8 @@ func TestBurstOfReads(t *testing.T) {
 	require.EqualValues(t, 2+n+n-maxUntaken/mib, runs.Load())
 }
 
-// TestBurstOfWrites: a write never runs twice. Its client is told if its answer was dropped.
+// TestBurstOfWrites checks that a write never runs twice, and that its client gets an error if the answer
+// was dropped.
 func TestBurstOfWrites(t *testing.T) {
 	p, ids, runs := burst(t, 300, askWrite)
 	require.LessOrEqual(t, p.conn.queuedNow(), 256*mib)
@@ -81,7 +83,8 @@ func TestBurstOfWrites(t *testing.T) {
 	require.EqualValues(t, 300, runs.Load())
 }
 
-// TestPostponedCallsResume: however the answers before it end, a call that waits for them goes on.
+// TestPostponedCallsResume checks that a call that waits for a budget resumes, however the earlier answers
+// end.
 func TestPostponedCallsResume(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"read":     func(p *proxy, _ ...uint32) { p.setWindows(mib << 4) },
@@ -106,7 +109,8 @@ func TestPostponedCallsResume(t *testing.T) {
 	}
 }
 
-// TestSendersAreWoken: a handler that waits for its client ends with its call, and no other call is left waiting.
+// TestSendersAreWoken checks that a handler that is blocked on its client returns when its call ends, and
+// that no other call is left waiting.
 func TestSendersAreWoken(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
@@ -127,7 +131,7 @@ func TestSendersAreWoken(t *testing.T) {
 	}
 }
 
-// TestStalledUploads: uploads that stand still lose their turn, and are reset in the end.
+// TestStalledUploads checks that stalled uploads lose their turn, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := order(askWrite, 1, 2*streamWindow)
@@ -142,7 +146,7 @@ func TestStalledUploads(t *testing.T) {
 	p.until("its turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
 	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
 	p.requireOK(id)
-	// An upload that has lost its turn may go on, however slowly.
+	// An upload that has lost its turn may continue, however slowly.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
 		p.send(dataFrames(stalled[0], 0, m[:100_000]))
 		p.pass(50)
@@ -151,7 +155,8 @@ func TestStalledUploads(t *testing.T) {
 	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, p.ends(stalled...))
 }
 
-// TestStalledUploadsGiveMemoryBack: while they have all of it short requests pass, and soon long ones too.
+// TestStalledUploadsGiveMemoryBack checks that short requests pass while stalled uploads hold all the
+// memory, and that long requests pass soon afterwards.
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := order(askWrite, 1, 2*mib-14)
@@ -167,7 +172,7 @@ func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	}
 }
 
-// TestSecondMessage: a unary call with more than one message is refused without waiting for its end.
+// TestSecondMessage checks that a unary call with more than one message is refused without waiting for its end.
 func TestSecondMessage(t *testing.T) {
 	_, _, address := serve(t, Config{})
 	c := dial(t, address)
@@ -175,7 +180,7 @@ func TestSecondMessage(t *testing.T) {
 		s, err := c.NewStream(within(t), &grpc.StreamDesc{ClientStreams: true}, pathUnary)
 		require.NoError(t, err)
 		for range 2 {
-			_ = s.SendMsg(wrapperspb.Bytes(make([]byte, size))) // RecvMsg has the error.
+			_ = s.SendMsg(wrapperspb.Bytes(make([]byte, size))) // RecvMsg returns the error.
 		}
 		err = s.RecvMsg(new(wrapperspb.BytesValue))
 		require.Equal(t, codes.Internal, status.Code(err), "%d bytes", size)
@@ -183,7 +188,7 @@ func TestSecondMessage(t *testing.T) {
 	}
 }
 
-// TestReaderWaitsForOrphans: the connection is read again when canceled calls have returned.
+// TestReaderWaitsForOrphans checks that the connection is read again when canceled calls have returned.
 func TestReaderWaitsForOrphans(t *testing.T) {
 	gate := make(chan struct{})
 	p := newProxy(t, blanks(func() { <-gate }))
@@ -196,7 +201,7 @@ func TestReaderWaitsForOrphans(t *testing.T) {
 	p.requireOK(p.ask(1, askWrite, 1)...)
 }
 
-// TestReaderWaitsForWriter: the server stops reading from a client that does not read. It resumes when the
+// TestReaderWaitsForWriter checks that the server stops reading from a client that does not read. It resumes when the
 // client reads, and otherwise closes the connection.
 func TestReaderWaitsForWriter(t *testing.T) {
 	for _, reads := range []bool{true, false} {
@@ -226,7 +231,8 @@ func TestReaderWaitsForWriter(t *testing.T) {
 	}
 }
 
-// TestSilentClient: a client that answers no ping loses its connection, which wakes a handler that receives.
+// TestSilentClient checks that a client that does not answer pings is disconnected, which wakes a handler
+// that is blocked in RecvMsg.
 func TestSilentClient(t *testing.T) {
 	srv, _ := run(t, Config{Clock: clock.NewManual(now()), KeepaliveInterval: time.Minute})
 	r := dialRaw(t, srv, false)
@@ -242,7 +248,7 @@ func TestSilentClient(t *testing.T) {
 	require.ErrorIs(t, c.waitForRoom(), errSilent)
 }
 
-// TestLonePingIsAnswered: the answer to a ping is sent even if nothing else is.
+// TestLonePingIsAnswered checks that the answer to a ping is sent even if nothing else is.
 func TestLonePingIsAnswered(t *testing.T) {
 	srv, _ := run(t, Config{Clock: clock.NewManual(now())})
 	r := dialRaw(t, srv, true)
@@ -253,7 +259,7 @@ func TestLonePingIsAnswered(t *testing.T) {
 	require.Equal(t, framePing, kind)
 }
 
-// TestCallWithoutMessage: a call that consists of headers does not stay for ever.
+// TestCallWithoutMessage checks that a call that sends only headers is eventually reset.
 func TestCallWithoutMessage(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	p.pass(100)
@@ -265,7 +271,8 @@ func TestCallWithoutMessage(t *testing.T) {
 	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(id))
 }
 
-// TestWindowProbe: the probes of a real client are put off, and its windows grow all the same.
+// TestWindowProbe checks that the acks of a real client's probes are delayed, and that its windows still
+// grow.
 func TestWindowProbe(t *testing.T) {
 	srv, _ := run(t, blanks(func() {}))
 	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -298,8 +305,8 @@ type discardCodec struct{ encoding.CodecV2 }
 
 func (discardCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 
-// TestEndingIsLinear: ending the calls of a connection costs about as much CPU time as queueing their
-// answers. A search of the line for each costs over thirty times as much.
+// TestEndingIsLinear checks that ending the calls of a connection costs about as much CPU time as queueing
+// their answers. Searching conn.line for each call would cost over thirty times as much.
 func TestEndingIsLinear(t *testing.T) {
 	c := New(Config{}).newConn(&script{}, nil)
 	c.sendWindow = 0

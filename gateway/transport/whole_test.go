@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWholeCallsDoNotWait: a complete call is answered, however much of the next one has arrived. This
-// also holds where the server cannot tell whether more data is waiting, as over TLS.
+// TestWholeCallsDoNotWait checks that a complete call is answered, however much of the next call has
+// arrived. This must hold even if the server cannot detect whether more data is waiting, as with TLS.
 func TestWholeCallsDoNotWait(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReaderGoesOnReading: a connection's reader does not write other goroutines' data. Otherwise it would
+// TestReaderGoesOnReading checks that a connection's reader does not write other goroutines' data. Otherwise it would
 // read nothing while a large list is sent over TLS.
 func TestReaderGoesOnReading(t *testing.T) {
 	const large = 8 << 20
@@ -40,7 +40,7 @@ func TestReaderGoesOnReading(t *testing.T) {
 	_, err = r.write(b, data(id, flagEndStream, message("")), appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
 	require.NoError(t, err)
 
-	// The reader has something to write that is not taken yet, and then the list comes.
+	// Leave the SETTINGS ack unread, so that its write is in progress when the list is sent.
 	c := connsOf(srv)[0]
 	_, err = r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 	require.NoError(t, err)
@@ -63,14 +63,14 @@ func TestReaderGoesOnReading(t *testing.T) {
 	}
 }
 
-// TestWhoReadsNothingIsHeard: a client that does not read can still cancel a call and start another, also
-// over TLS.
+// TestWhoReadsNothingIsHeard checks that a client that does not read can still cancel a call and start
+// another, even without direct access to the socket.
 func TestWhoReadsNothingIsHeard(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))
 	b, id := r.call(askWait)
-	// The answer to SETTINGS is not taken from now on.
+	// The client never reads the ack of these SETTINGS.
 	_, err := r.write(appendFrame(nil, 0, frameSettings, 0, 0), b)
 	require.NoError(t, err)
 	<-e.entered
@@ -87,8 +87,8 @@ func TestWhoReadsNothingIsHeard(t *testing.T) {
 	require.True(t, c.writing, "the client has read")
 }
 
-// TestEndsBeforeItIsTaken: a call's context ends with its handler, also where the client does not
-// take the answer.
+// TestEndsBeforeItIsTaken checks that a call's context ends when its handler returns, even if the client
+// does not read the answer.
 func TestEndsBeforeItIsTaken(t *testing.T) {
 	ended, goOn := make(chan (<-chan struct{})), make(chan struct{})
 	srv, _ := run(t, Config{
@@ -120,8 +120,8 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 	}
 }
 
-// TestBeginsToWriteAfterLong: a connection that was idle for long is not mistaken for a stalled one when
-// much is queued and the writer has not started yet.
+// TestBeginsToWriteAfterLong checks that a long-idle connection is not mistaken for a stalled connection
+// when output is queued and the writer has not started yet.
 func TestBeginsToWriteAfterLong(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
@@ -138,7 +138,7 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 	c.mu.Unlock()
 	c.flush()
 	c.tick(srv.ticks.Load())
-	for range 2 { // Before the second one comes the other goroutines have run.
+	for range 2 { // The second call starts only after the other goroutines have run.
 		b, id := r.call("hello")
 		_, err := r.write(b)
 		require.NoError(t, err, "the connection was closed")

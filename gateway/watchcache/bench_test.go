@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// benchEvents makes events for Publish, one a revision, in turn over keys.
+// benchEvents returns a function that creates one event per revision, cycling through the keys.
 func benchEvents(keys int) func(rev int64) []*mvccpb.Event {
 	value := make([]byte, 1024)
 	names := make([][]byte, keys)
@@ -120,8 +120,8 @@ func BenchmarkPublish(b *testing.B) {
 	}
 }
 
-// BenchmarkPrevious is BenchmarkFanOut of one watcher that wants PrevKv, which
-// the hub remembers.
+// BenchmarkPrevious is like BenchmarkFanOut, with one watcher that wants PrevKv. The hub has the previous
+// values in memory.
 func BenchmarkPrevious(b *testing.B) {
 	r := newRig(b, Config{})
 	s := r.hub.NewStream()
@@ -150,8 +150,8 @@ func BenchmarkPrevious(b *testing.B) {
 	require.LessOrEqual(b, r.hub.previousRead.Load(), int64(1000))
 }
 
-// BenchmarkCatchUp is a watcher, or many that were away together, reading a
-// window of 50,000 events for those of one key.
+// BenchmarkCatchUp measures one or many lagging watchers, each of which scans a window of 50,000 events for
+// one key.
 func BenchmarkCatchUp(b *testing.B) {
 	for _, watchers := range []int{1, 10_000} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) {

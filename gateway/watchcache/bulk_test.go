@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// deleteAll deletes keys at one revision, and publishes that without its events but those of
-// rest.
+// deleteAll deletes keys and puts the key rest, at one revision. It publishes the revision as a bulk
+// delete, with only the event of the put.
 func (r *rig) deleteAll(rest string, keys ...string) {
 	r.t.Helper()
 	var changes []change
@@ -33,8 +33,8 @@ func (r *rig) await(s *Stream, n int) []string {
 	return got
 }
 
-// TestBulk: watchers of keys that were deleted in bulk are given the events in their place,
-// also if the revision is compacted at once; others, on the same stream, do not wait for that.
+// TestBulk checks that watchers of bulk-deleted keys receive the events in order, even if the revision is
+// compacted at once. Other watchers on the same stream do not wait for these events to be loaded.
 func TestBulk(t *testing.T) {
 	r := newRig(t, Config{MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1")
@@ -55,7 +55,7 @@ func TestBulk(t *testing.T) {
 	<-r.hub.reads
 	<-s.Wake()
 	got := r.drain(s)
-	for range 2 { // one may be woken before the other is known to wait
+	for range 2 { // The stream may be woken before both watchers are waiting.
 		if len(got) < 2 {
 			r.pass()
 			got = append(got, r.drain(s)...)
@@ -66,7 +66,7 @@ func TestBulk(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestBulkOfNobody: if no watcher wants the events, they are not read, and the view is released.
+// TestBulkOfNobody checks that if no watcher wants the events, they are not read, and the view is released.
 func TestBulkOfNobody(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -88,8 +88,8 @@ func TestBulkOfNobody(t *testing.T) {
 	r.hub.resources.close()
 }
 
-// TestBulkBesideClose: a publication during or after Close keeps no view, because the store waits for its
-// views when it closes.
+// TestBulkBesideClose checks that a publication during or after Close leaks no view. A leaked view would
+// keep the store from closing.
 func TestBulkBesideClose(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -106,8 +106,8 @@ func TestBulkBesideClose(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestLargeRevisions: a revision with more events than should be in memory is read from the store a
-// few at a time, by each watcher its own, whether it was deleted in bulk or lies in the past.
+// TestLargeRevisions checks that each watcher reads a revision that is too large for memory from the store,
+// in chunks. This applies both to bulk deletes and to past revisions.
 func TestLargeRevisions(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, MaxRevisionBytes: 3 * eventOverhead, MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1 e=1")
@@ -124,7 +124,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
 	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "they are not kept")
 
-	// From the store: the first revision, which is as large, and the following ones.
+	// A watcher from the past reads from the store. The first revision, which puts the keys, is large too.
 	r.hub.Restored(r.store.Revision())
 	past := r.hub.NewStream()
 	r.add(past, "a", "\x00", 1)

@@ -34,15 +34,15 @@ var (
 	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestEquality makes")
 )
 
-// both is a member that publishes to two hubs: one that keeps as much in memory as fits, and one that
-// keeps almost nothing.
+// both is a member that publishes to two hubs. The hub cached keeps as much in memory as fits, and the hub
+// plain keeps almost nothing.
 type both struct {
 	t             *testing.T
 	rng           *rand.Rand
 	m             *member.Member
 	cached, plain *watchcache.Hub
 	reg           *prometheus.Registry
-	// through and store read with the cache and without it.
+	// through reads through the cache, and store bypasses it.
 	through, store evaluate.Reader
 	paths          []string
 	revision       int64
@@ -133,7 +133,7 @@ func (b *both) write() {
 			p := put().(*evaluate.Put)
 			if !used[string(p.Key)] {
 				used[string(p.Key)] = true
-				// Deleted and put again, at one revision.
+				// Delete the key and put it again, at one revision.
 				if b.rng.IntN(4) == 0 {
 					txn.Success = append(txn.Success, &evaluate.DeleteRange{Key: p.Key})
 				}
@@ -147,7 +147,7 @@ func (b *both) write() {
 	b.revision = res.Revision
 }
 
-// span returns one key, a resource, a part of it, or more than one.
+// span returns a random range: one key, a resource, a part of a resource, or several resources.
 func (b *both) span(rng *rand.Rand) (start, end []byte) {
 	path := b.path(rng)
 	switch n := rng.IntN(13); {
@@ -195,7 +195,7 @@ func (b *both) request(rng *rand.Rand, head int64) *evaluate.Range {
 	return r
 }
 
-// compareRead reads in both ways at the head, which nothing changes any more.
+// compareRead runs a random read at revision head with and without the cache, and compares the results.
 func (b *both) compareRead(rng *rand.Rand, head int64) error {
 	r := b.request(rng, head)
 	answer := func(reader evaluate.Reader) (evaluate.Result, error) {
@@ -211,7 +211,7 @@ func (b *both) compareRead(rng *rand.Rand, head int64) error {
 	want, wantErr := answer(b.store)
 	b.reads.Add(1)
 	if errors.Is(err, mvcc.ErrCompacted) != errors.Is(wantErr, mvcc.ErrCompacted) && b.store.Compacted() != compacted {
-		return nil // it was compacted between the two
+		return nil // The revision was compacted between the two reads.
 	}
 	if fmt.Sprint(err) != fmt.Sprint(wantErr) {
 		return fmt.Errorf("%+v at %d: %w, without the cache %w", r, head, err, wantErr)
@@ -228,7 +228,7 @@ func (b *both) compareRead(rng *rand.Rand, head int64) error {
 	return nil
 }
 
-// compareWatch has a watch from the same revision at both hubs.
+// compareWatch runs the same random watch at both hubs, and compares the events.
 func (b *both) compareWatch() {
 	watch := watchcache.Watch{Start: max(1, b.revision-b.rng.Int64N(min(b.revision, []int64{20, 300, 3000}[b.rng.IntN(3)])))}
 	watch.Key, watch.End = b.span(b.rng)
@@ -243,7 +243,7 @@ func (b *both) compareWatch() {
 	b.events += int64(len(want))
 }
 
-// follow returns everything that a watch is given up to the present.
+// follow returns everything that a watch receives up to the current revision.
 func (b *both) follow(hub *watchcache.Hub, watch watchcache.Watch) (out []string) {
 	s := hub.NewStream()
 	defer s.Close()
@@ -289,7 +289,7 @@ func (b *both) counted(name string) (n float64) {
 	return n
 }
 
-// TestEquality: clients get the same responses whether or not the data is in memory.
+// TestEquality checks that clients get the same responses whether or not the data is in memory.
 func TestEquality(t *testing.T) {
 	seed := *equalitySeed
 	if seed == 0 {
@@ -346,7 +346,7 @@ func TestEquality(t *testing.T) {
 	}
 }
 
-// TestLargeResource: a resource that is listed repeatedly is kept in memory, unless it is or becomes
+// TestLargeResource checks that a resource that is listed repeatedly is kept in memory, unless it is or becomes
 // large.
 func TestLargeResource(t *testing.T) {
 	b := newBoth(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{MaxBytes: 800_000})
@@ -378,7 +378,7 @@ func TestLargeResource(t *testing.T) {
 	}
 }
 
-// TestListedOnce: one list of a resource does not bring its objects into memory, however it is read.
+// TestListedOnce checks that one list of a resource does not bring its objects into memory, however it is read.
 func TestListedOnce(t *testing.T) {
 	b := newBoth(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{})
 	defer b.close()

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// changesAt are events of these revisions; a revision may have several.
+// changesAt returns one event for each of the given revisions, which may repeat.
 func changesAt(revisions ...int64) (events []*Event) {
 	for i, rev := range revisions {
 		events = append(events, newEvent(&mvccpb.Event{Kv: &mvccpb.KeyValue{Key: fmt.Append(nil, i), ModRevision: rev}}))
@@ -42,7 +42,7 @@ func TestHistory(t *testing.T) {
 	require.Equal(t, []int64{-1}, read(10), "there may have been one that is gone")
 	require.Empty(t, read(14))
 
-	// Half of a revision is gone: the rest is no answer from there.
+	// Half of revision 13 is dropped, so reads from 13 must fail.
 	h.add(changesAt(14, 15, 16, 17))
 	require.EqualValues(t, 13, h.start)
 	require.Equal(t, []int64{13, 14, 15, 16, 17}, revisionsOf(h.events[h.head:]))
@@ -59,7 +59,7 @@ func TestHistory(t *testing.T) {
 	require.False(t, ok)
 	require.Equal(t, h.end.Load(), h.oldest()+5)
 
-	// Older events from the store are prepended, as far as there is room.
+	// Older events from the store are prepended, as many as fit.
 	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), allEvents: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))

@@ -59,7 +59,7 @@ func TestFilters(t *testing.T) {
 	}, r.drain(s))
 }
 
-// A watcher that has left gets nothing, and its span goes with the last one.
+// A removed watcher receives nothing, and a span is removed with its last watcher.
 func TestRemove(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -99,8 +99,8 @@ func TestStart(t *testing.T) {
 	require.Len(t, r.drain(s), 5)
 }
 
-// A watch from the present does not get changes that the store has already acknowledged, even if they are
-// published later.
+// A watch from the current revision does not receive changes that the store has already acknowledged, even
+// if they are published later.
 func TestStartBeforePublish(t *testing.T) {
 	r := newRig(t, Config{})
 	events := r.store.apply(change{"a", "1"})
@@ -118,8 +118,8 @@ func TestStartBeforePublish(t *testing.T) {
 	require.Equal(t, []string{"a@3: 3:a=2"}, r.drain(s))
 }
 
-// Revisions that are not closed are not read from the store, because a change may still appear below one
-// that is visible.
+// Revisions that are not closed are not read from the store, because a change may still appear below a
+// revision that is already visible.
 func TestOpenRevisions(t *testing.T) {
 	r := &rig{t, newFakeStore(), NewHub(Config{})}
 	for i := range 4 {
@@ -189,7 +189,7 @@ func TestPublishBeforeStart(t *testing.T) {
 		store.changes.Store(0)
 		require.Equal(t, []string{"a@7: 4:a=4 5:a=5 6:a=6 7:a=7"}, r.drain(s))
 		require.Equal(t, ahead, store.changes.Load() > 0)
-		r.hub.Publish(published[2:], 7) // late, or again
+		r.hub.Publish(published[2:], 7) // A late or repeated publication is ignored.
 		r.pass()
 		require.Empty(t, r.drain(s))
 		r.add(s, "a", "", 2)
@@ -197,7 +197,7 @@ func TestPublishBeforeStart(t *testing.T) {
 	}
 }
 
-// Watchers that come back after a restart find the last of the past in memory.
+// Watchers that reconnect after a restart find the most recent events in memory.
 func TestPreload(t *testing.T) {
 	store := newFakeStore()
 	for i := range 1000 {
@@ -250,7 +250,7 @@ func TestPreload(t *testing.T) {
 	require.EqualValues(t, 499, hub.window.start.Load())
 }
 
-// A revision that has changed very many keys is not read for the window, which has those after it.
+// Preloading stops at a very large revision, so the window holds only the later revisions.
 func TestPreloadBehindALargeRevision(t *testing.T) {
 	store := newFakeStore()
 	store.apply(change{"a", "1"})
@@ -271,7 +271,8 @@ func TestPreloadBehindALargeRevision(t *testing.T) {
 	require.Less(t, store.events.Load(), int64(500))
 }
 
-// Many that are behind read the window by key, and are given the same.
+// When many watchers are behind, they read the window by key, and receive the same events as a single
+// watcher.
 func TestHerd(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 100 * eventOverhead, ChunkEvents: 7})
 	for i := range 90 {
@@ -333,7 +334,7 @@ func TestChunks(t *testing.T) {
 	require.Equal(t, []string{"a@3: 2:a=2 3:a=3", "a@4: 4:a=4"}, r.drain(s))
 }
 
-// Reading far takes many turns but misses nothing.
+// Catching up over many revisions takes many turns, but misses nothing.
 func TestChunkRevisions(t *testing.T) {
 	r := newRig(t, Config{ChunkRevisions: 10})
 	for range 300 {
@@ -351,8 +352,8 @@ func TestChunkRevisions(t *testing.T) {
 	require.EqualValues(t, 31, r.store.changes.Load())
 }
 
-// A watcher that does not read loses its place in the log, and reads from the
-// window, or from the store if the window has moved on.
+// A watcher that does not read loses its place in the log. It catches up from the window, or from the store
+// if the window has dropped its events.
 func TestSlow(t *testing.T) {
 	for _, c := range []struct {
 		name      string
@@ -428,7 +429,7 @@ func TestNobodyWatches(t *testing.T) {
 	require.Zero(t, hub.overruns.Load())
 }
 
-// The hub was overrun, so every watcher catches up from where it was.
+// After the hub was overrun, every watcher catches up from its last position.
 func TestOverrun(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	idle, queued := r.hub.NewStream(), r.hub.NewStream()
@@ -472,8 +473,8 @@ func TestCompacted(t *testing.T) {
 	require.Equal(t, []string{"a@5: 4:-a 5:a=5"}, r.drain(s))
 	require.EqualValues(t, 1, r.hub.watchers.Load())
 
-	// One that has begun goes on while the window reaches back to it, and is
-	// told when it does not.
+	// A running watcher continues while the window still has its events. Once the window drops them, the
+	// watcher is notified of the compaction.
 	slow := r.hub.NewStream()
 	r.add(slow, "a", "", 0)
 	r.hub.cfg.MaxPendingEvents = 1
@@ -491,7 +492,7 @@ func TestCompacted(t *testing.T) {
 	require.Empty(t, r.drain(slow), "nobody is left to be told")
 }
 
-// A store that fails ends the stream with its error.
+// A failure of the store ends the stream with that error.
 func TestStoreFails(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=2")
@@ -506,7 +507,7 @@ func TestStoreFails(t *testing.T) {
 	require.ErrorIs(t, err, r.store.failing)
 }
 
-// The store jumped, so the unpublished events are read from it.
+// After the store has jumped ahead, the unpublished events are read from the store.
 func TestRestored(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -550,7 +551,7 @@ func TestPrevious(t *testing.T) {
 	r.pass()
 	require.Equal(t, []string{"p@8: 8:-a(7)"}, r.drain(s))
 
-	// A previous value that has been compacted is none.
+	// A compacted previous value is omitted.
 	r.put("a=9", "a=10", "a=11")
 	r.pass()
 	r.store.compacted.Store(10)
@@ -595,7 +596,7 @@ func TestProgress(t *testing.T) {
 	s.RequestProgress()
 	require.Equal(t, []string{"progress 1"}, r.drain(s))
 
-	// Not before the hub has come to the revision of the request.
+	// Progress waits until the hub has reached the revision of the request.
 	r.put("other=1")
 	s.RequestProgress()
 	require.Empty(t, r.drain(s))
@@ -606,7 +607,7 @@ func TestProgress(t *testing.T) {
 	<-s.Wake()
 	require.Equal(t, []string{"progress 2"}, r.drain(s))
 
-	// Not before events.
+	// Progress waits for pending events.
 	r.put("a=3")
 	s.RequestProgress()
 	r.pass()
@@ -614,7 +615,7 @@ func TestProgress(t *testing.T) {
 	require.False(t, ok)
 	require.Equal(t, []string{"a@3: 3:a=3", "progress 3"}, r.drain(s))
 
-	// Not before those of the past.
+	// Progress waits for watchers that are catching up.
 	r.add(s, "past", "\x00", 1)
 	s.RequestProgress()
 	require.Equal(t, []string{"progress 3"}, r.drain(s))
@@ -622,7 +623,7 @@ func TestProgress(t *testing.T) {
 	s.RequestProgress()
 	require.Equal(t, []string{"a@3: 2:other=1 3:a=3", "progress 3"}, r.drain(s))
 
-	// A watch whose start is still to come has no progress.
+	// A watch that starts in the future has no progress.
 	future := r.add(s, "f", "", 6)
 	s.RequestProgress()
 	require.Empty(t, r.drain(s))
@@ -638,8 +639,8 @@ func TestProgress(t *testing.T) {
 	require.Equal(t, []string{"progress 6"}, r.drain(s))
 }
 
-// Under a load that always leaves some watcher with events, progress is shown
-// all the same, and does not go back.
+// Progress is reported, and never decreases, even under a load in which some watcher always has pending
+// events.
 func TestProgressBarrier(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -691,7 +692,7 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// The same when the hub was overrun, although a watcher joins meanwhile.
+	// The same holds after the hub was overrun, even if a watcher joins meanwhile.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}
@@ -704,10 +705,10 @@ func TestProgressInsidePass(t *testing.T) {
 	r.pass()
 	got := r.drain(s)
 	require.Equal(t, "progress 43", got[len(got)-1])
-	require.Equal(t, 41, strings.Count(strings.Join(got, " "), "=")) // each once
+	require.Equal(t, 41, strings.Count(strings.Join(got, " "), "=")) // Each event is delivered once.
 }
 
-// A request waits for the hub while nothing else happens on the stream.
+// A progress request is answered when the hub catches up, even if the stream has no events.
 func TestProgressWaitsForHub(t *testing.T) {
 	hub, store := NewHub(Config{}), newFakeStore()
 	hub.Start(store, 1)

@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// The index finds exactly the spans that a look at each of them finds.
+// The index finds exactly the spans that a linear scan finds.
 func TestIndex(t *testing.T) {
 	const seed = 7
 	rnd := rand.New(rand.NewPCG(seed, seed))
@@ -65,7 +65,7 @@ func TestWindow(t *testing.T) {
 		return &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: rev}}
 	}
 	w.reset(4)
-	// Revisions that are skipped and batches of several.
+	// Publish skipped revisions, and batches with several revisions.
 	w.publish([]*mvccpb.Event{event(5)}, 5, nil)
 	require.EqualValues(t, 4, w.start.Load())
 	w.publish([]*mvccpb.Event{event(7), event(7), event(8)}, 8, nil)
@@ -110,7 +110,7 @@ func TestWindow(t *testing.T) {
 	require.Equal(t, "no", from(2000))
 	require.Empty(t, from(2001))
 
-	// A bound in events, with segments that are full.
+	// The limit on events applies too, with full segments.
 	w = &window{maxBytes: 1 << 40, maxEvents: 1000, recent: w.recent, fanned: w.fanned}
 	w.reset(1)
 	for rev := int64(2); rev < 5000; rev++ {

@@ -30,9 +30,9 @@ func heapBytes() int64 {
 	return int64(stats.HeapAlloc)
 }
 
-// TestMemoryWithPrevious: memory stays within the limits when watchers want previous values, as
-// kube-apiserver does. This holds whether the events carry them or they are read. For deletions they are
-// the only values.
+// TestMemoryWithPrevious checks that memory stays within the limits when watchers want previous values, as
+// kube-apiserver does. This must hold whether the values are cached or read from the store, and also for
+// deletions, which have only a previous value.
 func TestMemoryWithPrevious(t *testing.T) {
 	const window, limit = 8 << 20, 32 << 20
 	store := largeStore{newFakeStore(), make([]byte, 16<<10)}

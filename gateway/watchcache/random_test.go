@@ -23,9 +23,9 @@ var (
 	roundFlag = flag.Int("watchcache.rounds", 6, "how many seeds TestRandom runs")
 )
 
-// TestRandom runs streams whose watchers come, go and pause, and a writer that bursts, compacts and jumps.
-// Each watcher must get all its events once, in order, in whole revisions, with the right previous values.
-// Progress must never overtake events or go back.
+// TestRandom runs streams whose watchers are added, removed and paused at random, and a writer that bursts,
+// compacts and jumps ahead. Each watcher must receive all its events once, in order, in whole revisions,
+// with the right previous values. Progress must never overtake events or decrease.
 func TestRandom(t *testing.T) {
 	first := *seedFlag
 	if first == 0 {
@@ -93,7 +93,7 @@ type model struct {
 	done  bool
 }
 
-// reached waits until the store has come to a revision, or to its last.
+// reached waits until the store has reached revision, or the writer has finished.
 func (m *model) reached(revision int64) {
 	for {
 		m.mu.Lock()
@@ -122,7 +122,7 @@ func (m *model) move(done bool) {
 
 func randomKey(rnd *rand.Rand) string { return fmt.Sprintf("k%02d", rnd.IntN(20)) }
 
-// publishBulk publishes events of which each revision has some as a deletion of many keys.
+// publishBulk publishes events revision by revision, and turns some of their deletions into bulk deletes.
 func publishBulk(hub *Hub, rnd *rand.Rand, events []*mvccpb.Event) {
 	for len(events) > 0 {
 		rev, n := events[0].Kv.ModRevision, 1
@@ -178,7 +178,7 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 			m.store.compacted.Store(max(m.store.Compacted(), rev-int64(rnd.IntN(100))))
 		}
 		m.move(false)
-		if rnd.IntN(3) == 0 { // else a burst
+		if rnd.IntN(3) == 0 { // Otherwise the writes come in a burst.
 			runtime.Gosched()
 		}
 	}
@@ -188,11 +188,11 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 // watched is a client's state for one watcher.
 type watched struct {
 	watch Watch
-	// at is the place in the history of the first event that the watcher may
-	// still be given, from its first revision.
+	// at is the index in the history of the first event that the watcher may still receive. from is the
+	// watcher's first revision.
 	at   int
 	from int64
-	// progress is the last revision that was shown for it.
+	// progress is the last revision that was reported for the watcher.
 	progress int64
 }
 
@@ -262,7 +262,7 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// Before the end there may be nothing to wake it.
+			// While the writer runs, Wake may never fire, so wait for the writer instead.
 			if final {
 				<-c.stream.Wake()
 			} else {
@@ -272,8 +272,8 @@ func (c *client) run(ctx context.Context) error {
 	}
 }
 
-// nobody reports whether a progress request will stay unanswered: the stream has no watcher, or one whose
-// start revision is not reached.
+// nobody reports whether a progress request will stay unanswered, because the stream has no watcher or has
+// a watcher that starts in the future.
 func (c *client) nobody() bool {
 	for w := range c.watches {
 		if w.start > c.m.store.Revision() {
@@ -326,7 +326,7 @@ func (c *client) add() error {
 	return nil
 }
 
-// pending returns the next event that a watcher should be given.
+// pending returns the next event that w should receive.
 func (c *client) pending(w *watched) *mvccpb.Event {
 	history := c.m.store.view()
 	for ; w.at < len(history); w.at++ {
@@ -378,7 +378,7 @@ func (c *client) check(d *Delivery) error {
 		return fmt.Errorf("%v is missing", next)
 	}
 	if d.Large && len(d.Events) == 0 {
-		return nil // It has wanted none of them.
+		return nil // The watcher's filters excluded all events.
 	}
 	if last := d.Events[len(d.Events)-1]; last.Revision() > d.Revision || last.Revision() <= w.progress {
 		return fmt.Errorf("%v after progress %d", last.Plain(), w.progress)
@@ -430,7 +430,7 @@ func (c *client) checkProgress(w *watched, revision int64) error {
 	return nil
 }
 
-// synced looks at every watcher's own progress.
+// synced checks the progress of each individual watcher.
 func (c *client) synced() error {
 	for watcher, w := range c.watches {
 		if rev, ok := c.stream.Synced(watcher); ok {

@@ -21,7 +21,7 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore: a smaller store keeps fewer recent events, but the hub is not overrun.
+// TestRecentEventsFollowTheStore checks that a smaller store keeps fewer recent events, but the hub is not overrun.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
@@ -35,7 +35,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	change := func(size int, pass bool) {
 		for range size / len(value) {
 			rev++
-			// One in a hundred is of r.
+			// One key in a hundred belongs to the resource r/.
 			key := fmt.Sprintf("%c/%d", "pq"[rev%2], rev%64)
 			if rev%100 == 0 {
 				key = "r/1"
@@ -48,7 +48,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 			}
 		}
 	}
-	// Of the window's last two segments nothing is dropped.
+	// The window never drops its last two segments.
 	const slack = 1.3
 	change(40*mib, true)
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
@@ -74,7 +74,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
 }
 
-// TestObjectsOutliveEvents: events are applied to the objects before they are dropped.
+// TestObjectsOutliveEvents checks that events are applied to the objects before they are dropped.
 func TestObjectsOutliveEvents(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20})
 	hub.Publish(nil, 1)
@@ -92,7 +92,8 @@ func TestObjectsOutliveEvents(t *testing.T) {
 	require.EqualValues(t, 957, kv.ModRevision)
 }
 
-// TestObjectsOutliveTheirPast: the replaced versions of a few keys do not push the objects out of memory.
+// TestObjectsOutliveTheirPast checks that the replaced versions of a few keys do not cause the objects to
+// be evicted.
 func TestObjectsOutliveTheirPast(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)

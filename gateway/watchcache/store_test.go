@@ -18,12 +18,12 @@ import (
 // fakeStore is a store that keeps its whole history in a slice.
 type fakeStore struct {
 	revision, compacted atomic.Int64
-	// open is how many of the last revisions can not be read yet.
+	// open is the number of latest revisions that cannot be read yet.
 	open              atomic.Int64
-	bytes             atomic.Int64 // that it says it has
-	changes, previous atomic.Int64 // calls
-	events            atomic.Int64 // that Changes has given
-	views             atomic.Int64 // that are open
+	bytes             atomic.Int64 // the result of Bytes
+	changes, previous atomic.Int64 // the calls of Changes and Previous
+	events            atomic.Int64 // the events that Changes has delivered
+	views             atomic.Int64 // the open views
 
 	mu      sync.RWMutex
 	history []*mvccpb.Event
@@ -40,7 +40,7 @@ func newFakeStore() *fakeStore {
 	return s
 }
 
-// change is a key and a value; no value is a deletion.
+// change sets a key to a value. An empty value deletes the key.
 type change struct{ key, value string }
 
 // apply makes changes at the next revision and returns their events.
@@ -131,7 +131,7 @@ func (s *fakeStore) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return s.before(key, rev), nil
 }
 
-// before is Previous without compaction.
+// before is like Previous, but ignores compaction.
 func (s *fakeStore) before(key []byte, rev int64) *mvccpb.KeyValue {
 	history := s.view()
 	for i := len(history) - 1; i >= 0; i-- {
@@ -152,7 +152,7 @@ func (s *fakeStore) view() []*mvccpb.Event {
 	return s.history
 }
 
-// rig is a hub whose passes the test runs itself, over a fakeStore.
+// rig is a hub over a fakeStore. The test runs the hub's passes itself.
 type rig struct {
 	t     testing.TB
 	store *fakeStore
@@ -166,8 +166,8 @@ func newRig(tb testing.TB, cfg Config) *rig {
 	return r
 }
 
-// put makes one revision of each line "k=v k=v", "-k" for a deletion, and
-// publishes them together.
+// put applies each line as one revision, and publishes the revisions together. A line has the form "k=v
+// k=v", and "-k" deletes a key.
 func (r *rig) put(lines ...string) {
 	r.t.Helper()
 	var events []*mvccpb.Event

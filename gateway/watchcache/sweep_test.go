@@ -46,7 +46,7 @@ func TestMetricsOfManyResources(t *testing.T) {
 	require.Len(t, *r.hub.resources.byPath.Load(), 2)
 }
 
-// A watch from before a sweep gets the events that the sweep has dropped.
+// A watch that starts before a sweep still receives the events that the sweep has dropped.
 func TestSweepLosesNoEvent(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1")
@@ -67,14 +67,15 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	require.Positive(t, r.hub.caughtUpStore.Load())
 }
 
-// A resource that gets its place through a sweep lacks the events from before it.
+// A resource that is first cached after a sweep has no history of its earlier events, so they are read from
+// the store.
 func TestSweepFreesAPlace(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: route.Prefix("/registry")})
 	full := map[string]*resource{}
 	for i := range maxResources {
 		path := fmt.Sprintf("/registry/r%d/", i)
 		full[path] = r.hub.resources.at([]byte(path))
-		r.hub.resources.byPath.Store(&map[string]*resource{}) // Otherwise each addition copies all.
+		r.hub.resources.byPath.Store(&map[string]*resource{}) // Otherwise each addition would copy the whole map.
 	}
 	r.hub.resources.byPath.Store(&full)
 	r.put("/registry/late/a=1")
