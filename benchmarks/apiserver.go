@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// renewalRate is the number of lease renewals a second beside the reads, and apiRate that of mixed calls.
+	// renewalRate is the number of lease renewals per second during the reads. apiRate is the number of mixed
+	// calls per second.
 	renewalRate, apiRate = 50, 200
-	// readPause lies between two reads.
+	// readPause is the pause between two reads.
 	readPause = 5 * time.Millisecond
 )
 
@@ -72,7 +73,7 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// kube-apiserver would not write a value that an earlier phase has left.
+		// Use new values in each phase, because kube-apiserver skips a write that changes nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}

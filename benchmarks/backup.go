@@ -24,7 +24,7 @@ import (
 // families and namespaces, so all of them are affected.
 const backupEvery = 101
 
-// followEvery is backupEvery for the writes beside which a follower is measured, some 10%.
+// followEvery is like backupEvery for the measurement of "backup follow". It selects about 10% of the keys.
 const followEvery = 11
 
 // The columns of backups. Each step is a row.
@@ -52,10 +52,10 @@ type backupRun struct {
 	out string
 }
 
-// runBackups fills a server. It measures etcd's snapshots of it and, for Pebbledash, backups into a
-// directory and a follower.
+// runBackups fills a server and measures snapshots in etcd's format. For Pebbledash it also
+// measures backups into a directory, and "backup follow".
 func runBackups(ctx context.Context, t *turn) (err error) {
-	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // none
+	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // no quota
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (r backupRun) snapshots(ctx context.Context) error {
 	if i < 0 {
 		return nil
 	}
-	// etcd's tools lie beside it.
+	// etcdctl and etcdutl are in the same directory as etcd.
 	dir, name := filepath.Split(r.peers[i].binary)
 	etcdctl, restorer := dir+strings.Replace(name, "etcd", "etcdctl", 1), r.peer().binary
 	if process.IsEtcd(restorer) {
@@ -120,7 +120,7 @@ func (r backupRun) backups(ctx context.Context) error {
 	if err := r.fillStore(ctx, r.server, backupEvery); err != nil {
 		return err
 	}
-	// As kube-apiserver does between two backups.
+	// Compact, as kube-apiserver would between two backups.
 	revision, err := r.revision(ctx)
 	if err == nil {
 		_, err = r.kv.Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})
@@ -181,7 +181,8 @@ func (r backupRun) command(name string, cmd *exec.Cmd) error {
 	})
 }
 
-// addRow adds the row of do, which runs cmd to its end. cmd may be nil.
+// addRow measures do and adds a row. If cmd is not nil, do must run it to completion, and its
+// resource usage is recorded too.
 func (r backupRun) addRow(name string, cmd *exec.Cmd, do func() error) error {
 	before, err := bytesIn(r.out)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // metric is a column.
 type metric struct{ title string }
 
-// The columns that several sheets have.
+// The columns that several sheets share.
 var (
 	serverCPU  = &metric{"CPU µs/op"}
 	perKey     = &metric{"CPU µs/key"}
@@ -38,7 +38,7 @@ type sample map[*metric]float64
 
 // sheet describes a table: its subject and its columns.
 type sheet struct {
-	// name is short: plots and goals find the table by it.
+	// name is the short identifier by which plots and goals refer to the table.
 	name, title string
 	// first is the title of the first column.
 	first   string
@@ -63,7 +63,7 @@ type row struct {
 
 func newBook(p *plan) *book { return &book{peers: p.peers} }
 
-// add keeps a sample. Sheets and rows come in the order in which they are first seen.
+// add records a sample. Sheets and rows keep the order in which they are first added.
 func (b *book) add(s sheet, name string, who int, one sample) {
 	p := b.page(s)
 	j := slices.IndexFunc(p.rows, func(r *row) bool { return r.name == name })
@@ -107,8 +107,7 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each peer, and then each peer's ratio to the last. A peer that takes no part
-// has no line.
+// writeRow prints a line for each peer, and then each peer's ratio to the last. It skips peers without samples.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {

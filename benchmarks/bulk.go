@@ -22,20 +22,20 @@ import (
 )
 
 const (
-	// bulkRanges is how many ranges the transaction of ranges deletes, bulkLeases how many
-	// leases end together.
+	// bulkRanges is the number of ranges that one transaction deletes. bulkLeases is the number of
+	// leases that expire together.
 	bulkRanges = 100
 	bulkLeases = 1000
 	// bulkTTL is the leases' TTL in seconds. Until the keys are written, they are renewed every
 	// bulkKeepAlive.
 	bulkTTL       = 10
 	bulkKeepAlive = 2 * time.Second
-	// bulkPoll is the interval of checks whether the keys are gone.
+	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
 	// besideInterval is how often another client puts a key that it watches.
 	besideInterval = 5 * time.Millisecond
-	// bulkBeside is how long the other client runs before the deletion, and after it, when background work
-	// may be left.
+	// bulkBeside is how long the other client runs before the deletion, and again after it to cover
+	// background work.
 	bulkBeside  = 5 * time.Second
 	bulkTimeout = time.Hour
 )
@@ -58,7 +58,7 @@ var (
 // bulk is one way to delete many keys.
 type bulk struct {
 	name string
-	// leases is how many the keys are attached to.
+	// leases is the number of leases that the keys are attached to.
 	leases int
 	run    func(ctx context.Context, kv pb.KVClient, keys int) error
 	// watched is set if a client watches the keys, as kube-apiserver does. The run waits for its events.
@@ -93,10 +93,10 @@ func bulkKey(i int) []byte {
 	return fmt.Appendf(nil, "%snode-%08d.17f3a9c2b4d5e6f7-and-some-more-of-a-name", bulkPrefix, i)
 }
 
-// flag returns the name of this way on the command line.
+// flag returns the command-line name of b.
 func (b bulk) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
 
-// runBulk deletes the least number of keys, ten times as many, and so on, in each way.
+// runBulk measures each way of deleting with t.least keys, ten times as many, and so on up to t.keys.
 func runBulk(ctx context.Context, t *turn) error {
 	for keys := min(t.least, t.keys); keys <= t.keys; keys *= 10 {
 		for _, b := range t.ways {
@@ -270,7 +270,7 @@ func grantBulk(ctx context.Context, client pb.LeaseClient, n int) ([]int64, erro
 	return ids, errors.Join(errs...)
 }
 
-// keepBulk keeps leases alive until letEnd is called, so that they end together after that.
+// keepBulk keeps leases alive until letEnd is called, so that they then expire together.
 func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd func() error, err error) {
 	if len(ids) == 0 {
 		return func() error { return nil }, nil
@@ -314,8 +314,8 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd f
 	}), nil
 }
 
-// waitBulk waits until n leases have expired with their keys. It announces the first expiry, and returns
-// its time.
+// waitBulk waits until n leases have expired with their keys. It calls begins at the first expiry, and
+// returns the time of that expiry.
 func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) (first time.Time, err error) {
 	begins = sync.OnceFunc(begins)
 	for {
@@ -337,7 +337,7 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) 
 	}
 }
 
-// beside is another client, which puts a key and watches it.
+// beside is a client that puts and watches one key during the deletion.
 type beside struct {
 	stop context.CancelFunc
 	all  sync.WaitGroup
@@ -397,7 +397,7 @@ func beginBeside(ctx context.Context, address string) (*beside, error) {
 	return b, nil
 }
 
-// end returns the longest put, and the longest time without an event.
+// end stops the client, and returns the longest put and the longest gap between events.
 func (b *beside) end() (puts, watches time.Duration, err error) {
 	b.stop()
 	b.all.Wait()
@@ -410,7 +410,7 @@ func (b *beside) reset() time.Duration {
 	return time.Duration(b.puts.Swap(0))
 }
 
-// longest records d if it is the maximum. Only reset may run concurrently.
+// longest raises v to d if d is greater. Only reset may run concurrently.
 func longest(v *atomic.Int64, d time.Duration) {
 	if int64(d) > v.Load() {
 		v.Store(int64(d))

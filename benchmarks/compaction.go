@@ -22,10 +22,10 @@ import (
 const (
 	compactedKeys  = 10_000
 	compactedValue = 1 << 10
-	// compactionWrites is how many puts a second are measured beside a compaction.
+	// compactionWrites is the number of puts per second during a compaction.
 	compactionWrites = 500
-	// steadyClients write in the long run. A compaction follows after each steadyInterval, as a share of
-	// all puts.
+	// steadyClients clients write over steadyConns connections in the long run. steadyInterval is the
+	// number of compactions, which are evenly spaced among the puts.
 	steadyClients, steadyConns = 64, 8
 	steadyInterval             = 10
 )
@@ -125,7 +125,7 @@ func compactAll(ctx context.Context, kv pb.KVClient) error {
 	return err
 }
 
-// besideWriter measures a writer while something is done.
+// besideWriter measures the latency of a writer while do runs.
 func besideWriter(ctx context.Context, t *turn, server process.Cluster, do func() error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {
@@ -164,7 +164,7 @@ func besideWriter(ctx context.Context, t *turn, server process.Cluster, do func(
 	}, nil
 }
 
-// runSteady puts and compacts, and counts the bytes until the server is idle again.
+// runSteady puts and compacts, and counts the bytes written to disk until the server is idle again.
 func runSteady(ctx context.Context, t *turn, name string, value func(i int) []byte) (err error) {
 	server, stop, err := t.start(ctx, t.roomy())
 	if err != nil {

@@ -28,13 +28,13 @@ import (
 )
 
 const (
-	// podsPerNode is how many pods there are for each node, and podNamespaces in how many
-	// namespaces they are.
+	// podsPerNode is the number of pods per node, and podNamespaces the number of namespaces that
+	// they are spread over.
 	podsPerNode   = 20
 	podNamespaces = 50
-	// pageRequests is how often each page is asked for.
+	// pageRequests is the number of requests for each page.
 	pageRequests = 10
-	// pagePuts is how many puts a second go on beside the pages.
+	// pagePuts is the number of puts per second while pages are requested.
 	pagePuts = 500
 )
 
@@ -48,7 +48,7 @@ var (
 	}
 )
 
-// runConsole asks for the pages of the console, and puts beside that.
+// runConsole measures the latency of the console's pages, and their effect on concurrent puts.
 func runConsole(ctx context.Context, t *turn) (err error) {
 	addresses, err := ports.Free(1)
 	if err != nil {
@@ -114,7 +114,7 @@ func consolePages() []consolePage {
 	}
 }
 
-// searchPages are searches of all objects: by their keys, by their labels, and by their values.
+// searchPages returns searches over all objects: by key, by label, and by value.
 func searchPages() []consolePage {
 	find := func(name, query string) consolePage {
 		return consolePage{"find " + name, "find?q=" + url.QueryEscape(query)}
@@ -154,7 +154,7 @@ func (t *turn) fillCluster(ctx context.Context, address string) error {
 func encode(obj runtime.Object) []byte {
 	var b bytes.Buffer
 	if err := protobuf.NewSerializer(scheme.Scheme, scheme.Scheme).Encode(obj, &b); err != nil {
-		panic(err) // The objects are our own, so they encode.
+		panic(err) // Objects built by this file always encode.
 	}
 	return b.Bytes()
 }
@@ -200,7 +200,7 @@ func nodeValue(i int) []byte {
 	return encode(n)
 }
 
-// askPage asks for a page again and again.
+// askPage measures pageRequests requests for a page.
 func askPage(ctx context.Context, server process.Cluster, at string) (sample, error) {
 	var took []time.Duration
 	c, err := atRest(server, func() error {
@@ -217,7 +217,7 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.above)}, err
 }
 
-// firstContent returns how long it takes until a page begins to arrive, and reads the rest.
+// firstContent fetches a page, and returns the time until its response headers arrived.
 func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at, http.NoBody)
 	if err != nil {
@@ -237,7 +237,7 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	return first, err
 }
 
-// putBeside puts at a fixed rate while other goes on.
+// putBeside measures puts at a fixed rate while other runs.
 func (t *turn) putBeside(ctx context.Context, server process.Cluster, other func(context.Context) error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {

@@ -1,9 +1,8 @@
 //go:build linux
 
-// Command benchmarks measures servers that speak etcd's protocol beside each
-// other: the same load, from the same generator, on the same machine, in turn.
-// run.sh builds what it needs and calls it; README.md says what the columns
-// mean.
+// Command benchmarks compares servers that speak etcd's protocol. It runs the same load from the
+// same generator against each in turn, on one machine. run.sh builds the binaries and calls it;
+// README.md explains the columns.
 //
 //	main.go        the order of steps
 //	plan.go        modes and flags
@@ -28,6 +27,6 @@
 //	bulk.go        many keys deleted at once, and the pauses of other clients
 //	compaction.go  writers beside a compaction, and bytes written in the long run
 //	failover.go    the next write after the leader's death
-//	mix.go         what kube-apiserver sends, for a given number of nodes
+//	mix.go         the requests of kube-apiserver, for a given number of nodes
 //	growth.go      how cost grows with keys, watchers, groups and sizes
 package main

@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// probeInterval is how often each member that is left is sent a put.
+	// probeInterval is the time between two puts to each surviving member.
 	probeInterval = 10 * time.Millisecond
-	// probeTimeout bounds a put; nobody waits for it before sending the next one.
+	// probeTimeout is the timeout of a put. The next put does not wait for it.
 	probeTimeout = 5 * time.Second
 	// failoverTimeout bounds the wait for a write.
 	failoverTimeout = time.Minute
-	// calm is how long the cluster is left alone once all members answer.
+	// calm is the pause after a member has restarted, before the next kill.
 	calm = time.Second
 )
 
@@ -41,7 +41,7 @@ var (
 	}
 )
 
-// runFailover kills the leader again and again.
+// runFailover kills and restarts the leader t.kills times.
 func runFailover(ctx context.Context, t *turn) (err error) {
 	cluster, stop, err := t.start(ctx)
 	if err != nil {
@@ -92,7 +92,7 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 		}
 		defer conn.Close()
 		kv := pb.NewKVClient(conn)
-		if err := putOnce(ctx, kv); err != nil { // and the connection is there
+		if err := putOnce(ctx, kv); err != nil { // also establishes the connection
 			return 0, err
 		}
 		kvs = append(kvs, kv)

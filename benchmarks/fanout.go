@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// fanoutShape is a number of watchers, of watchers on a stream, and of puts a second.
+// fanoutShape is the total number of watchers, the watchers per stream, and the puts per second.
 type fanoutShape struct{ watchers, perStream, rate int }
 
 func (s fanoutShape) String() string {
@@ -29,7 +29,7 @@ var fanoutShapes = []fanoutShape{
 	{1000, 1, 100},
 	{1000, 1, 300},
 	{1000, 1, 1000},
-	{1000, 125, 100}, // as of eight of etcd's Go clients
+	{1000, 125, 100}, // like eight of etcd's Go clients
 	{1000, 125, 300},
 	{10_000, 1, 1000},
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// growthShape is the shape of all measurements of growth.
+// growthShape is the number of connections and clients in all measurements of the growth mode.
 var growthShape = workload.Shape{Conns: 8, Clients: 64}
 
 const (
@@ -53,7 +53,7 @@ func allGrowing() []growing {
 	return []growing{{"keys", growKeys}, {"watchers", growWatchers}, {"groups", growGroups}, {"values", growValues}}
 }
 
-// runGrowth measures puts and gets while one thing grows, and all else stays.
+// runGrowth measures puts and gets while one dimension grows and the others stay fixed.
 func runGrowth(ctx context.Context, t *turn) error {
 	for _, g := range t.growing {
 		if err := g.run(ctx, t); err != nil {
@@ -63,7 +63,7 @@ func runGrowth(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// grown measures a population on a server that has it.
+// grown measures puts and gets on a server that already holds the population.
 func (t *turn) grown(ctx context.Context, server process.Cluster, s sheet, row string, p workload.Population) error {
 	put, get := p.Loads()
 	one := sample{}
@@ -83,7 +83,7 @@ func (t *turn) grown(ctx context.Context, server process.Cluster, s sheet, row s
 	return nil
 }
 
-// grownAfresh measures a population on a server of its own.
+// grownAfresh is like grown, but starts and populates a new server.
 func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.Population, args ...string) (err error) {
 	server, stop, err := t.start(ctx, args...)
 	if err != nil {
@@ -96,7 +96,7 @@ func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.
 	return t.grown(ctx, server, s, row, p)
 }
 
-// populate puts a population's keys from number from on.
+// populate puts a population's keys, starting at index from.
 func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.Population, from int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, From: from, To: p.Keys, Key: p.Key, Stride: max(1, p.Resources),
@@ -104,7 +104,7 @@ func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.
 	})
 }
 
-// growKeys has ten times the keys each time.
+// growKeys multiplies the number of keys by ten at each step.
 func growKeys(ctx context.Context, t *turn) (err error) {
 	server, stop, err := t.start(ctx, t.roomy())
 	if err != nil {
@@ -130,7 +130,7 @@ func growKeys(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// growWatchers has ten times the watchers each time, of keys that nobody writes.
+// growWatchers multiplies the number of watchers by ten at each step. The watched keys are never written.
 func growWatchers(ctx context.Context, t *turn) (err error) {
 	server, stop, err := t.start(ctx, t.roomy())
 	if err != nil {
@@ -165,8 +165,7 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// growGroups has more raft groups each time, up to the most there can be, each with its
-// part of the same keys. etcd has one.
+// growGroups spreads the same keys over more raft groups at each step. etcd is measured only with one group.
 func growGroups(ctx context.Context, t *turn) error {
 	const resources = 15
 	numbers := []int{1, 2, 4, 8, resources}
@@ -198,7 +197,7 @@ func resourceGroups(groups, resources int) string {
 	return strings.Join(pairs, ";")
 }
 
-// growValues has larger values each time, and fewer keys of the largest.
+// growValues increases the value size at each step. It uses fewer keys if the total would exceed growthBytes.
 func growValues(ctx context.Context, t *turn) error {
 	for _, size := range []int{100, 1 << 10, 10 << 10, 100 << 10, 1 << 20} {
 		p := workload.Population{Keys: min(growthKeys, growthBytes/size), ValueBytes: size}

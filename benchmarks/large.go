@@ -16,8 +16,7 @@ import (
 
 const (
 	largeValue = 1 << 10
-	// etcdMostKeys of largeValue fit into the 8 GiB that etcd is not advised to
-	// exceed.
+	// etcdMostKeys is the number of values of largeValue bytes that fit into 8 GiB, etcd's recommended maximum.
 	etcdMostKeys = 4_000_000
 )
 

@@ -22,7 +22,7 @@ const (
 	leaseTTL     = 60 // seconds
 	leaseClients = 64
 	leaseConns   = 8
-	// leasePeriod is how often each lease is kept alive, over one of leaseStreams.
+	// leasePeriod is the time between two keep-alives of a lease. The leases share leaseStreams streams.
 	leasePeriod  = 5 * time.Second
 	leaseStreams = 32
 )
@@ -138,7 +138,7 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 		if err != nil {
 			return err
 		}
-		// A lease has one keep-alive on the way, mostly.
+		// A lease rarely has more than one keep-alive in flight.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}
@@ -195,7 +195,7 @@ func (s *aliveStream) send(id int64, due time.Time) error {
 	return s.stream.Send(&pb.LeaseKeepAliveRequest{ID: id})
 }
 
-// receive notes each answer until there are no more.
+// receive records the latency of each response until the stream ends.
 func (s *aliveStream) receive(recorder *openloop.Recorder) error {
 	for {
 		r, err := s.stream.Recv()

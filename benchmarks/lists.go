@@ -19,11 +19,11 @@ import (
 
 const (
 	listed = "/registry/pods/"
-	// listWrites is how many puts a second go on beside a list.
+	// listWrites is the number of puts per second during a list.
 	listWrites = 200
-	// listsAtOnce is how many lists there are together.
+	// listsAtOnce is the number of concurrent lists.
 	listsAtOnce = 4
-	// listRepeats is how often a list is made at most.
+	// listRepeats is the maximum number of repetitions of a list.
 	listRepeats = 5
 )
 
@@ -45,7 +45,7 @@ type listSet struct{ keys, bytes int }
 
 func (s listSet) name() string { return fmt.Sprintf("%s × %d KiB", count(s.keys), s.bytes>>10) }
 
-// count writes thousands and millions shortly.
+// count formats a number with the suffix k or M if it is round.
 func count(n int) string {
 	switch {
 	case n >= 1_000_000 && n%100_000 == 0:
@@ -61,8 +61,8 @@ func listSets(most int) []listSet {
 	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > most })
 }
 
-// runLists uses a separate server for each set, and restarts it for each method. So the memory above idle
-// is not left over from another list.
+// runLists uses a separate server for each set, and restarts it for each method, so that one list's
+// memory does not count against the next.
 func runLists(ctx context.Context, t *turn) error {
 	for _, set := range listSets(t.keys) {
 		if err := runListSet(ctx, t, set); err != nil {

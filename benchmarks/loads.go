@@ -50,7 +50,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 
 // runLoads starts a server on an empty directory, runs all loads, and stops it.
 func runLoads(ctx context.Context, t *turn) (err error) {
-	loads, args := t.loads, []string{t.roomy()} // 16 KiB many times are more than etcd's default.
+	loads, args := t.loads, []string{t.roomy()} // Many puts of 16 KiB exceed etcd's default quota.
 	for _, l := range loads {
 		t.book.page(loadSheet(t.plan, l)) // Keep this order, whichever servers take part.
 	}
@@ -82,7 +82,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 			c.profile = t.profileName(cellName(load, shape))
 			s, err := c.run(ctx)
 			if process.IsKine(t.peer().binary) && err != nil && ctx.Err() == nil {
-				// Some of many writers wait for SQLite longer than we do.
+				// With many writers, some wait for SQLite's lock until they time out.
 				fmt.Fprintf(t.progress, "kine is left out of %s at %s: %v\n", load.Name, shape, err)
 				t.add(loadSheet(t.plan, load), shape.String(), sample{})
 				leftOut = true
@@ -105,7 +105,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	if leftOut {
-		delete(one, wholeBytes) // The writes that were left out are in the bytes.
+		delete(one, wholeBytes) // The bytes include writes that were not counted.
 	}
 	t.add(wholeSheet(t.plan), "", one)
 	return nil
@@ -142,7 +142,7 @@ type cell struct {
 	leader  *process.Server
 	load    workload.Load
 	shape   workload.Shape
-	profile string // a file without its ending, "" for none
+	profile string // path without the extension; "" for no profile
 
 	before, after       process.Usage
 	ledBefore, ledAfter process.Usage // the leader's part
@@ -201,8 +201,8 @@ func (c *cell) read(usage, led *process.Usage, own *time.Duration) (err error) {
 	return err
 }
 
-// addresses are where connections go: to the leader, or to all, with the leader
-// last, so that a single one is to another.
+// addresses returns the addresses to connect to: only the leader's, or those of all members. The
+// leader is last, so that a single connection goes to a follower.
 func (c *cell) addresses() []string {
 	var all []string
 	for _, s := range c.server {

@@ -48,7 +48,7 @@ func command(args []string) string {
 	return about.Command("benchmarks/run.sh", args, map[string]string{"server": "", "commit": "", "save": "", "kube-apiserver": ""})
 }
 
-// probe measures the disk's cost of a write: an append of one block, and a sync.
+// probe measures the disk's latency for appending one block and syncing it.
 func probe(dir string) (string, error) {
 	const block, times = 4 << 10, 200
 	file, err := os.Create(filepath.Join(dir, "probe"))

@@ -73,7 +73,7 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 	return save(p, mode, a, results, progress)
 }
 
-// save keeps the results as they were printed, and beside them for programs.
+// save writes the results twice: as the printed text, and in machine-readable form.
 func save(p *plan, mode string, a *about.About, results *book, progress io.Writer) error {
 	if err := os.MkdirAll(p.save, 0o755); err != nil {
 		return err

@@ -61,7 +61,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// A quick run is short.
+// The quick mode must be planned to take less than five minutes.
 func TestQuickIsQuick(t *testing.T) {
 	const peers, shapes, startsAndSettles = 2, 3, 5 * time.Second
 	quick := modes["quick"]
@@ -122,7 +122,7 @@ func TestWithOverrides(t *testing.T) {
 	require.Equal(t, []string{"a", "a-overrides", "b-overrides", "b"}, names)
 }
 
-// Keys of the store are in all families, whichever part of them is put, and no two alike.
+// Store keys are unique and cover all families, also when only a sample is put.
 func TestStoreKey(t *testing.T) {
 	const keys = 20_000
 	for _, scatter := range []bool{false, true} {
@@ -203,7 +203,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
-			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // These two share a section.
+			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // These share a section.
 				require.Contains(t, own, m, name)
 			}
 		}

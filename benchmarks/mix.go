@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	// mixLimit is the greatest p99, of requests other than lists and of node leases, at which a size
-	// counts as served in time.
+	// mixLimit is the greatest p99 at which a cluster size counts as served in time. It applies to
+	// all requests except lists, and separately to node leases.
 	mixLimit = 100 * time.Millisecond
-	// findMost bounds the search, and findSteps how often the interval is halved.
+	// findMost is the largest number of nodes that the search tries, and findSteps the number of bisection steps.
 	findMost  = 200_000
 	findSteps = 4
 )
@@ -41,7 +41,7 @@ var (
 	}
 )
 
-// runMix measures some sizes, or looks for the largest that is served in time.
+// runMix measures the given cluster sizes, or searches for the largest size that is served in time.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
 		most, err := largest(t.nodes[0], findMost, findSteps, func(n int) (bool, error) {
@@ -78,8 +78,8 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest looks for the largest n that is ok: it doubles, and then halves the interval.
-// It returns 0 if the first is not ok.
+// largest searches for the largest n for which ok is true, by doubling and then bisecting. It
+// returns 0 if ok(first) is false.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {
@@ -107,7 +107,7 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 	return good, nil
 }
 
-// ownGroups are the resources that have addresses of their own with overrides.
+// ownGroups are the resources that get separate addresses with -overrides.
 var ownGroups = []string{"events", "leases", "pods"}
 
 // startMix starts a server, or all servers that overrides need, and returns the address of each resource.

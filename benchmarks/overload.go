@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/overload"
 )
 
-// overloadClient is the first argument of a process of clients.
+// overloadClient is the first argument of a child process that runs clients.
 const overloadClient = "overload-client"
 
 // The columns of the overload.
@@ -45,8 +45,7 @@ var (
 	aroundSheet   = sheet{"overload-around", "around them, while loaded", "", aroundColumns}
 )
 
-// runOverload measures the renewals of leases, on a server with nothing else to do and
-// then with far too much.
+// runOverload measures the renewals of node leases, first on an idle server and then on an overloaded one.
 func runOverload(ctx context.Context, t *turn) (err error) {
 	p := t.plan
 	server, stop, err := t.start(ctx)

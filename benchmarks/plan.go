@@ -27,12 +27,12 @@ type peer struct {
 	overrides bool
 }
 
-// plan lists the measurements and their repetitions.
+// plan holds the settings of a run.
 type plan struct {
 	peers  []peer
 	loads  []workload.Load
 	shapes []workload.Shape
-	// members is how many processes each peer is.
+	// members is the number of members in each peer's cluster.
 	members int
 
 	turns           int
@@ -44,30 +44,29 @@ type plan struct {
 	// is set if keys are put out of order.
 	fill, value int64
 	scatter     bool
-	// keys is how many keys a large store, the longest list, and growth go up to.
+	// keys is the maximum number of keys in the modes large, lists, growth, bulk and console.
 	keys int
-	// least is how many keys bulk begins with, and ways are those in which it deletes them.
+	// least is the number of keys that the mode bulk starts with, and ways are its ways of deleting them.
 	least int
 	ways  []bulk
 	// growing lists the dimensions that the mode growth measures, in order.
 	growing []growing
-	// leases is how many are kept alive.
+	// leases is the number of leases to keep alive.
 	leases int
 	// watchers selects the rows of fanout; 0 selects all.
 	watchers int
-	// revisions is how many versions of keys are compacted, and puts how many there
-	// are in the long run.
+	// revisions is the number of versions to compact, and puts the number of puts in the long run.
 	revisions, puts int
 	// kills is how often the leader is killed.
 	kills int
-	// nodes are the sizes of clusters in a mix, podsPerNode how many pods each node
-	// has. find looks for the largest that is served in time, from the first on, and
-	// overrides measures each server with addresses of their own for resources, too.
+	// nodes are the cluster sizes of the mode mix, and podsPerNode is the number of pods per node.
+	// find searches for the largest size that is served in time, starting at nodes[0]. overrides
+	// measures each server a second time, with separate addresses for ownGroups.
 	nodes           []int
 	podsPerNode     int
 	find, overrides bool
 
-	// kubeAPIServer is the path of that program.
+	// kubeAPIServer is the path of the kube-apiserver binary.
 	kubeAPIServer string
 
 	dir      string // where data directories are made
@@ -119,14 +118,14 @@ var modes = map[string]mode{
 	"growth": {runGrowth, plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growing: allGrowing()}},
 }
 
-// modeNames are all modes.
+// modeNames returns the names of all modes, separated by commas.
 func modeNames() string {
 	return strings.Join(slices.Sorted(maps.Keys(modes)), ", ")
 }
 
 var (
 	singleShapes = []workload.Shape{{Conns: 1, Clients: 1}, {Conns: 8, Clients: 64}, {Conns: 32, Clients: 512}}
-	// Numbers of connections that three members share evenly.
+	// clusterShapes have numbers of connections that divide evenly among three members.
 	clusterShapes = []workload.Shape{
 		{Conns: 1, Clients: 1},
 		{Conns: 9, Clients: 64},
@@ -244,7 +243,7 @@ func (p *plan) addPeer(text string) error {
 	return nil
 }
 
-// withOverrides adds each peer once more, so that the last stays the last.
+// withOverrides adds a variant with overrides for each peer. The last peer stays last, because it is the baseline.
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// profileName is where a profile of something goes, "" if none was asked for.
+// profileName returns the path for a CPU profile, or "" if profiling is off.
 func (t *turn) profileName(of string) string {
 	if t.profiles == "" {
 		return ""
@@ -29,8 +29,7 @@ func cellName(load workload.Load, shape workload.Shape) string {
 	return load.Name + "-" + strings.NewReplacer("/", "x", "@", "-to-").Replace(shape.String())
 }
 
-// takeProfiles asks the server for a profile or, of several members, the leader
-// and one of the others.
+// takeProfiles takes a CPU profile of the server. In a cluster it profiles the leader and one follower.
 func (c *cell) takeProfiles(ctx context.Context) error {
 	if c.profile == "" || len(c.server) == 1 {
 		return takeProfile(ctx, c.leader.Address, c.profile, c.p.measure)
@@ -44,8 +43,7 @@ func (c *cell) takeProfiles(ctx context.Context) error {
 	return errors.Join(takeProfile(ctx, follower.Address, c.profile+"-follower", c.p.measure), <-led)
 }
 
-// takeProfile asks a server for a CPU profile and keeps it in a file, if it is
-// named.
+// takeProfile fetches a CPU profile from a server and writes it to name.pprof. It does nothing if name is empty.
 func takeProfile(ctx context.Context, address, name string, length time.Duration) error {
 	if name == "" {
 		return nil

@@ -31,12 +31,13 @@ var (
 )
 
 const (
-	// The unread calls are about unreadKey, which has unreadVersions of 1 MiB: more than any proxy buffers.
+	// The unread calls read unreadKey. It has unreadVersions versions of 1 MiB each, which is more than any
+	// proxy buffers.
 	unreadKey      = "/unread"
 	unreadVersions = 12
 	// callsPerConn is below every proxy's limit of streams.
 	callsPerConn = 50
-	// A put that takes putPatience has failed.
+	// putPatience is the timeout of a put.
 	putPatience = 2 * time.Second
 	proxyRate   = 200
 )
@@ -79,7 +80,7 @@ listen store
 	},
 }
 
-// unread are calls whose answers are never read.
+// unread describes calls whose responses the client never reads.
 type unread struct {
 	name, method string
 	calls        int
@@ -107,14 +108,14 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// behind measures one row, on a new server.
+// behind measures one proxy with one kind of unread calls, on a new server.
 func (t *turn) behind(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	ctx, cancel := context.WithCancel(ctx) // which ends the proxy and the connections
+	ctx, cancel := context.WithCancel(ctx) // cancel stops the proxy and closes the connections
 	defer cancel()
 	address, err := p.start(ctx, t.dir, server[0].Address)
 	if err != nil {
@@ -171,7 +172,7 @@ func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
 	return sample{p50: milliseconds(all, 0.5), p99: milliseconds(all, 0.99), failedPuts: 100 * float64(failed.Load()) / float64(len(all))}
 }
 
-// start runs the proxy until ctx ends, and returns its address once a call passes.
+// start runs the proxy until ctx is done. It returns the proxy's address once a call through it succeeds.
 func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
 	if p.name == noProxy {
 		return back, nil
@@ -180,7 +181,7 @@ func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	file := filepath.Join(dir, "proxy.yml") // Only Traefik looks at the name.
+	file := filepath.Join(dir, "proxy.yml") // Only Traefik needs the extension.
 	fill := strings.NewReplacer("FRONT", free[0], "BACK", back, "DIR", dir, "FILE", file).Replace
 	if err := os.WriteFile(file, []byte(fill(p.config)), 0o600); err != nil {
 		return "", err
@@ -205,7 +206,7 @@ func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
 	}
 }
 
-// dialNarrow opens a connection, until ctx ends, that takes 64 KiB of a stream that is not read.
+// dialNarrow opens a connection with a stream window of 64 KiB. It is closed when ctx is done.
 func dialNarrow(ctx context.Context, address string) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(4<<20))

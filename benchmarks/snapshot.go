@@ -33,9 +33,9 @@ func snapshotSheet(p *plan) sheet {
 	}
 }
 
-// runSnapshot fills a server and takes a snapshot of it, which goes nowhere.
+// runSnapshot fills a server, and measures a snapshot that the client discards.
 func runSnapshot(ctx context.Context, t *turn) (err error) {
-	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // none
+	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // no quota
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func runSnapshot(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// take takes a snapshot and checks its sum.
+// take streams a snapshot and verifies its checksum.
 func take(ctx context.Context, address string) (size int64, first, took time.Duration, err error) {
 	conn, err := process.Dial(address)
 	if err != nil {
@@ -93,7 +93,7 @@ func take(ctx context.Context, address string) (size int64, first, took time.Dur
 			first = time.Since(began)
 		}
 		size += int64(len(r.Blob))
-		// The last 32 bytes are the sum of all before.
+		// The last 32 bytes are the SHA-256 of all earlier bytes.
 		last = append(last, r.Blob...)
 		if n := len(last) - sha256.Size; n > 0 {
 			sum.Write(last[:n])

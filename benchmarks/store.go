@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// families are resources of all groups, in equal parts.
+// families are the resources that fill the store in equal parts, one for each raft group.
 var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
 // filling describes the store's contents.
@@ -24,7 +24,7 @@ func (p *plan) filling() string {
 	return fmt.Sprintf("%d MiB of values of %d B, put %s", p.fill>>20, p.value, order)
 }
 
-// fillStore puts all keys of the store, or a regular sample of them.
+// fillStore puts one in every keys of the store; every=1 puts all.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),
@@ -33,12 +33,11 @@ func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int)
 	})
 }
 
-// storeKey is key i of the store. In their order keys are put about as they sort, unless
-// they are scattered.
+// storeKey returns key i of the store. Keys sort roughly by i, unless scatter is set.
 func storeKey(i int, scatter bool) []byte {
 	name := uint64(i)
 	if scatter {
-		name = bits.Reverse64(name * 0x9E3779B97F4A7C15) // The golden ratio's: no two are alike.
+		name = bits.Reverse64(name * 0x9E3779B97F4A7C15) // The factor is odd, so names stay unique.
 	}
 	return fmt.Appendf(nil, "%snamespace-%d/%020d", families[i%len(families)], i%50, name)
 }
@@ -46,8 +45,8 @@ func storeKey(i int, scatter bool) []byte {
 // storeSettle bounds the wait until flushes and compactions of a filled store are done.
 const storeSettle = 2 * time.Minute
 
-// cost is a server's cost for an operation: the time, the resident bytes before it, and the peak above
-// those.
+// cost is the cost of an operation: its duration, the server's CPU time, its resident bytes before the
+// operation, and its peak above that level.
 type cost struct {
 	took, cpu     time.Duration
 	before, above int64

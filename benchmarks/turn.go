@@ -23,19 +23,19 @@ type turn struct {
 	*plan
 	book        *book
 	number, who int
-	// dir is for its data; it does not exist yet.
+	// dir holds the servers' data. It does not exist until start creates it.
 	dir      string
 	progress io.Writer
 
-	starts int // how often it has started a server
+	starts int // the number of calls of start
 }
 
 func (t *turn) peer() peer { return t.peers[t.who] }
 
 func (t *turn) add(s sheet, row string, one sample) { t.book.add(s, row, t.who, one) }
 
-// start starts the server on an empty directory, with further arguments; stop stops it
-// and removes that.
+// start starts the server in an empty directory, with additional arguments. stop stops the server
+// and removes the directory.
 func (t *turn) start(ctx context.Context, more ...string) (server process.Cluster, stop func() error, err error) {
 	t.starts++
 	dir := filepath.Join(t.dir, fmt.Sprint(t.starts))
@@ -65,7 +65,7 @@ func (t *turn) roomy() string {
 // settleTimeout bounds the wait for a server to finish its deferred work.
 const settleTimeout = 10 * time.Second
 
-// settle waits until the server is idle, if that is soon.
+// settle waits until the server is idle, for at most within.
 func settle(server process.Cluster, within time.Duration) (process.Usage, error) {
 	const interval, idle = 250 * time.Millisecond, 0.04
 	for end := time.Now().Add(within); ; {
@@ -145,7 +145,7 @@ func used(server process.Cluster, do func() error) (process.Usage, time.Duration
 	return after.Since(before), took, err
 }
 
-// milliseconds is a quantile, NaN of none.
+// milliseconds returns the quantile q in milliseconds, or NaN if sorted is empty.
 func milliseconds(sorted []time.Duration, q float64) float64 {
 	if len(sorted) == 0 {
 		return math.NaN()
@@ -155,5 +155,5 @@ func milliseconds(sorted []time.Duration, q float64) float64 {
 
 func mib(bytes int64) float64 { return float64(bytes) / (1 << 20) }
 
-// per divides a time by a number of things, in microseconds.
+// per returns cpu/n in microseconds.
 func per(cpu time.Duration, n int) float64 { return cpu.Seconds() * 1e6 / float64(max(n, 1)) }

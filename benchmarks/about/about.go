@@ -22,7 +22,7 @@ type About struct {
 	Rows  [][2]string
 }
 
-// New starts a description of a commit and of a command, as Command returns it.
+// New starts the description of a run. command is the result of Command.
 func New(commit, command string) *About {
 	a := &About{Began: time.Now()}
 	a.Add("date", "%s", a.Began.Format("2006-01-02 15:04 MST"))
@@ -42,7 +42,7 @@ func (a *About) Machine() {
 	a.Add("kernel", "%s", strings.TrimSpace(read("/proc/sys/kernel/osrelease")))
 }
 
-// Load adds the machine's other load, before or after the run.
+// Load adds the machine's load average. when is "before" or "after".
 func (a *About) Load(when string) {
 	words := strings.Fields(read("/proc/loadavg"))
 	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))
@@ -103,7 +103,7 @@ func Command(script string, args []string, instead map[string]string) string {
 	return strings.Join(words, " ")
 }
 
-// read returns a file's text, or "" if it cannot be read. The description can do without it.
+// read returns a file's text, or "" if it cannot be read.
 func read(name string) string {
 	text, err := os.ReadFile(name)
 	if err != nil {

@@ -96,7 +96,7 @@ func (s *Server) awaitReady(ctx context.Context) error {
 
 // Stop kills kube-apiserver. A graceful stop would wait for its own watches.
 func (s *Server) Stop() {
-	_ = s.cmd.Process.Kill() // It may have ended.
+	_ = s.cmd.Process.Kill() // It may have exited already.
 	<-s.exited
 }
 

@@ -19,7 +19,7 @@ const (
 	leases = "/apis/coordination.k8s.io/v1/namespaces/bench/leases"
 )
 
-// A Call sends the request number i of its kind.
+// A Call sends the i-th request of its kind.
 type Call func(ctx context.Context, i int) error
 
 func (s *Server) send(ctx context.Context, method, path, format string, args ...any) error {

@@ -22,8 +22,8 @@ func Pod(i, v, size int) []byte {
 	for _, condition := range []string{"PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"} {
 		b = fmt.Appendf(b, `,{"type":"%s","status":"True","observedGeneration":%d,"lastProbeTime":null,"lastTransitionTime":"%s"}`, condition, v+1, now)
 	}
-	// Volumes, containers and managed fields: the same words in all objects, and
-	// something of its own in each.
+	// Pad with volumes, containers and managed fields. They are mostly equal in all objects, apart
+	// from a few random IDs.
 	for n := 0; len(b) < size; n++ {
 		b = fmt.Appendf(b, `,{"name":"container-%d","image":"registry.example.com/team-%d/web@sha256:%016x%016x","resources":{"limits":{"cpu":"500m","memory":"256Mi"},"requests":{"cpu":"100m","memory":"128Mi"}},"volumeMounts":[{"name":"kube-api-access-%05x","readOnly":true,"mountPath":"/var/run/secrets/kubernetes.io/serviceaccount"}],"terminationMessagePath":"/dev/termination-log","terminationMessagePolicy":"File","imagePullPolicy":"IfNotPresent","containerID":"containerd://%016x%016x%016x%016x"}`,
 			n, i%20, same.Uint64(), same.Uint64(), same.Uint32()>>12, same.Uint64(), same.Uint64(), same.Uint64(), same.Uint64())
@@ -59,7 +59,7 @@ func Event(i int) []byte {
 
 // Node is version v of node i.
 func Node(i, v int) []byte {
-	const nodes = 1 << 24 // no pod's number
+	const nodes = 1 << 24 // an offset beyond all pod numbers
 	return Pod(nodes+i, v, NodeBytes)
 }
 
@@ -68,7 +68,7 @@ func uid(r *rand.Rand) string {
 	return fmt.Sprintf("%08x-%04x-4%03x-%04x-%012x", a>>32, a>>16&0xffff, a&0xfff, b>>48, b&0xffffffffffff)
 }
 
-// exactly cuts a text or fills it up with spaces.
+// exactly truncates b to size, or pads it with spaces.
 func exactly(size int, b []byte) []byte {
 	for len(b) < size {
 		b = append(b, ' ')

@@ -22,7 +22,7 @@ func TestDocuments(t *testing.T) {
 	require.Len(t, Node(3, 0), NodeBytes)
 }
 
-// A thousand pods compress as a cluster's do: well, and not to nothing.
+// A thousand pods compress about as well as a real cluster's.
 func TestCompressible(t *testing.T) {
 	var packed bytes.Buffer
 	w, err := flate.NewWriter(&packed, flate.DefaultCompression)

@@ -32,7 +32,7 @@ const (
 	maxSamples = 1 << 20
 )
 
-// Config of a Run.
+// Config configures Run.
 type Config struct {
 	Address  string
 	Watchers int
@@ -47,7 +47,8 @@ type Config struct {
 
 // Report holds the results between Begin and End.
 type Report struct {
-	// Puts were acknowledged, Delivered events have come in Responses.
+	// Puts counts the acknowledged puts, Delivered the received events, and Responses the messages
+	// that carried them.
 	Puts, Delivered, Responses int64
 	// Latencies are a sorted sample of the times from sending a put to receiving one of its events.
 	Latencies []time.Duration
@@ -59,7 +60,7 @@ type run struct {
 	puts      atomic.Int64
 	delivered atomic.Int64
 	responses atomic.Int64
-	// One in every events is kept in samples.
+	// every is the sampling interval: one in that many events is kept in samples.
 	every int64
 
 	mu      sync.Mutex // guards samples
@@ -151,7 +152,7 @@ func dial(address string) (*grpc.ClientConn, error) {
 		grpc.WithInitialWindowSize(1<<20), grpc.WithInitialConnWindowSize(4<<20))
 }
 
-// watch begins n watches on one stream, and returns when they are there.
+// watch opens a stream with n watches, and returns once all are created.
 func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream, error) {
 	end := []byte(prefix)
 	end[len(end)-1]++
@@ -204,7 +205,7 @@ func (r *run) sample(d time.Duration) {
 	}
 }
 
-// The fields on the way to an event's value.
+// The protobuf field numbers that lead from a WatchResponse to an event's value.
 const (
 	eventsField  = 11
 	kvField      = 2
@@ -221,7 +222,7 @@ func sentAt(event []byte) int64 {
 	return int64(binary.BigEndian.Uint64(value))
 }
 
-// write puts at the rate that was asked for, or as fast as the server answers.
+// write puts at the configured rate, or as fast as the server responds if that is slower.
 func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 	interval := time.Second / time.Duration(r.cfg.Rate)
 	room := make(chan struct{}, maxInFlight)

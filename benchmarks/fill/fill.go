@@ -30,14 +30,14 @@ type Config struct {
 	Address string
 	// From and To are the numbers of the keys: From <= i < To.
 	From, To int
-	// Key is key i. A transaction holds keys Stride apart, so that it stays within
-	// one resource where resources take turns; 0 is 1.
+	// Key returns key i. The keys of a transaction are Stride apart, so that they belong to one
+	// resource if Key alternates between resources. A Stride of 0 means 1.
 	Key    func(i int) []byte
 	Stride int
-	// Value is the value of key i, of ValueBytes; nil makes it random.
+	// Value returns the value of key i, of about ValueBytes bytes. If Value is nil, values are random.
 	Value      func(i int) []byte
 	ValueBytes int
-	// Lease is that of key i; nil is none.
+	// Lease returns the lease of key i. If Lease is nil, keys have no lease.
 	Lease func(i int) int64
 	// Seed varies the random values.
 	Seed byte
@@ -81,17 +81,17 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	all.Wait()
 	select {
-	case err := <-errs: // The first; others follow from it.
+	case err := <-errs: // Later errors result from the first.
 		return err
 	default:
 		return ctx.Err()
 	}
 }
 
-// Batch is keys first, first+stride, ... of a transaction.
+// Batch is the n keys of one transaction: first, first+stride, and so on.
 type Batch struct{ first, stride, n int }
 
-// Batches divides the keys from from to to into transactions of size at most.
+// Batches divides the keys [from, to) into transactions of at most size keys.
 func Batches(from, to, stride, size int) []Batch {
 	var batches []Batch
 	for block := from; block < to; block += stride * size {

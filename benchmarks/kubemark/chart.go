@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// A chart's measures, in its own units.
+// A chart's dimensions, in SVG units.
 const (
 	chartWidth  = 540.0
 	chartHeight = 210.0
@@ -17,7 +17,7 @@ const (
 	marginRight = 16.0
 	marginTop   = 24.0
 	marginLow   = 22.0
-	// ticks is how many lines a grid has, or so.
+	// ticks is the approximate number of grid lines.
 	ticks = 6
 )
 
@@ -33,7 +33,7 @@ type curve struct {
 	points [][2]float64
 }
 
-// lines draws curves; bound is a line at an x, or NaN for none.
+// lines draws curves, and a vertical line at x = bound unless bound is NaN.
 func lines(title string, curves []curve, kind svg.Kind, bound float64) string {
 	xs, ys := []float64{bound}, []float64(nil)
 	for _, c := range curves {
@@ -60,7 +60,7 @@ func lines(title string, curves []curve, kind svg.Kind, bound float64) string {
 	return s.Done(title)
 }
 
-// dots draws a row of dots, one a store, for each name.
+// dots draws a row for each name, with one dot per store.
 func dots(title string, stores, names []string, rows map[string]map[string]float64, bound float64) string {
 	const row, nameWidth = 17.0, 230.0
 	values := []float64{bound}

@@ -16,12 +16,11 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// child is a process of the cluster. Its output goes to a file of its name; a restart
-// appends.
+// child is a process of the cluster. Its output is appended to dir/name.log.
 type child struct {
 	name, binary string
 	args         []string
-	dir          string // of all children; logs lie in it
+	dir          string // shared by all children; holds the logs
 	data         string // "" for none
 
 	cmd  *exec.Cmd
@@ -64,7 +63,7 @@ func (c *child) alive() error {
 	}
 }
 
-// stop ends the process as an operator would, and at the latest after the grace.
+// stop sends SIGTERM, and kills the process if it has not exited after stopGrace.
 func (c *child) stop() error {
 	if c.cmd == nil || c.cmd.Process == nil {
 		return nil
@@ -83,7 +82,7 @@ func (c *child) stop() error {
 	return err
 }
 
-// kill ends the process at once, and returns when it is gone.
+// kill kills the process and waits for it to exit.
 func (c *child) kill() error {
 	if c.cmd == nil || c.cmd.Process == nil {
 		return nil
@@ -96,7 +95,7 @@ func (c *child) kill() error {
 	return err
 }
 
-// wait polls until ready returns true, ctx ends, the time is over, or the process exits.
+// wait polls until ready returns true. It fails if ctx is done, within has passed, or the process exits.
 func (c *child) wait(ctx context.Context, within time.Duration, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
@@ -111,5 +110,5 @@ func (c *child) wait(ctx context.Context, within time.Duration, ready func(conte
 	return nil
 }
 
-// pause returns false if ctx ends before the time is over.
+// pause sleeps for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool { return openloop.Sleep(ctx, d) == nil }

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
 )
 
-// callTimeout is kube-apiserver's own for requests that are no watches.
+// callTimeout equals kube-apiserver's timeout for requests other than watches.
 const callTimeout = time.Minute
 
 // client talks to kube-apiserver on connections of its own. It does not retry, and counts failures.
@@ -87,14 +87,14 @@ func (c *client) open(ctx context.Context, method, path string, body any) (*http
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request, reads its answer to the end and decodes it into answer, if that is not nil. The
-// ledger records its duration under kind.
+// do sends one request and reads the whole response. It decodes the response into answer unless that is
+// nil, and records the duration in the ledger under kind.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	began := time.Now()
 	err := c.exchange(timed, method, path, body, answer)
-	if ctx.Err() == nil { // Otherwise this program has cancelled it.
+	if ctx.Err() == nil { // Calls that this program cancelled do not count.
 		c.ledger.add(kind, time.Since(began), err)
 	}
 	return err
@@ -113,7 +113,7 @@ func (c *client) exchange(ctx context.Context, method, path string, body, answer
 	return json.NewDecoder(resp.Body).Decode(answer)
 }
 
-// status is the code of an answer, 0 if there is none.
+// status returns the HTTP status of a GET, or 0 if there is no response.
 func (c *client) status(ctx context.Context, path string) int {
 	resp, err := c.open(ctx, http.MethodGet, path, nil)
 	refusal := (*apiError)(nil)
@@ -127,7 +127,7 @@ func (c *client) status(ctx context.Context, path string) int {
 	return resp.StatusCode
 }
 
-// readyNodes counts them.
+// readyNodes returns the number of nodes that are ready.
 func (c *client) readyNodes(ctx context.Context) (int, error) {
 	var list struct {
 		Items []struct {
@@ -159,7 +159,7 @@ const (
 	storeHistogram   = "etcd_request_duration_seconds"
 )
 
-// metrics reads kube-apiserver's own.
+// metrics scrapes those histograms from kube-apiserver.
 func (c *client) metrics(ctx context.Context) ([]exposition.Sample, error) {
 	resp, err := c.open(ctx, http.MethodGet, "/metrics", nil)
 	if err != nil {

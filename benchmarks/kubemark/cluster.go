@@ -17,11 +17,10 @@ import (
 const (
 	apiURL = "https://127.0.0.1:6443"
 
-	// startTimeout bounds a start, of kube-apiserver and until all nodes are ready, on a
-	// machine that does other work.
+	// startTimeout limits the waits for kube-apiserver and for all nodes to be ready. It allows for a busy machine.
 	startTimeout = 5 * time.Minute
 
-	// hollowNodes is a binary's and its process's name.
+	// hollowNodes is the name of the binary and the process that run the hollow nodes.
 	hollowNodes = "hollow-nodes"
 )
 
@@ -81,11 +80,11 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
 			"--service-account-private-key-file=" + creds.Path("service-account.key"),
 			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400",
-			// A busy machine must not cost a leadership or a node.
+			// On a busy machine, the controllers must not lose their leadership or declare a node dead.
 			"--leader-elect=false", "--node-monitor-grace-period=2m",
 		}},
 		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", "--leader-elect=false"}},
-		// The protocol's own limits are kubemark's 10 and 20 calls a second a node.
+		// Raise kubemark's default rate limits of 10 and 20 calls per second and node.
 		{name: hollowNodes, args: []string{"-nodes=" + list, "--", "--kube-api-qps=50", "--kube-api-burst=100"}},
 	} {
 		p.binary, p.dir = b[p.name], dir
@@ -97,9 +96,9 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	return c, c.waitNodes(ctx, nodes, func(ready int) { say(fmt.Sprintf("%d of %d nodes are ready", ready, nodes)) })
 }
 
-// writeNodes makes users and kubeconfigs of nodes, and returns the file that lists them.
-// Nodes are named by addresses: that is how a kubelet without a default route knows its
-// own.
+// writeNodes creates a user and a kubeconfig for each node, and returns the file that lists them.
+// Nodes are named after IP addresses, because a kubelet without a default route takes its address
+// from its name.
 func (c *cluster) writeNodes(n int) (string, error) {
 	var list strings.Builder
 	for i := range n {
@@ -118,7 +117,7 @@ func (c *cluster) apiserverArgs() []string {
 	return append(c.creds.APIServerFlags(), "--etcd-servers="+strings.Join(c.store.urls[:len(c.store.members)], ","))
 }
 
-// alive is an error if any process has ended by itself.
+// alive returns an error if any process has exited unexpectedly.
 func (c *cluster) alive() error {
 	for _, p := range append([]*child{c.apiserver}, c.others...) {
 		if err := p.alive(); err != nil {
@@ -136,7 +135,7 @@ func (c *cluster) stop() error {
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {
-		// A graceful kube-apiserver waits for its watchers; nobody is served here.
+		// A graceful shutdown of kube-apiserver would wait for its watchers.
 		errs = append(errs, c.apiserver.kill())
 	}
 	if c.store != nil {

@@ -1,9 +1,9 @@
 //go:build linux
 
-// Command kubemark runs a Kubernetes control plane and hollow nodes on top of a store,
-// Pebbledash or etcd, has clients load it, and holds what they and kube-apiserver saw
-// against the promises that Kubernetes publishes. README.md says how.
+// Command kubemark runs a Kubernetes control plane and hollow nodes on Pebbledash or etcd, and puts
+// them under load. It compares the latencies that the clients and kube-apiserver observe with
+// Kubernetes' SLOs, which this package calls promises. README.md explains how to run it.
 //
-// The program starts itself again in a network namespace of its own, so that ports are
-// always free and nothing can be reached from outside.
+// The program re-executes itself in a new network namespace, so that ports are always free and
+// nothing is reachable from outside.
 package main

@@ -35,7 +35,7 @@ var figures = []struct {
 	{"namespaces removed s", func(r *result) float64 { return r.removal.Seconds() }},
 }
 
-// seconds is a quantile, NaN of none.
+// seconds returns the quantile q in seconds, or NaN if sorted is empty.
 func seconds(sorted []time.Duration, q float64) float64 {
 	if len(sorted) == 0 {
 		return math.NaN()
@@ -43,7 +43,7 @@ func seconds(sorted []time.Duration, q float64) float64 {
 	return stats.Quantile(sorted, q).Seconds()
 }
 
-// perCall divides a time by a number of calls, in microseconds. Of none, it is NaN.
+// perCall returns cpu/n in microseconds, or NaN if n is 0.
 func perCall(cpu time.Duration, n float64) float64 {
 	if n == 0 {
 		return math.NaN()

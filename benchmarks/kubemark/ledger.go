@@ -13,8 +13,8 @@ import (
 // ledger records the calls of the load's clients. All methods may be called concurrently.
 type ledger struct {
 	mu       sync.Mutex
-	calls    map[string][]time.Duration // by kind; failures are not in it
-	failures map[string]int             // by kind and what was said
+	calls    map[string][]time.Duration // by kind; without failures
+	failures map[string]int             // by kind and error text
 	failed   int
 }
 
@@ -22,7 +22,7 @@ func newLedger() *ledger {
 	return &ledger{calls: map[string][]time.Duration{}, failures: map[string]int{}}
 }
 
-// add records a call. A conflict counts as an answer, because every update must expect one.
+// add records a call. A conflict does not count as a failure, because any update can meet one.
 func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -40,7 +40,7 @@ func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.failed++
 }
 
-// counts are how many calls were answered, and how many failed.
+// counts returns the numbers of answered and of failed calls.
 func (l *ledger) counts() (answered, failed int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -50,7 +50,7 @@ func (l *ledger) counts() (answered, failed int) {
 	return answered, l.failed
 }
 
-// latencies are sorted, by kind.
+// latencies returns the sorted latencies of each kind of call.
 func (l *ledger) latencies() map[string][]time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

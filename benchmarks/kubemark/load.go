@@ -18,11 +18,11 @@ const (
 	namespaces = 4
 	// podsPerDeployment is a deployment's initial size.
 	podsPerDeployment = 10
-	// lagNamespace has the objects that carry the time.
+	// lagNamespace holds the timestamped objects that measure watch lag.
 	lagNamespace = "kubemark-lag"
-	// clients is how many connections of their own the load has.
+	// clients is the number of clients of the load, each with its own connection.
 	clients = 10
-	// drainTimeout bounds waits for pods to run, and for namespaces to go.
+	// drainTimeout limits the waits for pods to run and for namespaces to be deleted.
 	drainTimeout = 8 * time.Minute
 )
 
@@ -87,7 +87,7 @@ func (l *load) prepare(ctx context.Context) error {
 			object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name}}, nil); err != nil {
 			return err
 		}
-		// Pods are refused until the controllers have made the account.
+		// Pods are refused until the controllers have created the default service account.
 		for l.client(0).status(ctx, "/api/v1/namespaces/"+name+"/serviceaccounts/default") != http.StatusOK {
 			if !pause(ctx, 50*time.Millisecond) {
 				return ctx.Err()
@@ -122,13 +122,13 @@ func (l *load) fill(ctx context.Context, progress func(done, all int)) error {
 	return nil
 }
 
-// activity is something that is done again and again.
+// activity is an action that repeats at an interval.
 type activity struct {
 	interval time.Duration
 	do       func(ctx context.Context, n int)
 }
 
-// activities are the steady load. Half of the pods' rate is scaling, half is rollouts.
+// activities returns the steady load. Scaling and rollouts each create pods at half of l.rate.
 func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
@@ -146,7 +146,7 @@ func (l *load) activities() []activity {
 	}
 }
 
-// run does everything until due ends.
+// run runs all activities until due is done.
 func (l *load) run(ctx, due context.Context) {
 	var all sync.WaitGroup
 	for _, a := range l.activities() {
@@ -155,7 +155,7 @@ func (l *load) run(ctx, due context.Context) {
 	all.Wait()
 }
 
-// scale adds pods to a deployment, and takes them away again the next time.
+// scale adds pods to a deployment if n is even, and removes them again if n is odd.
 func (l *load) scale(ctx context.Context, n int) {
 	replicas := podsPerDeployment + 5*(1-n%2)
 	_ = l.client(n).do(ctx, "patch deployments/scale", http.MethodPatch, deploymentPath(n/2%l.deployments())+"/scale",
@@ -181,7 +181,7 @@ func (l *load) event(ctx context.Context, n int) {
 	}, nil)
 }
 
-// configMaps creates one, reads it, replaces it and deletes it.
+// configMaps creates, reads, replaces and deletes a config map.
 func (l *load) configMaps(ctx context.Context, n int) {
 	c, all, name := l.client(n), "/api/v1/namespaces/"+namespace(n)+"/configmaps", fmt.Sprintf("c%d", n)
 	if c.do(ctx, "create configmaps", http.MethodPost, all, configMap(name, ""), nil) != nil {
@@ -192,7 +192,7 @@ func (l *load) configMaps(ctx context.Context, n int) {
 	_ = c.do(ctx, "delete configmaps", http.MethodDelete, all+"/"+name, nil, nil)
 }
 
-// stampedObjects is how many there are: of each, one update at a time is under way.
+// stampedObjects is the number of timestamped objects. There are enough that the updates of one do not overlap.
 const stampedObjects = 20
 
 // stamp writes the time into an object that is watched.
@@ -222,8 +222,7 @@ func (l *load) listNodes(ctx context.Context, n int) {
 	_ = l.client(n).do(ctx, "list nodes", http.MethodGet, "/api/v1/nodes", nil, nil)
 }
 
-// listPages reads all pods in pages, as clients do. kube-apiserver has only the first
-// from its cache.
+// listPages lists all pods in pages, as clients do. kube-apiserver serves only the first page from its cache.
 func (l *load) listPages(ctx context.Context, n int) {
 	for next := ""; ; {
 		var list struct{ Metadata struct{ Continue string } }

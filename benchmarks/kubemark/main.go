@@ -30,7 +30,7 @@ type plan struct {
 
 	rate   float64
 	steady time.Duration
-	during string // an operation
+	during string // a key of operations, or ""
 
 	name, dir    string // the run's folder is dir/name
 	save, commit string
@@ -78,7 +78,7 @@ func parse(args []string) (*plan, error) {
 	return p, p.check(f)
 }
 
-// podsPerNode is below a hollow kubelet's 110, with room for rollouts.
+// podsPerNode is below a hollow kubelet's limit of 110 pods, to leave room for rollouts.
 const podsPerNode = 100
 
 func (p *plan) check(f *flag.FlagSet) error {
@@ -139,7 +139,7 @@ func main() {
 	os.Exit(code)
 }
 
-// run is the program inside of its namespace.
+// run is the main function inside the network namespace.
 func run(p *plan) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
@@ -190,7 +190,7 @@ func run(p *plan) (err error) {
 	return publish(p, a, results)
 }
 
-// publish prints the report, and keeps it and its page if that is asked for.
+// publish prints the report. With -save it also writes the report as text and as HTML.
 func publish(p *plan, a *about.About, results map[string][]*result) error {
 	r := &report{plan: p, about: a, results: results}
 	var text bytes.Buffer

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// changePatience bounds how long a change of the membership may be refused: while a
-// learner catches up, and while a member that was only just met counts as unhealthy.
+// changePatience is how long a refused membership change is retried. Changes are refused while a
+// learner catches up, and while a newly connected member still counts as unhealthy.
 const changePatience = 2 * time.Minute
 
 // tool runs etcdctl or the program that restores snapshots, and returns its standard output.
@@ -43,7 +43,7 @@ func (s *store) patiently(ctx context.Context, endpoints []string, args ...strin
 	}
 }
 
-// memberID finds a member by its name; a learner that has not started has none.
+// memberID returns the ID of the first member that matches. A learner that has not started has no name.
 func (s *store) memberID(ctx context.Context, endpoints []string, matches func(name string, learner bool) bool) (string, error) {
 	out, err := s.etcdctl(ctx, endpoints, "member", "list", "--write-out=json")
 	if err != nil {
@@ -80,7 +80,7 @@ func (s *store) addLearner(ctx context.Context, endpoints []string, i int) error
 	return s.patiently(ctx, endpoints, "member", "add", memberName(i), "--learner", "--peer-urls="+memberURL(peerPort, i))
 }
 
-// promote gives the only learner its vote.
+// promote promotes the only learner to a voter.
 func (s *store) promote(ctx context.Context, endpoints []string, name string) error {
 	id, err := s.memberID(ctx, endpoints, func(_ string, learner bool) bool { return learner })
 	if err != nil {
@@ -94,7 +94,7 @@ func (s *store) saveSnapshot(ctx context.Context, file string) error {
 	return err
 }
 
-// restoreSnapshot puts every member, all of which have ended, back to a snapshot.
+// restoreSnapshot restores the data directory of every member from a snapshot. REQUIRES: all members are stopped.
 func (s *store) restoreSnapshot(ctx context.Context, file string) error {
 	for i, m := range s.members {
 		if err := os.RemoveAll(m.data); err != nil {

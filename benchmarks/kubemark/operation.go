@@ -14,7 +14,7 @@ import (
 
 // operation is maintenance on the store during the load.
 type operation struct {
-	// members are how many the store must have at first.
+	// members is the required initial number of members.
 	members int
 	run     func(context.Context, *turn) error
 }
@@ -27,14 +27,14 @@ var operations = map[string]operation{
 	"snapshot":        {3, restoreSnapshot},
 }
 
-// step is one of an operation's.
+// step is the result of one step of an operation.
 type step struct {
 	name   string
 	took   time.Duration
 	failed int // calls of the load, until the next step or the end of the load
 }
 
-// step does one. Its calls that fail are counted until the next begins.
+// step runs and times one step. Calls of the load that fail before the next step begins count against it.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()
@@ -47,13 +47,13 @@ func (t *turn) step(name string, do func() error) error {
 	return nil
 }
 
-// named is a step to do.
+// named is a step that has not run yet.
 type named struct {
 	name string
 	do   func() error
 }
 
-// inOrder does steps, one after the other, until one fails.
+// inOrder runs steps in order, and stops at the first failure.
 func (t *turn) inOrder(all ...named) error {
 	for _, one := range all {
 		if err := t.step(one.name, one.do); err != nil {
@@ -63,7 +63,8 @@ func (t *turn) inOrder(all ...named) error {
 	return nil
 }
 
-// settleFailures completes the latest step's count of failures, which began as minus the earlier failures.
+// settleFailures finishes the failure count of the latest step. The count starts as the negated total at
+// the step's start, so adding the current total gives the difference.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -147,7 +148,7 @@ func (t *turn) join(ctx context.Context, i int, others []string) error {
 	)
 }
 
-// restoreSnapshot takes one under the load, goes on for a while, and goes back to it.
+// restoreSnapshot saves a snapshot under load, lets the load continue for a while, and then restores the snapshot.
 func restoreSnapshot(ctx context.Context, t *turn) error {
 	s, api := t.cluster.store, t.cluster.apiserver
 	file := filepath.Join(t.cluster.dir, "snapshot.db")
@@ -159,7 +160,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 	}
 	return t.inOrder(
 		named{"kube-apiserver and the members end", func() error {
-			// A graceful end waits for its watchers.
+			// A graceful shutdown of kube-apiserver would wait for its watchers.
 			if err := api.kill(); err != nil {
 				return err
 			}
@@ -179,7 +180,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 			if err := t.cluster.waitAPI(ctx); err != nil {
 				return err
 			}
-			// Its counters begin at zero.
+			// kube-apiserver's counters have restarted at zero, so take a new baseline.
 			var err error
 			t.before, err = t.read(ctx)
 			return err

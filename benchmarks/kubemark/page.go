@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// plot is a figure in time.
+// plot is a time series to draw.
 type plot struct {
 	title string
 	of    func(moment) float64
@@ -40,7 +40,7 @@ h1{font-size:1.5em}h2{font-size:1.15em;margin-top:2em}pre{overflow-x:auto;font-s
 .grid{stroke:#e4e4e0}.bound{stroke:#b3261e;stroke-dasharray:5 4}.curve{stroke-width:1.6}circle{fill-opacity:.8}.tick{font-size:11px;fill:#666}.title{font-size:13px;font-weight:600}
 .key{display:inline-block;width:.9em;height:.9em;margin:0 .3em 0 1em;vertical-align:-1px}`
 
-// page writes plots, and the report below them, as one file that needs no other.
+// page writes a self-contained HTML page with the plots and the text report.
 func (r *report) page(w io.Writer, report string) error {
 	fmt.Fprintf(w, `<!doctype html><html lang="en"><meta charset="utf-8"><title>%[1]s</title><style>%[2]s</style><h1>%[1]s</h1>`,
 		html.EscapeString(fmt.Sprintf("Kubernetes on %d hollow nodes with %d pods", r.plan.nodes, r.plan.pods)), style)
@@ -97,7 +97,7 @@ func (r *report) distribution(title string, bound float64, of func(*result) []ti
 	return lines(title+" (share of all that took no longer)", curves, svg.Log, bound)
 }
 
-// promisePlot has a dot a store for each of the kinds of request that took longest.
+// promisePlot plots the p99 of the most frequent kinds of request under a promise, with one dot per store.
 func (r *report) promisePlot(promise string, bound float64) string {
 	const most = 10
 	rows := map[string]map[string]float64{}

@@ -14,15 +14,15 @@ import (
 
 const barWidth = 24
 
-// bar draws how much of something is done.
+// bar returns a progress bar.
 func bar(done, all int) string {
 	share := min(max(float64(done)/float64(max(all, 1)), 0), 1)
 	full := int(share * barWidth)
 	return fmt.Sprintf("[%s%s] %3.0f %%", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), share*100)
 }
 
-// progress is a line on stderr that changes in place on a terminal; elsewhere a line
-// every now and then.
+// progress prints a status line to stderr. On a terminal it updates the line in place; otherwise it
+// prints at most one line per quietFor.
 type progress struct {
 	mu       sync.Mutex
 	terminal bool
@@ -35,7 +35,7 @@ func newProgress() *progress {
 	return &progress{terminal: err == nil, began: time.Now()}
 }
 
-// quietFor is how often a file gets a line.
+// quietFor is the minimum time between two lines if stderr is not a terminal.
 const quietFor = 10 * time.Second
 
 func (p *progress) say(text string) {
@@ -51,7 +51,7 @@ func (p *progress) say(text string) {
 	}
 }
 
-// done leaves the line.
+// done ends the status line.
 func (p *progress) done() {
 	if p.terminal {
 		fmt.Fprintln(os.Stderr)

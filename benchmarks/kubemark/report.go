@@ -25,7 +25,7 @@ type report struct {
 	results map[string][]*result // by store
 }
 
-// maxRows bounds the tables by request: the rest is rare.
+// maxRows limits the tables of requests to the most frequent kinds.
 const maxRows = 30
 
 func (r *report) write(w io.Writer) error {
@@ -41,7 +41,7 @@ func (r *report) write(w io.Writer) error {
 	return nil
 }
 
-// table writes rows below a head of titles.
+// table writes a title, a header row, and rows.
 func table(w io.Writer, title string, head []string, rows [][]string) error {
 	fmt.Fprintf(w, "\n%s\n", title)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
@@ -51,7 +51,7 @@ func table(w io.Writer, title string, head []string, rows [][]string) error {
 	return t.Flush()
 }
 
-// perStore is a head with a few columns for each store.
+// perStore returns a header row: first, followed by the columns for each store.
 func (r *report) perStore(first []string, columns ...string) []string {
 	head := first
 	for _, store := range r.plan.stores {
@@ -82,7 +82,7 @@ func (r *report) writeFigures(w io.Writer) error {
 			row = append(row, stats.Summarize(r.values(store, figure.of)).String())
 		}
 		if len(r.plan.stores) == 2 {
-			// Of the same turn each.
+			// Each ratio compares the two stores in the same turn.
 			ratios := stats.Ratios(r.values(r.plan.stores[0], figure.of), r.values(r.plan.stores[1], figure.of))
 			row = append(row, stats.Summarize(ratios).String())
 		}
@@ -91,7 +91,7 @@ func (r *report) writeFigures(w io.Writer) error {
 	return table(w, "the whole load, from the first pod to the last namespace's end", head, rows)
 }
 
-// merged are histograms of all turns together, by their key.
+// merged returns the histograms of a store, summed over all turns, by key.
 func (r *report) merged(store string, of func(*result) map[string]exposition.Histogram) map[string]exposition.Histogram {
 	all := map[string]exposition.Histogram{}
 	for _, turn := range r.results[store] {
@@ -106,7 +106,7 @@ func requestsOf(t *result) map[string]exposition.Histogram { return t.requests }
 func promisedOf(t *result) map[string]exposition.Histogram { return t.promised }
 func storageIn(t *result) map[string]exposition.Histogram  { return t.storage }
 
-// latencies are kube-apiserver's requests of all turns, the most frequent first.
+// latencies returns the latencies of each kind of request to kube-apiserver over all turns, most frequent first.
 func (r *report) latencies(store string, of func(*result) map[string]exposition.Histogram) []latency {
 	var all []latency
 	for key, h := range r.merged(store, of) {
@@ -147,7 +147,7 @@ func (r *report) kept(store, promise string) (p99 float64, of string) {
 	return l.P99, l.Request.String()
 }
 
-// durations of all turns, sorted.
+// durations returns the sorted durations of all turns.
 func (r *report) durations(store string, of func(*result) []time.Duration) []time.Duration {
 	var all []time.Duration
 	for _, turn := range r.results[store] {
@@ -308,7 +308,7 @@ func (r *report) writeSparks(w io.Writer) error {
 	return table(w, "the first turn in time", []string{"", "", "", ""}, rows)
 }
 
-// spark draws values as a line of blocks, of a width at most.
+// spark draws values as a sparkline of at most width characters.
 func spark(values []float64, width int) string {
 	const blocks = "▁▂▃▄▅▆▇█"
 	if len(values) == 0 {
@@ -345,7 +345,7 @@ func secondsText(v float64) string {
 	return fmt.Sprintf("%.3g s", v)
 }
 
-// millis is a time in seconds as milliseconds.
+// millis formats a time in seconds as milliseconds.
 func millis(v float64) string {
 	if math.IsNaN(v) {
 		return "-"

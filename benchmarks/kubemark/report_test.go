@@ -48,7 +48,7 @@ func TestReport(t *testing.T) {
 	text := regexp.MustCompile(` +`).ReplaceAllString(out.String(), " ")
 	for _, want := range []string{
 		"commit abc\n",
-		// Ratios of the same turns: 10/20 and 10/40.
+		// The ratios compare the same turns: 10/20 and 10/40.
 		" store CPU s/s 10.0 30.0 (20.0-40.0) 0.38 (0.25-0.50)\n",
 		" store CPU µs/request 100000 300000 (200000-400000) 0.38 (0.25-0.50)\n",
 		" calls of the load that failed 0.00 0.00 -\n",
@@ -89,7 +89,7 @@ func TestReportOfSteps(t *testing.T) {
 	require.Regexp(t, `etcd +turn 2 +m2 starts +0.5 +3\n`, out.String())
 }
 
-// TestSteps has failures before, in, between and after steps.
+// TestSteps checks which step a failed call counts against: before, during, between and after steps.
 func TestSteps(t *testing.T) {
 	turn := &turn{ledger: newLedger(), result: &result{}}
 	fail := func() error {
@@ -141,7 +141,7 @@ func TestSentAt(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestPodWatcher follows one pod that runs and goes, and one that goes before it runs.
+// TestPodWatcher follows one pod that runs and is deleted, and one that is deleted before it runs.
 func TestPodWatcher(t *testing.T) {
 	w, now := newPodWatcher(), time.Now()
 	note := func(kind, uid, phase string, after time.Duration) {

@@ -12,14 +12,14 @@ import (
 // moment is one second of a run.
 type moment struct {
 	at time.Duration // since the load began
-	// storeCores and apiCores are CPU time by time.
+	// storeCores and apiCores are CPU seconds per second.
 	storeCores, apiCores float64
 	storeMiB             float64
 	pods                 float64 // running
 	callsPerSecond       float64 // of the load
 }
 
-// sampleInterval is how far moments lie apart.
+// sampleInterval is the time between two moments.
 const sampleInterval = time.Second
 
 // sampleUntil takes samples until ctx ends. It skips values that cannot be read, such as during a member's
@@ -35,7 +35,7 @@ func (t *turn) sampleUntil(ctx context.Context) (series []moment) {
 		now := time.Now()
 		if err == nil && err2 == nil && err3 == nil {
 			if api.CPU < lastAPI.CPU {
-				lastAPI.CPU = 0 // it has started again
+				lastAPI.CPU = 0 // kube-apiserver has restarted
 			}
 			if by := now.Sub(last).Seconds(); !first && by > 0 {
 				series = append(series, moment{

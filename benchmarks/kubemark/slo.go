@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// request is a kind of request as kube-apiserver tells them apart.
+// request is a kind of request, as labeled in kube-apiserver's metrics.
 type request struct{ verb, resource, scope string }
 
 func (r request) String() string {
@@ -27,8 +27,7 @@ func requestOf(labels map[string]string) string {
 	if verb == "WATCH" || verb == "CONNECT" || resource == "" {
 		return ""
 	}
-	// Both have the method's name there. Nothing is promised of how long many deletions
-	// take.
+	// The metrics label both single and collection deletes DELETE. No SLO covers collection deletes.
 	if verb == "DELETE" && labels["scope"] != "resource" {
 		verb = deleteMany
 	}

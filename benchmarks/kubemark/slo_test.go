@@ -24,7 +24,7 @@ func TestPromises(t *testing.T) {
 	for of, want := range map[request]float64{
 		{"PUT", "leases", "resource"}:  1,
 		{"GET", "pods", "resource"}:    1,
-		{"LIST", "nodes", "resource"}:  1, // of one, by its name
+		{"LIST", "nodes", "resource"}:  1, // a list of one object, by name
 		{"LIST", "pods", "namespace"}:  5,
 		{"LIST", "pods", "cluster"}:    30,
 		{"DELETE", "pods", "resource"}: 1,

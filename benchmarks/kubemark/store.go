@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// The first member's ports; another's are portStep above. The namespace is ours.
+// The first member's ports. Each further member adds portStep. They are free, because the network
+// namespace is private.
 const (
 	clientPort = 2379
 	peerPort   = 2380
@@ -32,23 +33,23 @@ type store struct {
 	binaries binaries
 	dir      string
 	members  []*child
-	urls     []string // for clients, of all that may be members
+	urls     []string // client URLs of all maxMembers possible members
 
 	// mu is held while a member is replaced, and while its usage is read.
 	mu sync.Mutex
-	// ended is the total usage of the processes that end has stopped, with their greatest peak of memory.
+	// ended is the total usage of the processes that end has stopped, and endedPeak their peak memory by member.
 	ended     process.Usage
 	endedPeak [maxMembers]int64
 }
 
-// maxMembers is how many a store may grow to.
+// maxMembers is the largest size that a store may grow to.
 const maxMembers = 3
 
 func memberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
 func memberURL(port, i int) string { return fmt.Sprintf("http://127.0.0.1:%d", port+i*portStep) }
 
-// initialCluster names the first n.
+// initialCluster returns --initial-cluster for the first n members.
 func initialCluster(n int) string {
 	var initial []string
 	for i := range n {
@@ -57,7 +58,7 @@ func initialCluster(n int) string {
 	return strings.Join(initial, ",")
 }
 
-// dataDir is a member's in its folder.
+// dataDir returns the data directory in a member's folder.
 func dataDir(folder string) string { return filepath.Join(folder, "data") }
 
 func newStore(dir, name string, b binaries, members int) *store {
@@ -71,7 +72,7 @@ func newStore(dir, name string, b binaries, members int) *store {
 	return s
 }
 
-// member makes one, which is not started; more are flags of its own.
+// member returns member i with the additional flags more. It does not start it.
 func (s *store) member(i int, more ...string) *child {
 	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
 	return &child{
@@ -80,13 +81,13 @@ func (s *store) member(i int, more ...string) *child {
 			"--name=" + name, "--data-dir=" + dataDir(folder),
 			"--listen-client-urls=" + s.urls[i], "--advertise-client-urls=" + s.urls[i],
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer,
-			// kube-apiserver wants progress; kubeadm sets the same.
+			// kube-apiserver needs progress notifications; kubeadm sets the same interval.
 			"--watch-progress-notify-interval=5s",
 		}, more...),
 	}
 }
 
-// joins makes the i-th member one that joins those before it.
+// joins configures member i to join the existing cluster of the members before it.
 func (s *store) joins(i int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +153,7 @@ func (s *store) launch(i int) error {
 	return s.members[i].start()
 }
 
-// end stops a member, and keeps its usage. The usage of the stop itself is lost.
+// end stops a member and records its resource usage. The usage during the shutdown is not counted.
 func (s *store) end(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -174,7 +175,7 @@ func (s *store) end(i int) error {
 	return nil
 }
 
-// usage is the sum over members, with those that have ended.
+// usage returns the total usage of the members, including stopped processes.
 func (s *store) usage() (process.Usage, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -203,7 +204,7 @@ func (s *store) residentBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) { return s.members[i].use.RSSBytes() })
 }
 
-// diskBytes is the space that all data takes.
+// diskBytes returns the total size of the data directories.
 func (s *store) diskBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) { return s.members[i].use.DiskBytes() })
 }
@@ -222,8 +223,8 @@ func (s *store) sum(of func(i int) (int64, error)) (int64, error) {
 	return sum, nil
 }
 
-// requests are how many the members have evaluated, by raft group; etcd has no groups.
-// A restart counts from zero.
+// requests returns the number of evaluated requests by raft group, and nothing for etcd. A restart
+// resets a member's counts.
 func (s *store) requests(ctx context.Context) (map[string]float64, error) {
 	const evaluated = "pebbledash_group_evaluated_requests_total"
 	sum := map[string]float64{}

@@ -21,19 +21,19 @@ type turn struct {
 	ledger  *ledger
 	load    *load
 	say     func(string)
-	before  reading // of when the load began, or kube-apiserver the last time
+	before  reading // taken when the load began or kube-apiserver last restarted
 	result  *result
 }
 
 // result holds the measurements of a turn.
 type result struct {
-	start, fill, removal time.Duration // of the cluster, the pods, the namespaces
+	start, fill, removal time.Duration // cluster start, pod creation, namespace removal
 	took                 time.Duration // fill, load and removal, between two readings
-	storeUsed, apiUsed   process.Usage // meanwhile
+	storeUsed, apiUsed   process.Usage // during took
 	peakBytes, diskBytes int64         // of the store
 	answered, failed     int           // calls of the load
-	// requests has kube-apiserver's durations by request, and promised the same as the promises define
-	// them. storage has the store's durations by operation and resource.
+	// requests holds kube-apiserver's request durations by kind, and promised holds them as the SLOs
+	// define them. storage holds the store's durations by operation and resource.
 	requests, promised, storage map[string]exposition.Histogram
 	own                         map[string][]time.Duration // the load's calls, sorted, by kind
 	startup, lag                []time.Duration            // sorted
@@ -43,7 +43,7 @@ type result struct {
 	steps                       []step // of an operation
 }
 
-// runTurn starts a cluster in dir, loads it, and ends it.
+// runTurn starts a cluster in dir, runs the load, and stops the cluster.
 func runTurn(ctx context.Context, p *plan, storeName, dir string, say func(string)) (r *result, err error) {
 	began := time.Now()
 	c, err := startCluster(ctx, dir, p.binaries, storeName, p.members, p.nodes, say)
@@ -78,11 +78,11 @@ func (t *turn) measure(ctx context.Context) error {
 	}
 	watchers.Go(func() {
 		if err := t.load.watch.run(ctx, newClient(t.cluster, t.ledger)); err != nil && ctx.Err() == nil {
-			cancel(err) // Without it nothing is known of pods.
+			cancel(err) // The load cannot track pods without this watch.
 		}
 	})
 	for n := range t.plan.watchers {
-		// A few on a connection, as many clients with few connections are rare.
+		// Watchers share the load's connections, as they do in real clients.
 		c := t.load.client(n)
 		watchers.Go(func() { t.load.lag.run(ctx, c, "/api/v1/namespaces/"+lagNamespace+"/configmaps") })
 	}
@@ -109,7 +109,7 @@ func (t *turn) measure(ctx context.Context) error {
 	return t.note(t.before, after)
 }
 
-// phases are the load, from the first pod to the last namespace's end.
+// phases runs the load: it creates the pods, runs the steady load, and deletes the namespaces.
 func (t *turn) phases(ctx context.Context) error {
 	began := time.Now()
 	progress := func(what string) func(done, all int) {
@@ -127,7 +127,7 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// An operation may take longer than was thought.
+		// If the operation took long, continue the load for a while after it.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -196,7 +196,7 @@ func (t *turn) note(before, after reading) error {
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
 	slices.Sort(r.lag)
 	r.groups = map[string]float64{}
-	if t.plan.during == "" { // a member that starts again counts from zero
+	if t.plan.during == "" { // an operation restarts members, which resets their counters
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}

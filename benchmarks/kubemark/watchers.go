@@ -17,21 +17,21 @@ import (
 	"time"
 )
 
-// podWatcher measures how long pods take from when they are seen first until they are
-// seen Running, by the same watch. seen and counted are its goroutine's.
+// podWatcher measures the time from a pod's first watch event to the event in which it is Running.
+// Only the watcher's goroutine uses seen and counted.
 type podWatcher struct {
 	mu      sync.Mutex           // guards startup
-	seen    map[string]time.Time // by UID, until it runs
+	seen    map[string]time.Time // first event of each pod that is not running yet, by UID
 	startup []time.Duration
 	running atomic.Int64
-	counted map[string]bool // UIDs in running
+	counted map[string]bool // UIDs of the pods counted in running
 }
 
 func newPodWatcher() *podWatcher {
 	return &podWatcher{seen: map[string]time.Time{}, counted: map[string]bool{}}
 }
 
-// startups returns how long pods have taken so far, sorted.
+// startups returns the startup times measured so far, sorted.
 func (w *podWatcher) startups() []time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -46,7 +46,7 @@ type pod struct {
 	Status struct{ Phase string }
 }
 
-// run watches all pods until ctx ends, and goes on where it was when a watch ends.
+// run watches all pods until ctx is done. If a watch ends, it resumes from the last revision.
 func (w *podWatcher) run(ctx context.Context, c *client) error {
 	revision, err := w.list(ctx, c)
 	if err != nil {
@@ -55,7 +55,7 @@ func (w *podWatcher) run(ctx context.Context, c *client) error {
 	for ctx.Err() == nil {
 		revision, err = w.watch(ctx, c, revision)
 		if hasCode(err, http.StatusGone) {
-			// The store has been put back to a snapshot.
+			// The store was restored from a snapshot, so list again.
 			var listed string
 			if listed, err = w.list(ctx, c); err == nil {
 				revision = listed
@@ -66,7 +66,7 @@ func (w *podWatcher) run(ctx context.Context, c *client) error {
 	return nil
 }
 
-// list is where a watch begins.
+// list loads all pods, and returns the revision to watch from.
 func (w *podWatcher) list(ctx context.Context, c *client) (revision string, err error) {
 	var list struct {
 		Metadata struct{ ResourceVersion string }
@@ -79,7 +79,7 @@ func (w *podWatcher) list(ctx context.Context, c *client) (revision string, err 
 	return list.Metadata.ResourceVersion, nil
 }
 
-// watch follows one watch to its end, which is no failure, and returns the last revision.
+// watch processes the events of one watch until it ends, and returns the last revision.
 func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (string, error) {
 	resp, err := c.open(ctx, http.MethodGet, "/api/v1/pods?watch=true&allowWatchBookmarks=true&resourceVersion="+revision, nil)
 	if err != nil {
@@ -161,7 +161,7 @@ func (w *podWatcher) note(kind string, p pod, now time.Time) {
 	}
 }
 
-// lagWatchers follow objects that carry the time at which they were sent.
+// lagWatchers measure watch lag, from the send time that each watched object contains.
 type lagWatchers struct {
 	mu       sync.Mutex
 	lags     []time.Duration

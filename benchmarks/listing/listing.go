@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
 )
 
-// PageKeys is how many keys are on a page: kube-apiserver's usual limit.
+// PageKeys is the number of keys per page, which is kube-apiserver's usual limit.
 const PageKeys = 500
 
 // Method is a way to list.
@@ -28,7 +28,7 @@ const (
 	Stream Method = "stream"
 )
 
-// Methods are all of them.
+// Methods lists all methods.
 var Methods = []Method{Whole, Pages, Stream}
 
 // Result describes a finished list.
@@ -38,7 +38,7 @@ type Result struct {
 	First, Took time.Duration
 }
 
-// The fields of answers; see rpc.proto.
+// The protobuf field numbers of responses; see rpc.proto.
 const (
 	rangeHeader    = 1
 	rangeKvs       = 2
@@ -125,7 +125,7 @@ func whole(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest,
 	return err
 }
 
-// pages reads page after page, all of the first one's revision.
+// pages reads all pages, at the revision of the first page.
 func pages(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest, answer func([]byte) (chunk, error)) error {
 	for {
 		var m raw.Message

@@ -1,5 +1,6 @@
-// Package mix sends the requests that kube-apiserver sends for a cluster of a given size. It keeps
-// their rates whether or not the store keeps up: a kubemark for the store alone.
+// Package mix sends the requests that kube-apiserver sends for a cluster of a given size. It is
+// like kubemark, but runs only the store. The request rates stay fixed even if the store falls
+// behind.
 //
 //	rates.go   the rate of each kind of request
 //	store.go   the stored objects

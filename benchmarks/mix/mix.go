@@ -20,12 +20,12 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
 )
 
-// Config of a Run.
+// Config configures Run.
 type Config struct {
 	Nodes, PodsPerNode int
 	// Address returns the address of a resource's server.
 	Address func(resource string) string
-	// Measure comes after Warmup, which comes after the objects are there.
+	// Warmup starts once the objects are stored, and Measure follows it.
 	Warmup, Measure time.Duration
 	// Begin and End are called around the measurement.
 	Begin, End func() error
@@ -34,8 +34,9 @@ type Config struct {
 // Report holds the results of the requests that were due during the measurement.
 type Report struct {
 	Kinds []KindReport
-	// Refused counts "too many requests" and lists that must start over. Unanswered counts requests
-	// without a response long after the end, and Missing the events that did not arrive.
+	// Refused counts "too many requests" errors and lists that must start over. Unanswered counts
+	// requests that had no response when patience ran out, and Missing counts events that did not
+	// arrive.
 	Refused, Unanswered, Missing int
 	Conflicts                    int
 }
@@ -43,11 +44,11 @@ type Report struct {
 // KindReport holds the results of one kind of request.
 type KindReport struct {
 	Kind Kind
-	// Latencies are from when each was due, sorted.
+	// Latencies are sorted, and measured from the time at which each request was due.
 	Latencies []time.Duration
 }
 
-// Singles are the latencies of all requests but lists, sorted.
+// Singles returns the sorted latencies of all requests except lists.
 func (r *Report) Singles() []time.Duration {
 	var all []time.Duration
 	for _, k := range r.Kinds {
@@ -59,7 +60,7 @@ func (r *Report) Singles() []time.Duration {
 	return all
 }
 
-// Of is the latencies of a kind.
+// Of returns the latencies of one kind of request.
 func (r *Report) Of(k Kind) []time.Duration {
 	for _, one := range r.Kinds {
 		if one.Kind == k {
@@ -85,7 +86,7 @@ type run struct {
 	eventLease                     atomic.Int64
 	refused, unanswered, conflicts atomic.Int64
 	mu                             sync.Mutex // guards made
-	made                           []*object  // pods that we have made, and not deleted
+	made                           []*object  // pods that create has added and delete has not removed
 
 	cancel context.CancelCauseFunc
 }
@@ -171,7 +172,7 @@ func (r *run) open(ctx context.Context) error {
 
 func (r *run) close() {
 	for _, one := range r.resources {
-		_ = one.conn.Close() // Nothing is under way on it.
+		_ = one.conn.Close() // No calls are in flight.
 	}
 }
 
@@ -197,7 +198,7 @@ func (r *run) watchAll(ctx context.Context) (*sync.WaitGroup, error) {
 	return &following, nil
 }
 
-// send sends everything and waits for the answers.
+// send sends all requests of the run, and waits for their responses.
 func (r *run) send(ctx context.Context, begin, from, end time.Time) error {
 	answers, cancel := context.WithDeadline(ctx, end.Add(patience))
 	defer cancel()
@@ -230,8 +231,7 @@ func (r *run) send(ctx context.Context, begin, from, end time.Time) error {
 	return err
 }
 
-// outstanding is how many events have not come, and how many requests for progress have
-// no answer.
+// outstanding returns the numbers of missing events and of unanswered progress requests.
 func (r *run) outstanding() (missing, open int) {
 	for _, w := range r.watchers {
 		m, o := w.outstanding()
@@ -240,14 +240,14 @@ func (r *run) outstanding() (missing, open int) {
 	return missing, open
 }
 
-// note notes an answer. Progress is noted when it comes.
+// note records the outcome of a request. The watcher records progress requests, when the notification arrives.
 func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	switch {
 	case err == nil && kind == Progress:
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,
-		// A compaction has overtaken a slow list: etcd 3.7's streams have no read view of their own.
+		// A slow list's revision was compacted, because etcd 3.7's streams do not hold a read view.
 		status.Code(err) == codes.OutOfRange && kind == List:
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
@@ -258,7 +258,7 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	}
 }
 
-// kinds are how each kind of request is made; i counts those of the kind.
+// kinds returns the function that sends each kind of request. i counts the requests of that kind.
 func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) error {
 	return map[Kind]func(context.Context, int, time.Time) error{
 		Renew:  r.renew,
@@ -318,12 +318,13 @@ func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	if i%10 == 0 {
 		one, size = r.resources[nodes], documents.NodeBytes
 	}
-	at := i * 7919 % len(one.objects) // a prime: all over them
+	at := i * 7919 % len(one.objects) // a prime, to spread updates over all objects
 	_, err := r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return value(at, v, size) })
 	return err
 }
 
-// write updates an object. If it is stale, a second try uses the revision from the first response.
+// write updates an object. If stale is set, the first try uses an old revision and conflicts. A
+// retry uses the revision from the conflict's response.
 func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) (int64, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -335,7 +336,7 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 	for {
 		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
 		if err != nil {
-			// It may have been done or not; the next one finds out.
+			// The write may have taken effect. If so, the next write conflicts and learns the revision.
 			return 0, err
 		}
 		if t.Succeeded {
@@ -377,7 +378,7 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 	return t.Header.Revision, nil
 }
 
-// delete removes the pod that we made first; before there is one, it has none to do.
+// delete removes the oldest pod that create has added, if there is any.
 func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	r.mu.Lock()
 	if len(r.made) == 0 {
@@ -405,7 +406,7 @@ func (r *run) event(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// grant makes the lease that events have from now on.
+// grant grants a new lease for all further events.
 func (r *run) grant(ctx context.Context) error {
 	g, err := pb.NewLeaseClient(r.resources[events].conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: eventTTL})
 	if err != nil {
@@ -429,7 +430,7 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Servers with one revision line share the key, so only the first compacts.
+		// Addresses of the same server share the compactor's key, so only the first one compacts.
 		if !t.Succeeded {
 			continue
 		}

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The rates are those that were observed, and all but a few grow with the nodes.
+// The rates match the observed ones, and most scale with the number of nodes.
 func TestRates(t *testing.T) {
 	of := func(nodes int) map[Kind]float64 {
 		m := map[Kind]float64{}

@@ -3,7 +3,7 @@ package mix
 // Kind is a kind of request.
 type Kind string
 
-// The kinds. Updates include those that were in conflict, and their second try.
+// The kinds of request. The latency of an Update includes its retry after a conflict.
 const (
 	Renew    Kind = "node lease"
 	Update   Kind = "status update"
@@ -21,8 +21,8 @@ const (
 	Watched Kind = "event delivered"
 )
 
-// The requests that a kube-apiserver sent within observed. It had 100 nodes with three pods each, most of
-// which started in that time.
+// The requests that a real kube-apiserver sent in observedSeconds. It had 100 nodes with three pods each,
+// most of which started in that time.
 const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60
@@ -39,12 +39,12 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// leastASecond is how many revisions are read, and progress is asked for, if there
-	// is nothing to do.
+	// leastASecond is the minimum rate of revision reads and of progress requests, which even an
+	// idle cluster sends.
 	leastASecond = 1
 )
 
-// rate is how many requests a second there are of a kind.
+// rate is the number of requests per second of one kind.
 type rate struct {
 	kind      Kind
 	perSecond float64

@@ -22,35 +22,35 @@ const (
 	nodes  = "nodes"
 )
 
-// quietResources is how many others there are, which are watched and never change.
+// quietResources is the number of further resources, which are watched but never change.
 const quietResources = 61
 
-// resource is one of Kubernetes', with a connection of its own as kube-apiserver has.
+// resource is a Kubernetes resource. Each has a separate connection, as in kube-apiserver.
 type resource struct {
 	name string
 	conn *grpc.ClientConn
 	kv   pb.KVClient
-	// objects are there from the beginning.
+	// objects are the initial objects.
 	objects []*object
-	// made is how many more there have been.
+	// made counts the objects created since the start.
 	made atomic.Int64
 }
 
-// object is one that is written again and again.
+// object is an object that is updated repeatedly.
 type object struct {
 	key []byte
-	mu  sync.Mutex // guards what follows, while a request is under way
-	// mod is its revision, version how often it was written.
+	mu  sync.Mutex // held during a request; guards the fields below
+	// mod is the object's mod revision, and version the number of its updates.
 	mod     int64
 	version int
 }
 
 func (r *resource) prefix() string { return "/registry/" + r.name + "/" }
 
-// key is that of object i, as it was put in the beginning.
+// key returns the key of initial object i.
 func (r *resource) key(i int) []byte { return fmt.Appendf(nil, "%snamespace/%08d", r.prefix(), i) }
 
-// newKey is a key that there has not been before.
+// newKey returns an unused key.
 func (r *resource) newKey() []byte {
 	return fmt.Appendf(nil, "%smade/%08d", r.prefix(), r.made.Add(1))
 }

@@ -14,14 +14,14 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
 )
 
-// watcher is the watch that kube-apiserver's cache has of a resource.
+// watcher is the watch that kube-apiserver's cache keeps on a resource.
 type watcher struct {
 	stream grpc.ClientStream
-	// wrote has the times at which writes were due, and arrived those of their events, by revision. They
-	// are matched at the end, because either may be known first.
-	mu             sync.Mutex // guards what follows, and sending
+	// wrote holds the due times of writes, and arrived the arrival times of their events, both by
+	// revision. They are matched at the end, because either may be known first.
+	mu             sync.Mutex // guards the fields below, and sends on stream
 	wrote, arrived map[int64]time.Time
-	// asked are the requests for progress that have had no answer.
+	// asked holds the due times of the unanswered progress requests.
 	asked    []time.Time
 	progress *openloop.Recorder
 }
@@ -88,7 +88,7 @@ func (w *watcher) follow() error {
 	}
 }
 
-// askProgress asks for progress, as a request that was due.
+// askProgress sends a progress request, and records its due time.
 func (w *watcher) askProgress(due time.Time) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -102,7 +102,7 @@ func (w *watcher) wroteAt(revision int64, due time.Time) {
 	w.wrote[revision] = due
 }
 
-// match notes how long the events of all writes took that have come.
+// match records the delivery latency of each write whose event has arrived.
 func (w *watcher) match(r *openloop.Recorder) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -113,8 +113,7 @@ func (w *watcher) match(r *openloop.Recorder) {
 	}
 }
 
-// outstanding is how many events of writes have not come, and how many requests for
-// progress have had no answer.
+// outstanding returns the numbers of missing events and of unanswered progress requests.
 func (w *watcher) outstanding() (missing, open int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -20,7 +20,7 @@ func NewArrivals(rate float64, seed uint64) *Arrivals {
 	return &Arrivals{mean: 1 / rate, random: rand.New(rand.NewPCG(seed, 0))}
 }
 
-// Next is when the next is due, since the beginning.
+// Next returns the due time of the next request, relative to the start.
 func (a *Arrivals) Next() time.Duration {
 	a.last += a.random.ExpFloat64() * a.mean
 	return time.Duration(a.last * float64(time.Second))
@@ -30,8 +30,8 @@ func (a *Arrivals) Next() time.Duration {
 // measured from when they were due.
 const maxOutstanding = 4096
 
-// Run calls do for each request that is due before the end, in a goroutine of its own,
-// and returns when all are done. Numbers count from 0. It ends early when ctx ends.
+// Run calls do in a new goroutine for each request that is due before end, and waits for all calls.
+// i counts from 0. Run stops early if ctx is done.
 func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, do func(i int, due time.Time)) {
 	if rate <= 0 {
 		return
@@ -71,17 +71,17 @@ func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, d
 type Recorder struct {
 	from, to time.Time
 	mu       sync.Mutex // guards latencies
-	// latencies are from when a request was due until its answer was there.
+	// latencies are measured from a request's due time to its response.
 	latencies []time.Duration
 }
 
-// NewRecorder makes a recorder.
+// NewRecorder returns a Recorder for the requests that are due in [from, to).
 func NewRecorder(from, to time.Time) *Recorder { return &Recorder{from: from, to: to} }
 
-// Done notes an answer that is there now.
+// Done records that the response to a request has just arrived.
 func (r *Recorder) Done(due time.Time) { r.Took(due, time.Since(due)) }
 
-// Took notes how long something took that was due.
+// Took records the latency of a request with the given due time.
 func (r *Recorder) Took(due time.Time, took time.Duration) {
 	if due.Before(r.from) || !due.Before(r.to) {
 		return
@@ -91,7 +91,7 @@ func (r *Recorder) Took(due time.Time, took time.Duration) {
 	r.latencies = append(r.latencies, took)
 }
 
-// Latencies are all that were noted, sorted.
+// Latencies returns all recorded latencies, sorted.
 func (r *Recorder) Latencies() []time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()

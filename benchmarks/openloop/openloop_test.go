@@ -48,7 +48,7 @@ func TestNoCoordinatedOmission(t *testing.T) {
 		require.InDelta(t, 1000, n.Load(), 150)
 		require.InDelta(t, 900, len(latencies), 150, "warm-up does not count")
 		require.Equal(t, time.Millisecond, stats.Quantile(latencies, 0.5))
-		// A tenth of the time is waited for half a second on average.
+		// About a tenth of the requests fall into the stall, and wait half a second on average.
 		require.InDelta(t, 0.5, stats.Quantile(latencies, 0.945).Seconds(), 0.2)
 		require.Greater(t, stats.Quantile(latencies, 1), 950*time.Millisecond)
 	})

@@ -11,11 +11,11 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Puts is a writer at a fixed rate, in the background of something else.
+// Puts is a background writer with a fixed rate.
 type Puts struct {
 	KV   pb.KVClient
 	Rate float64
-	// Keys is how many there are, Key is key i.
+	// Keys is the number of keys, and Key returns key i.
 	Keys int
 	Key  func(i int) []byte
 	// ValueBytes is the size of the values, which are random.
@@ -23,16 +23,16 @@ type Puts struct {
 }
 
 const (
-	// valueOffsets is how many values there are to choose from.
+	// valueOffsets is the number of distinct values.
 	valueOffsets = 1 << 16
-	// keyStep is a prime, which takes the writer all over the keys.
+	// keyStep is a prime, which spreads the puts over all keys.
 	keyStep = 7919
-	// farOff is later than any writer ends.
+	// farOff is longer than any run.
 	farOff = 24 * time.Hour
 )
 
-// RunUntil puts until ctx ends, waits for the answers that are missing then, and notes
-// how long each took. It returns the first error.
+// RunUntil puts until ctx is done, and then waits for the outstanding responses. It records each
+// latency in r, and returns the first error.
 func (p *Puts) RunUntil(ctx context.Context, begin time.Time, r *Recorder) error {
 	pool := make([]byte, p.ValueBytes+valueOffsets)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(pool) // It never fails.

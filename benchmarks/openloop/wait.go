@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Until waits for a time.
+// Until is like Sleep, but waits until t.
 func Until(ctx context.Context, t time.Time) error { return Sleep(ctx, time.Until(t)) }
 
 // Sleep waits for d. If ctx ends first, it returns the cause.

@@ -30,8 +30,8 @@ import (
 )
 
 const (
-	// nodes renew their leases every period: fifty renewals a second. Kubernetes'
-	// nodes take ten seconds; the figures of a percentile need more of them.
+	// Each of the nodes renews its lease once per period, which gives fifty renewals a second. Real
+	// nodes renew every ten seconds, but that would give too few samples for a percentile.
 	nodes      = 100
 	period     = 2 * time.Second
 	leaseBytes = 512
@@ -39,15 +39,15 @@ const (
 	// idle, because in a cluster all have their own machines.
 	nodesNice = -10
 
-	// writers create events, each as soon as the last one is there: ten times as
-	// many at once as a kube-apiserver's default limit lets through.
+	// writers is the number of clients that create events in a closed loop. It is ten times
+	// kube-apiserver's default limit of concurrent writes.
 	writers      = 2000
 	writersConns = 20
 	eventBytes   = 1 << 10
 	// backoff is a writer's average wait after a refusal.
 	backoff = 100 * time.Millisecond
 
-	// lists read all pods at once, again and again.
+	// lists is the number of clients that repeatedly list all pods without a limit.
 	lists    = 10
 	pods     = 10_000
 	podBytes = 2 << 10
@@ -55,11 +55,11 @@ const (
 
 // Report holds the results of one process.
 type Report struct {
-	// Latencies are those of the renewals, sorted; nothing of the others.
+	// Latencies are the sorted latencies of lease renewals. Other kinds of clients report none.
 	Latencies []time.Duration `json:",omitempty"`
 	// Done counts answered requests, and Refused those that were refused for overload.
 	Done, Refused int64
-	// Bytes were received by lists.
+	// Bytes is the total size of the list responses.
 	Bytes int64 `json:",omitempty"`
 	// Priority is the process's scheduling priority.
 	Priority string
@@ -72,8 +72,8 @@ const (
 	Lists = "lists"
 )
 
-// Main is a client process: args are its kind, the address, and how long it warms
-// up and measures. It writes a Report.
+// Main runs a client process and writes its Report to out. args are the kind of client, the
+// server's address, and the durations of warm-up and measurement.
 func Main(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) != 4 {
 		return errors.New("want: kind address warmup measure")
@@ -110,9 +110,9 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	return json.NewEncoder(out).Encode(&c.report)
 }
 
-// idle lets all threads run only when no other process wants to. New threads inherit this.
+// idle sets the scheduling policy of all threads to SCHED_IDLE. New threads inherit it.
 func idle() error {
-	for range 2 { // Some may have been started while we looked.
+	for range 2 { // The second pass covers threads that started during the first.
 		threads, err := os.ReadDir("/proc/self/task")
 		if err != nil {
 			return err
@@ -131,10 +131,10 @@ func idle() error {
 	return nil
 }
 
-// client is one process's clients.
+// client holds the state that the clients of one process share.
 type client struct {
 	address string
-	// from and to are when it is measured.
+	// from and to bound the measurement.
 	from, to time.Time
 
 	done, refused, bytes atomic.Int64
@@ -143,7 +143,7 @@ type client struct {
 	report Report
 }
 
-// answered counts an answer; an error that is not a refusal is returned.
+// answered counts a response. It returns err, unless the request was refused for overload.
 func (c *client) answered(err error, began time.Time) error {
 	counts := !began.Before(c.from) && began.Before(c.to)
 	switch {
@@ -158,7 +158,7 @@ func (c *client) answered(err error, began time.Time) error {
 	return err
 }
 
-// together runs n and returns the first error.
+// together runs n goroutines and returns the first error.
 func together(n int, run func(i int) error) error {
 	errs := make(chan error, n)
 	for i := range n {
@@ -166,7 +166,7 @@ func together(n int, run func(i int) error) error {
 	}
 	for range n {
 		if err := <-errs; err != nil {
-			return err // The process ends; so do the others.
+			return err // The other goroutines end with the process.
 		}
 	}
 	return nil
@@ -180,7 +180,7 @@ func value(n int) []byte {
 	return b
 }
 
-// renew is the nodes: one transaction a period each, as kube-apiserver sends it.
+// renew runs the nodes. Each sends one transaction per period, as kube-apiserver would.
 func renew(ctx context.Context, c *client) error {
 	conn, err := process.Dial(c.address)
 	if err != nil {
@@ -227,7 +227,7 @@ func renew(ctx context.Context, c *client) error {
 	})
 }
 
-// storm is the writers of events. To connect can take them long: they wait for it.
+// storm runs the writers of events. They wait for their connections, which can be slow under overload.
 func storm(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, writersConns)
 	if err != nil {
@@ -255,7 +255,7 @@ func storm(ctx context.Context, c *client) error {
 	})
 }
 
-// list reads all pods, over a connection for each that reads.
+// list repeatedly lists all pods, with one connection per client.
 func list(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, lists)
 	if err != nil {
@@ -307,7 +307,7 @@ func dial(address string, n int) ([]*grpc.ClientConn, error) {
 
 func closeAll(conns []*grpc.ClientConn) {
 	for _, conn := range conns {
-		_ = conn.Close() // Nothing is under way on it.
+		_ = conn.Close() // No calls are in flight.
 	}
 }
 

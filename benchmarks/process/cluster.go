@@ -38,7 +38,7 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 	for i, at := range places {
 		at.initial = strings.Join(initial, ",")
 		folder := filepath.Join(dir, at.name)
-		// With its data: kine does not make the folder.
+		// Create the data directory too, because kine does not.
 		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
 			return nil, err
 		}
@@ -59,10 +59,10 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 // leaderTimeout bounds the search for the leader.
 const leaderTimeout = 10 * time.Second
 
-// Leader is the member that leads.
+// Leader returns the current leader.
 func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	if len(c) == 1 {
-		return c[0], nil // kine does not say.
+		return c[0], nil // kine reports no leader.
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
@@ -84,7 +84,7 @@ func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	}
 }
 
-// Started is how long the last of them took to answer.
+// Started returns the longest startup time of any member.
 func (c Cluster) Started() time.Duration {
 	var longest time.Duration
 	for _, s := range c {
@@ -93,7 +93,7 @@ func (c Cluster) Started() time.Duration {
 	return longest
 }
 
-// Usage is the sum of all members'.
+// Usage returns the total usage of all members.
 func (c Cluster) Usage() (Usage, error) {
 	var sum Usage
 	for _, s := range c {
@@ -122,7 +122,7 @@ func (c Cluster) PeakBytes() (int64, error) { return c.sum((*Server).PeakBytes) 
 // RSSBytes returns the sum of the members' resident memory.
 func (c Cluster) RSSBytes() (int64, error) { return c.sum((*Server).RSSBytes) }
 
-// DiskBytes is the space that all data directories take.
+// DiskBytes returns the total size of the data directories.
 func (c Cluster) DiskBytes() (int64, error) { return c.sum((*Server).DiskBytes) }
 
 func (c Cluster) sum(of func(*Server) (int64, error)) (int64, error) {
@@ -137,7 +137,7 @@ func (c Cluster) sum(of func(*Server) (int64, error)) (int64, error) {
 	return sum, nil
 }
 
-// Stop ends all members as an operator would, at once.
+// Stop stops all members concurrently, with SIGTERM.
 func (c Cluster) Stop() error {
 	errs := make([]error, len(c))
 	var all sync.WaitGroup

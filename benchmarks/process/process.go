@@ -22,9 +22,8 @@ import (
 )
 
 const (
-	// startTimeout and stopTimeout bound a start until the first answer, and an
-	// end after SIGTERM.
-	// A restart of a large store takes etcd the better part of a minute.
+	// startTimeout limits the wait for the first response, and stopTimeout the wait for the exit
+	// after SIGTERM. etcd needs almost a minute to restart with a large store.
 	startTimeout = 10 * time.Minute
 	stopTimeout  = 30 * time.Second
 )
@@ -48,7 +47,7 @@ type Server struct {
 	killed bool // by Kill, and not started again
 }
 
-// place is where a member is in its cluster.
+// place is a member's name, its addresses, and its --initial-cluster.
 type place struct{ name, client, peer, initial string }
 
 // start runs a program with etcd's flags on a new data directory below dir, and
@@ -61,8 +60,7 @@ func start(ctx context.Context, binary, dir string, at place, args []string) (*S
 	return s, nil
 }
 
-// Restart starts a server that has ended again, on the same data, and returns when it
-// answers.
+// Restart starts a stopped server on its existing data, and returns once it responds.
 func (s *Server) Restart(ctx context.Context) error { return s.run(ctx) }
 
 func (s *Server) run(ctx context.Context) error {
@@ -95,11 +93,11 @@ func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary)
 // IsEtcd reports whether a program is etcd, by its name.
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
 
-// arguments tell a program where to listen and to write.
+// arguments returns the flags for a program's addresses and data directory.
 func arguments(binary, dir string, at place) []string {
 	data := filepath.Join(dir, "data")
 	if IsKine(binary) {
-		// As durable as the others: kine's own setting does not sync each commit.
+		// _sync=FULL makes kine as durable as the others. By default it does not sync each commit.
 		return []string{
 			"--listen-address=" + at.client, "--metrics-bind-address=0",
 			"--endpoint=sqlite://" + filepath.Join(data, "state.db") +
@@ -137,7 +135,7 @@ func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 		err := cmd.Start()
 		started <- err
 		if err == nil {
-			_ = cmd.Wait() // ProcessState says it, too.
+			_ = cmd.Wait() // The result is in cmd.ProcessState.
 		}
 		close(exited)
 	}()
@@ -162,7 +160,7 @@ func (s *Server) waitReady(ctx context.Context) error {
 	return errors.Join(err, conn.Close())
 }
 
-// Dial opens a connection that finds a starting server soon.
+// Dial opens a connection with a short reconnect backoff, so that it notices a starting server quickly.
 func Dial(address string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -178,7 +176,7 @@ func Dial(address string) (*grpc.ClientConn, error) {
 // maxTailBytes bounds how much of a log an error quotes.
 const maxTailBytes = 2 << 10
 
-// LogTail is the end of a log, or why there is none.
+// LogTail returns the end of a log file, or the error text if it cannot be read.
 func LogTail(name string) string {
 	log, err := os.ReadFile(name)
 	if err != nil {
@@ -187,7 +185,7 @@ func LogTail(name string) string {
 	return string(log[max(0, len(log)-maxTailBytes):])
 }
 
-// Stop ends the server as an operator would.
+// Stop sends SIGTERM and waits for the server to exit.
 func (s *Server) Stop() error {
 	select {
 	case <-s.exited:
@@ -209,7 +207,7 @@ func (s *Server) Stop() error {
 	}
 }
 
-// Kill ends the server at once, and returns when it is gone. Stop does nothing more.
+// Kill kills the server and waits for it to exit. A later Stop does nothing.
 func (s *Server) Kill() error {
 	s.killed = true
 	err := s.cmd.Process.Kill()

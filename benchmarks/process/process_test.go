@@ -19,7 +19,7 @@ func TestUsage(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
 	file := filepath.Join(dir, "data", "file")
-	// The shell tells when it has written, and then waits for its input's end.
+	// The shell prints a line after it has written the file, and then waits for stdin to close.
 	cmd := exec.Command("/bin/sh", "-c", `
 		i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done
 		dd if=/dev/zero of="$0" bs=1M count=4 conv=fsync 2>/dev/null
@@ -79,8 +79,7 @@ func TestArguments(t *testing.T) {
 	require.False(t, IsEtcd("/etcd/pebbledash"))
 }
 
-// A server that was killed starts again at the same place; to stop one that was killed
-// is no error.
+// A killed server can be restarted in the same directory, and stopping it is not an error.
 func TestRestart(t *testing.T) {
 	dir := t.TempDir()
 	bin := filepath.Join(dir, "server")
@@ -88,7 +87,7 @@ func TestRestart(t *testing.T) {
 	s := &Server{binary: bin, at: place{name: "m1", client: "127.0.0.1:1"}, dir: dir}
 	for range 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		require.ErrorContains(t, s.Restart(ctx), "gives no answer") // and was killed
+		require.ErrorContains(t, s.Restart(ctx), "gives no answer") // Restart has killed the process.
 		cancel()
 		require.NoError(t, s.Stop())
 	}

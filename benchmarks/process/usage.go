@@ -18,8 +18,7 @@ import (
 
 // Usage is the resources that a process has used since its start.
 type Usage struct {
-	// CPU is user and system time of all its threads, those that have ended
-	// included.
+	// CPU is the user and system time of all threads, including exited ones.
 	CPU time.Duration
 	// WrittenBytes counts the bytes that the process caused to be sent to disk: each page that it dirtied,
 	// minus those that were discarded before they were written.
@@ -93,7 +92,7 @@ func (s *Server) proc(name string) string {
 	return filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), name)
 }
 
-// field finds the number behind a name at the beginning of a line.
+// field returns the number that follows name at the start of a line.
 func field(text []byte, name string) (int64, error) {
 	for line := range bytes.Lines(text) {
 		rest, ok := bytes.CutPrefix(line, []byte(name))
@@ -121,7 +120,7 @@ func (s *Server) DiskBytes() (int64, error) {
 			return gone(err)
 		}
 		if stat, ok := info.Sys().(*syscall.Stat_t); ok && info.Mode().IsRegular() {
-			const blockBytes = 512 // stat's unit, whatever the file system's
+			const blockBytes = 512 // the unit of Stat_t.Blocks on every file system
 			sum += stat.Blocks * blockBytes
 		}
 		return nil

@@ -8,26 +8,26 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Message is one that is not decoded.
+// Message is an undecoded gRPC message.
 type Message struct{ buffers mem.BufferSlice }
 
-// Size is how many bytes it has.
+// Size returns the message's length in bytes.
 func (m *Message) Size() int { return m.buffers.Len() }
 
-// Take returns its bytes, and leaves it empty.
+// Take returns the message's bytes and frees the message.
 func (m *Message) Take() []byte {
 	data := m.buffers.Materialize()
 	m.Free()
 	return data
 }
 
-// Free leaves it empty.
+// Free releases the message's buffers.
 func (m *Message) Free() {
 	m.buffers.Free()
 	m.buffers = nil
 }
 
-// codec reads Messages as they are, and all else as protobuf.
+// codec leaves a Message undecoded, and decodes all other types as protobuf.
 type codec struct{ encoding.CodecV2 }
 
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
@@ -70,7 +70,7 @@ func Fields(data []byte, yield func(number protowire.Number, value []byte, varin
 	return nil
 }
 
-// Bytes returns a field of bytes of a message, nil if it is not there.
+// Bytes returns a length-delimited field of a message, or nil if it is missing.
 func Bytes(message []byte, number protowire.Number) []byte {
 	var found []byte
 	err := Fields(message, func(n protowire.Number, value []byte, _ uint64) {
@@ -84,7 +84,7 @@ func Bytes(message []byte, number protowire.Number) []byte {
 	return found
 }
 
-// Varint returns a field of a message that is a number, 0 if it is not there.
+// Varint returns a varint field of a message, or 0 if it is missing.
 func Varint(message []byte, number protowire.Number) int64 {
 	var found uint64
 	err := Fields(message, func(n protowire.Number, value []byte, varint uint64) {

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Watch begins a watch on a stream of its own, and returns when it is there.
+// Watch opens a new stream with one watch, and returns once the watch is created.
 func Watch(ctx context.Context, conn *grpc.ClientConn, r *pb.WatchCreateRequest) (grpc.ClientStream, error) {
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true},
 		pb.Watch_Watch_FullMethodName, Option())

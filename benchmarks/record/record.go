@@ -12,23 +12,23 @@ import (
 	"strings"
 )
 
-// Suffix ends the names of record files. The text beside one ends in .txt.
+// Suffix is the extension of record files. Each has a .txt file of the same name with the printed results.
 const Suffix = ".jsonl"
 
 // File is one run.
 type File struct {
-	// Name is the file's, without Suffix.
+	// Name is the file's name, without Suffix.
 	Name string `json:"-"`
 	// Mode is the benchmark's mode.
 	Mode string `json:"mode"`
-	// Last is the server that ratios are to.
+	// Last is the server that is the baseline of ratios.
 	Last string `json:"last"`
 	// About describes the machine, the versions and the time.
 	About [][2]string `json:"about"`
 	Rows  []Row       `json:"-"`
 }
 
-// Row is a row of a table, of one server.
+// Row is one server's part of a table row.
 type Row struct {
 	Sheet string `json:"sheet"`
 	Title string `json:"title"`
@@ -36,7 +36,7 @@ type Row struct {
 	First string `json:"first"`
 	Row   string `json:"row"`
 	Peer  string `json:"peer"`
-	// Values are those of each turn, by the title of a column.
+	// Values holds one value per turn, by column title.
 	Values Values `json:"values"`
 }
 
@@ -115,8 +115,7 @@ func Read(name string, r io.Reader) (*File, error) {
 	return f, lines.Err()
 }
 
-// ReadDir reads all files of a folder. Their names begin with their dates, so that
-// the oldest comes first.
+// ReadDir reads all record files in dir, oldest first. It relies on their names beginning with the date.
 func ReadDir(dir string) ([]*File, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "*"+Suffix))
 	if err != nil {

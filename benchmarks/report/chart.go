@@ -58,18 +58,17 @@ const (
 	chartWidth  = 560.0
 	laneHeight  = 12.0
 	rowGap      = 9.0
-	charWidth   = 7.0 // of a row's name, at 11.5 px
+	charWidth   = 7.0 // per character of a row's name, at 11.5 px
 	axisHeight  = 24.0
-	labelWidth  = 46.0 // of a number behind a point
+	labelWidth  = 46.0 // of the number next to a point
 	lineHeight  = 250.0
 	axisWidth   = 46.0
 	belowHeight = 40.0
-	// manyLines is from how many rows on a chart has its axis above, too.
+	// manyLines is the number of rows above which a chart repeats its axis at the top.
 	manyLines = 10
 )
 
-// dots draws a row a line: a point for each server, and from its least to its greatest
-// value.
+// dots draws a row for each line. Each server has a dot at its median, and a bar from its minimum to its maximum.
 func (c *chart) dots() string {
 	peers := c.peers()
 	longest := 0
@@ -80,7 +79,7 @@ func (c *chart) dots() string {
 	rowHeight := float64(len(peers))*laneHeight + rowGap
 	first := 4.0 // where the first row begins
 	if len(c.lines) > manyLines {
-		first += axisHeight // for a second axis: the other one is out of sight
+		first += axisHeight // room for the top axis
 	}
 	s := &svg.Canvas{Width: max(chartWidth, left+300), Height: first + float64(len(c.lines))*rowHeight + axisHeight}
 	bottom := s.Height - axisHeight
@@ -122,14 +121,14 @@ func (c *chart) numeric() bool {
 	return len(c.lines) > 1
 }
 
-// curves draws a curve for each server over the rows' numbers, with both axes logarithmic. A figure that
-// does not depend on the number is level.
+// curves draws a curve for each server over the rows' numbers, with both axes logarithmic. A value that
+// does not depend on the number gives a flat curve.
 func (c *chart) curves(below string) string {
 	s := &svg.Canvas{Width: 376, Height: lineHeight}
 	bottom := s.Height - belowHeight
 	var xs []float64
 	for _, l := range c.lines {
-		v, _ := strconv.ParseFloat(l.name, 64) // numeric has tried.
+		v, _ := strconv.ParseFloat(l.name, 64) // numeric has checked the name.
 		xs = append(xs, v)
 	}
 	x := svg.NewScale(xs, axisWidth, s.Width-16, svg.Log)
@@ -162,7 +161,7 @@ func (c *chart) curves(below string) string {
 // REQUIRES: numeric.
 func (c *chart) sortNumeric() {
 	slices.SortStableFunc(c.lines, func(a, b line) int {
-		x, _ := strconv.ParseFloat(a.name, 64) // numeric has tried.
+		x, _ := strconv.ParseFloat(a.name, 64) // numeric has checked the names.
 		y, _ := strconv.ParseFloat(b.name, 64)
 		return cmp.Compare(x, y)
 	})

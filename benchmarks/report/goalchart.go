@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// goalDots draws how far each goal is from its bound: left of the line is met, whatever
-// the bound and which way it is.
+// goalDots draws how far each result is from its goal's bound. Met goals are left of the line, for
+// both upper and lower bounds.
 func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0
@@ -45,7 +45,7 @@ func goalDots(verdicts []Verdict) string {
 	return s.Done("goals")
 }
 
-// share is 1 at the bound, and less if the goal is met with something to spare.
+// share returns the result relative to the bound: 1 at the bound, and less if the goal is exceeded.
 func (v Verdict) share() float64 {
 	if v.AtLeast {
 		return v.Bound / v.Measured.Median

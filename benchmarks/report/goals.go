@@ -10,18 +10,18 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// Goal is a figure to reach.
+// Goal is a performance target.
 type Goal struct {
 	What string
-	// Modes are where it is measured; the latest result of any of them counts.
+	// Modes are the benchmark modes that measure the goal. The latest result of any of them counts.
 	Modes []string
-	// Sheet, Row and Metric are where it stands, of the server Peer.
+	// Sheet, Row, Peer and Metric locate the measurement in a result.
 	Sheet, Row, Peer, Metric string
 	// Bound limits the ratio to the last server or, if Absolute is set, the figure itself. It is an upper
 	// bound, or a lower one if AtLeast is set.
 	Bound             float64
 	AtLeast, Absolute bool
-	// Against, if set, is a row of the same server, which takes the place of the last server.
+	// Against, if set, is another row of the same server. It replaces the last server as the baseline of the ratio.
 	Against string
 }
 
@@ -34,7 +34,7 @@ const (
 // The modes that measure loads on one member.
 var single = []string{"full", "quick"}
 
-// Goals are all there are. Columns and rows are named as the tables name them.
+// Goals lists all goals. Columns and rows have the same names as in the tables of results.
 var Goals = []Goal{
 	{"p50 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p50 ms", 2, false, true, ""},
 	{"p99 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p99 ms", 6, false, true, ""},
@@ -95,9 +95,9 @@ var Goals = []Goal{
 // Verdict is the result for a goal.
 type Verdict struct {
 	Goal
-	// Measured is the figure, or the ratio, NaN if there is none.
+	// Measured is the value or the ratio, or NaN if it was not measured.
 	Measured stats.Summary
-	// File is the result that it is from.
+	// File is the name of the result that Measured comes from.
 	File string
 }
 
@@ -138,7 +138,7 @@ func (v Verdict) Wanted() string {
 	return text
 }
 
-// Judge judges all goals by the latest result that has each.
+// Judge judges each goal by the latest result that measures it.
 func Judge(goals []Goal, files []*record.File) []Verdict {
 	verdicts := make([]Verdict, len(goals))
 	for i, g := range goals {
@@ -153,7 +153,7 @@ func Judge(goals []Goal, files []*record.File) []Verdict {
 	return verdicts
 }
 
-// measure is the goal's figure in a result, a turn each; empty if it is not there.
+// measure returns the goal's values in a result, one per turn, or none if the result does not measure it.
 func (g Goal) measure(f *record.File) []float64 {
 	if !g.of(f.Mode) {
 		return nil

@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page: sheets whose rows go into the same charts, one chart a
-// metric.
+// section is a part of the page. The rows of its sheets share charts, one chart per metric.
 type section struct {
 	title, text string
 	sheets      []string
@@ -95,7 +94,7 @@ var wholeMetrics = []string{"start ms", "CPU s", "written B/write", "disk MiB"}
 
 var growthMetrics = []string{"put CPU µs/op", "put p50 ms", "get CPU µs/op", "get p50 ms"}
 
-// Page writes a page about all results of a folder: it needs nothing but itself.
+// Page writes a self-contained HTML page with all results in dir.
 func Page(w io.Writer, dir string, files []*record.File) error {
 	out := &strings.Builder{}
 	out.WriteString(head)
@@ -159,7 +158,7 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts are those of a section, and the results that they are from.
+// charts returns a section's charts, the label of their rows, and the names of the results that they use.
 func (s section) charts(files []*record.File) (charts []*chart, below string, from []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

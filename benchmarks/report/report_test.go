@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 )
 
-// file is a result of two servers in a sheet, as many turns as there are values.
+// file returns a result with one row for two servers. Each value is one turn.
 func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record.File {
 	one := func(peer string, xs []float64) record.Row {
 		return record.Row{Sheet: sheet, Title: "a title", First: "clients", Row: row, Peer: peer, Values: record.Values{metric: xs}}
@@ -56,7 +56,7 @@ func TestJudge(t *testing.T) {
 	against := less
 	against.Against = "1/1"
 	require.InDelta(t, 0.6, Judge([]Goal{against}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
-	// The latest that has it counts, and one without it takes nothing away.
+	// The latest result that measures the goal counts, even if a later one does not measure it.
 	files := []*record.File{
 		file("1", "full", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
 		file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{90}, []float64{100}),
@@ -74,8 +74,7 @@ func TestJudge(t *testing.T) {
 	require.Contains(t, text.String(), "0 of 2 met, 1 not measured")
 }
 
-// Each goal names a sheet that has a section with its metric; a slip of the pen would
-// leave it "not measured" for ever.
+// Each goal must name a sheet and a metric that a section draws. A typo would leave it "not measured" for ever.
 func TestGoalsAreDrawn(t *testing.T) {
 	for _, g := range Goals {
 		found := false

@@ -2,17 +2,17 @@ package requests
 
 import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-// Create makes an object that is not there.
+// Create returns a transaction that creates an object if it does not exist.
 func Create(key, value []byte, lease int64) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: ifMod(key, 0), Success: put(key, value, lease)}
 }
 
-// Update replaces an object that nobody has written since revision mod, or reads it.
+// Update returns a transaction that replaces an object if its mod revision is mod, and otherwise reads it.
 func Update(key []byte, mod int64, value []byte, lease int64) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: ifMod(key, mod), Success: put(key, value, lease), Failure: read(key)}
 }
 
-// Delete removes an object that nobody has written since revision mod, or reads it.
+// Delete returns a transaction that deletes an object if its mod revision is mod, and otherwise reads it.
 func Delete(key []byte, mod int64) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: ifMod(key, mod),
@@ -24,7 +24,7 @@ func Delete(key []byte, mod int64) *pb.TxnRequest {
 // CompactKey is the key through which kube-apiservers agree on which of them compacts.
 const CompactKey = "compact_rev_key"
 
-// Compactor takes the turn to compact, if the key still has the version.
+// Compactor returns a transaction that claims the next compaction if CompactKey still has the given version.
 func Compactor(version int64, value []byte) *pb.TxnRequest {
 	key := []byte(CompactKey)
 	return &pb.TxnRequest{

@@ -26,11 +26,10 @@ func Summarize(xs []float64) Summary {
 	return Summary{median, sorted[0], sorted[n-1]}
 }
 
-// Spread is how far the measurements lie apart, in proportion to the median.
+// Spread returns the range of the measurements relative to the median.
 func (s Summary) Spread() float64 { return (s.High - s.Low) / s.Median }
 
-// String is the median, and the least and the greatest in brackets if they
-// differ.
+// String returns the median, followed by the minimum and maximum in parentheses if they differ.
 func (s Summary) String() string {
 	switch {
 	case math.IsNaN(s.Median):
@@ -67,8 +66,7 @@ func Ratios(xs, ys []float64) []float64 {
 	return ratios
 }
 
-// Quantile is the least of the sorted values that at least the share q of them
-// does not exceed. Of none, it is zero.
+// Quantile returns the q-quantile of sorted by the nearest-rank method, or the zero value if sorted is empty.
 func Quantile[T cmp.Ordered](sorted []T, q float64) T {
 	if len(sorted) == 0 {
 		var zero T

@@ -7,19 +7,19 @@ import (
 	"strings"
 )
 
-// Canvas is a drawing under way.
+// Canvas is an SVG drawing under construction.
 type Canvas struct {
 	Width, Height float64
 
 	drawn strings.Builder
 }
 
-// Line draws a straight line; color may be "", for that of its class.
+// Line draws a straight line. If color is "", the class determines the colour.
 func (c *Canvas) Line(x1, y1, x2, y2 float64, class, color string) {
 	fmt.Fprintf(&c.drawn, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" class="%s"%s/>`, x1, y1, x2, y2, class, stroke(color))
 }
 
-// Dot draws a point that tells its title.
+// Dot draws a point with title as its tooltip.
 func (c *Canvas) Dot(x, y float64, color, title string) {
 	fmt.Fprintf(&c.drawn, `<circle cx="%.1f" cy="%.1f" r="3.6" fill="%s"><title>%s</title></circle>`, x, y, color, html.EscapeString(title))
 }
@@ -43,7 +43,7 @@ func (c *Canvas) Rect(x, y, w, h float64, class string) {
 	fmt.Fprintf(&c.drawn, `<rect x="%.1f" y="%.1f" width="%.1f" height="%.1f" class="%s"/>`, x, y, w, h, class)
 }
 
-// Across draws the grid of a scale from left to right, some n lines, with its ticks below.
+// Across draws about n vertical grid lines for a horizontal scale, with labels below them.
 func (c *Canvas) Across(x Scale, n int, top, bottom float64) {
 	for _, t := range x.Ticks(n) {
 		c.Line(x.At(t), top, x.At(t), bottom, "grid", "")
@@ -51,7 +51,7 @@ func (c *Canvas) Across(x Scale, n int, top, bottom float64) {
 	}
 }
 
-// Up draws that of a scale from the bottom up, with its ticks on the left.
+// Up draws about n horizontal grid lines for a vertical scale, with labels on their left.
 func (c *Canvas) Up(y Scale, n int, left, right float64) {
 	for _, t := range y.Ticks(n) {
 		c.Line(left, y.At(t), right, y.At(t), "grid", "")
@@ -59,7 +59,7 @@ func (c *Canvas) Up(y Scale, n int, left, right float64) {
 	}
 }
 
-// Done is the whole drawing.
+// Done returns the finished SVG element.
 func (c *Canvas) Done(label string) string {
 	return fmt.Sprintf(`<svg viewBox="0 0 %.0f %.0f" width="%.0f" height="%.0f" role="img" aria-label="%s">%s</svg>`,
 		c.Width, c.Height, c.Width, c.Height, html.EscapeString(label), c.drawn.String())
@@ -82,14 +82,14 @@ const (
 	Auto
 )
 
-// Scale puts values between two places.
+// Scale maps values to positions on an axis.
 type Scale struct {
 	low, high float64
 	from, to  float64
 	log       bool
 }
 
-// farApart is the ratio of the greatest to the least value from which an Auto scale is logarithmic.
+// farApart is the ratio of maximum to minimum above which an Auto scale is logarithmic.
 const farApart = 12
 
 // NewScale makes a scale for values. A logarithmic scale shows only positive ones.
@@ -128,7 +128,7 @@ func (s Scale) At(v float64) float64 {
 	return s.from + (s.to-s.from)*(v-s.low)/(s.high-s.low)
 }
 
-// Ticks are round values on the scale, n or so.
+// Ticks returns about n round values on the scale.
 func (s Scale) Ticks(n int) []float64 {
 	var ticks []float64
 	if !s.log {
@@ -156,7 +156,7 @@ func (s Scale) Ticks(n int) []float64 {
 	return ticks
 }
 
-// round is the next of 1, 2 and 5 times a power of ten.
+// round rounds x up to 1, 2 or 5 times a power of ten.
 func round(x float64) float64 {
 	power := math.Pow(10, math.Floor(math.Log10(x)))
 	for _, m := range []float64{1, 2, 5} {

@@ -14,13 +14,14 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
 )
 
-// The keys. They look like Kubernetes' and lie in folders of their own, so that
-// no load changes what another one uses.
+// The keys resemble Kubernetes keys. Each load has its own folder, so that it does not change the
+// keys of another load.
 const (
-	// readKeys are there from the beginning, putKeys come to be.
+	// readKeys is the number of keys that Prepare puts, and putKeys the number that the put loads write.
 	readKeys = 10_000
 	putKeys  = 10_000
-	// txnKeys are of one client each, which must know their revisions.
+	// txnKeys is the number of keys per client in the txn loads. Clients do not share keys, because
+	// they must know their revisions.
 	txnKeys = 16
 
 	keyDigits = 8
@@ -29,8 +30,7 @@ const (
 	readFolder = "read"
 )
 
-// client sends requests one after another. It uses the same request messages
-// again and again.
+// client sends one request at a time. It reuses its request messages.
 type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
@@ -85,7 +85,7 @@ func (c *client) setFolders(l Load, name string) {
 	}
 }
 
-// setKey makes key the i-th of all folders, in turn.
+// setKey sets c.key to key i. Consecutive keys alternate between the folders.
 func (c *client) setKey(i int) {
 	c.key = c.keys[i%len(c.keys)]
 	var digits [20]byte
@@ -97,7 +97,7 @@ func (c *client) setKey(i int) {
 	copy(end[keyDigits-len(number):], number)
 }
 
-// value is random: neither server shall win by compressing zeros.
+// value returns random bytes, so that no server gains from compression.
 func (c *client) value(size int) []byte {
 	at := c.random.IntN(len(c.values) - size)
 	return c.values[at : at+size]
@@ -123,8 +123,7 @@ func (c *client) get(ctx context.Context, size, i int) error {
 	return nil
 }
 
-// create is how kube-apiserver makes an object: if there is none, then PUT. kine takes
-// no other way.
+// create creates a key with the transaction that kube-apiserver uses, because kine does not support plain puts.
 func (c *client) create(ctx context.Context, size, i int) error {
 	c.setKey(i)
 	_, err := c.kv.Txn(ctx, requests.Create(c.key, c.value(size), 0))
@@ -160,8 +159,7 @@ func (c *client) beginTxn(ctx context.Context) error {
 	return nil
 }
 
-// errCompare is a transaction that did not do its work: it would be measured as
-// a cheap success.
+// errCompare fails the run if a compare fails, because the transaction would otherwise count as a cheap success.
 var errCompare = errors.New("a transaction's compare failed, though nobody else writes its key")
 
 func (c *client) txn(ctx context.Context, size int) error {

@@ -1,11 +1,10 @@
-// Package workload puts a server under load: many clients, each of which sends
-// one request after another and waits for its answer, over a few shared
-// connections. It speaks raw gRPC, for the lowest cost of its own: it runs on
-// the same machine as the server.
+// Package workload puts a server under a closed-loop load: many clients share a few connections,
+// and each sends one request at a time. It uses plain gRPC to keep its CPU cost low, because it
+// runs on the same machine as the server.
 //
-//	load.go     what is asked
+//	load.go     the kinds of load
 //	client.go   one client of each kind
-//	run.go      all of them: prepare, warm up, measure
+//	run.go      runs the clients: prepare, warm up, measure
 //
 // Every load leaves the store so that any other may follow.
 package workload

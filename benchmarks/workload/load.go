@@ -8,18 +8,18 @@ import (
 
 // Load is a kind of request, of one size.
 type Load struct {
-	// Name is short and without spaces, Title says it to people.
+	// Name is a short identifier without spaces. Title is the description for readers.
 	Name, Title string
 	// Writes is set if each request makes one revision.
 	Writes bool
 
 	kind       kind
 	valueBytes int
-	// keys is how many keys puts and gets are of, 0 for the default.
+	// keys is the number of keys that puts and gets use; 0 means the default.
 	keys int
-	// folder is where a get reads, "" for where Prepare has put.
+	// folder is the folder of the keys. If it is "", gets read the keys of Prepare and puts use Name.
 	folder string
-	// resources are where the keys are, in turn; none is one.
+	// resources are the resources that the keys alternate between. If it is empty, all keys share one resource.
 	resources []string
 }
 
@@ -32,11 +32,11 @@ const (
 	serializableGet
 )
 
-// readValueBytes is the size of the values that are there to be read.
+// readValueBytes is the size of the values that Prepare puts.
 const readValueBytes = 1 << 10
 
-// Loads are those for one member, in an order in which they can follow each other:
-// reads find a store that has been written to.
+// Loads are the loads for a single member. The reads come last, so that they run on a store that
+// has been written to.
 var Loads = []Load{
 	{Name: "put256", Title: "put, 256 B", Writes: true, kind: put, valueBytes: 256},
 	{Name: "put1k", Title: "put, 1 KiB", Writes: true, kind: put, valueBytes: 1 << 10},
@@ -45,37 +45,36 @@ var Loads = []Load{
 	{Name: "get1k-serializable", Title: "get, serializable, 1 KiB", kind: serializableGet, valueBytes: readValueBytes},
 }
 
-// Grouped are writes of keys of several groups: config maps, events, leases and
-// pods, each a quarter.
+// Grouped are write loads that spread evenly over four raft groups: config maps, events, leases and pods.
 var Grouped = []Load{
 	{Name: "put256-groups", Title: "put, 256 B, keys of four groups", Writes: true, kind: put, valueBytes: 256, resources: grouped},
 	{Name: "put1k-groups", Title: "put, 1 KiB, keys of four groups", Writes: true, kind: put, valueBytes: 1 << 10, resources: grouped},
 	{Name: "txn1k-groups", Title: "Kubernetes txn, 1 KiB, keys of four groups", Writes: true, kind: txn, valueBytes: 1 << 10, resources: grouped},
 }
 
-// grouped are resources that have raft groups of their own, and one that has not.
+// grouped lists one resource of the default group, and the three that have their own raft groups.
 var grouped = []string{"configmaps", "events", "leases", "pods"}
 
-// Large are of values that not many objects have: a large config map, a custom
-// resource.
+// Large are loads with unusually large values, like a large config map or custom resource.
 var Large = []Load{
 	{Name: "put16k", Title: "put, 16 KiB", Writes: true, kind: put, valueBytes: 16 << 10},
 }
 
-// Huge are measured only if they are named.
+// Huge are loads that run only if -loads names them.
 var Huge = []Load{
 	{Name: "put100k", Title: "put, 100 KiB", Writes: true, kind: put, valueBytes: 100 << 10},
 	{Name: "put1m", Title: "put, 1 MiB", Writes: true, kind: put, valueBytes: 1 << 20},
 }
 
-// All are Loads, Large, Huge and Grouped.
+// All returns Loads, Large, Huge and Grouped.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
 // Population describes puts and gets of a number of keys over a number of resources. The caller must first
 // put the keys with fill.Run and Key.
 type Population struct {
 	Keys, ValueBytes int
-	// Resources have names from Resource(0) on; 0 is one of another name.
+	// Resources is the number of resources, which are named by Resource. If it is 0, all keys share
+	// the default resource.
 	Resources int
 }
 
@@ -85,7 +84,7 @@ func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
 // populated is the folder of a population's keys.
 const populated = "population"
 
-// Key is key i.
+// Key returns key i.
 func (p Population) Key(i int) []byte {
 	folders := Load{resources: p.resources()}.folders()
 	return fmt.Appendf(nil, "%s%s/%0*d", folders[i%len(folders)], populated, keyDigits, i)
@@ -99,7 +98,7 @@ func (p Population) resources() []string {
 	return names
 }
 
-// Loads are a put and a get of random keys.
+// Loads returns a put load and a get load on random keys of the population.
 func (p Population) Loads() (putLoad, getLoad Load) {
 	l := Load{valueBytes: p.ValueBytes, keys: p.Keys, folder: populated, resources: p.resources()}
 	putLoad, getLoad = l, l
@@ -116,7 +115,7 @@ func Reads(loads []Load) bool {
 // Full reports whether the load needs the full etcd API. kine has no plain puts and no serializable reads.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
-// folders are where the keys of a load are.
+// folders returns the prefixes of a load's keys.
 func (l Load) folders() []string {
 	if len(l.resources) == 0 {
 		return []string{"/registry/benchmark/"}
@@ -149,7 +148,7 @@ func Pick[T any](what string, all []T, nameOf func(T) string, names string) (pic
 	return picked, nil
 }
 
-// NamesOf are the names of all, separated by commas.
+// NamesOf returns the names of the elements, separated by commas.
 func NamesOf[T any](all []T, nameOf func(T) string) string {
 	names := make([]string, len(all))
 	for i, one := range all {
@@ -158,7 +157,7 @@ func NamesOf[T any](all []T, nameOf func(T) string) string {
 	return strings.Join(names, ",")
 }
 
-// Shape is how many clients there are, and how many connections they share.
+// Shape is a number of clients, and the number of connections that they share.
 type Shape struct {
 	Conns, Clients int
 	// Leader is set if all connections go to the leader. Otherwise they go to each member in turn, the

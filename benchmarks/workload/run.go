@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// Prepare puts the values that are there to be read.
+// Prepare puts the keys that the get loads read.
 func Prepare(ctx context.Context, conn *grpc.ClientConn) error {
 	const clients = 64
 	values := randomBytes()
@@ -42,7 +42,7 @@ func randomBytes() []byte {
 	return b
 }
 
-// together runs n goroutines and returns the first error of one of them.
+// together runs n goroutines, waits for all, and returns the first error.
 func together(n int, run func(n int) error) error {
 	errs := make(chan error, n)
 	for i := range n {
@@ -51,7 +51,7 @@ func together(n int, run func(n int) error) error {
 	var failed error
 	for range n {
 		if err := <-errs; err != nil && failed == nil {
-			failed = err // The first; others may follow from it.
+			failed = err // Later errors may result from the first.
 		}
 	}
 	return failed
@@ -65,11 +65,11 @@ type Result struct {
 	Latencies []time.Duration
 }
 
-// Config says how to run a load.
+// Config configures Run.
 type Config struct {
 	Load  Load
 	Shape Shape
-	// Addresses are those of the members that connections go to, in turn.
+	// Addresses are the members' addresses. Connections are assigned to them in turn.
 	Addresses []string
 	// Warmup begins when every client has had its first answer, and comes
 	// before Measure. The measurement is extended until at least one operation has ended.
@@ -88,14 +88,14 @@ const (
 // progress coordinates the clients of a run.
 type progress struct {
 	phase atomic.Int32
-	// Each client sends on begun after its first answer, and on measured after the first that counts.
+	// Each client sends on begun after its first response, and on measured after its first measured response.
 	begun, measured chan struct{}
 }
 
-// answerTimeout bounds how long a run may take longer than it should.
+// answerTimeout is how much longer than Warmup and Measure a run may take.
 const answerTimeout = 30 * time.Second
 
-// Run runs a load. An error of any request is an error of the run.
+// Run runs a load. It fails if any request fails.
 func Run(ctx context.Context, cfg Config) (Result, error) {
 	ctx, stop := context.WithTimeout(ctx, cfg.Warmup+cfg.Measure+answerTimeout)
 	defer stop()
@@ -104,7 +104,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	var conns []*grpc.ClientConn
 	defer func() {
 		for _, conn := range conns {
-			_ = conn.Close() // Nothing is under way on it.
+			_ = conn.Close() // No calls are in flight.
 		}
 	}()
 	for i := range cfg.Shape.Conns {
@@ -125,7 +125,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 			mine, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, p)
 			if err != nil {
 				err = fmt.Errorf("client %d: %w", n, err)
-				cancel(err) // There is no use in waiting for the others.
+				cancel(err) // Stop the other clients.
 				return context.Cause(ctx)
 			}
 			mu.Lock()
@@ -144,7 +144,8 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	return Result{Ops: len(latencies), Elapsed: elapsed, Latencies: latencies}, err
 }
 
-// conduct moves the phases on: by the clock, once all clients have begun.
+// conduct waits until all clients have begun, and then advances the phases by the clock. It returns
+// the length of the measurement.
 func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
 	for range cfg.Shape.Clients {
 		select {
@@ -172,8 +173,7 @@ func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error
 	return elapsed, errors.Join(err, cfg.End())
 }
 
-// runClient returns the latencies of the operations that ended while it was
-// measured.
+// runClient runs one client, and returns the latencies of the operations that ended during the measurement.
 func runClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values []byte, p *progress) ([]time.Duration, error) {
 	_, act, err := newClient(ctx, l, conn, n, values)
 	if err != nil {

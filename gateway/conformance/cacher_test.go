@@ -45,8 +45,7 @@ func cacherDefaults(t *testing.T) cacherOptions {
 	}}
 }
 
-// cachedStore is kube-apiserver's watch cache over an etcd3Store, behind the
-// delegator that kube-apiserver asks.
+// cachedStore is kube-apiserver's watch cache and its delegator, on top of an etcd3Store.
 type cachedStore struct {
 	storage.Interface
 
@@ -75,11 +74,11 @@ func newCachedStore(t *testing.T, opts cacherOptions) *cachedStore {
 	return s
 }
 
-// open begins a cache.
+// open starts a new cache.
 func (s *cachedStore) open(t *testing.T) {
 	t.Helper()
-	// As upstream's tests do, let the first list fail, so that listing again is
-	// part of every case. A reflector that fills its cache by a watch makes none.
+	// As in upstream's tests, the first list fails, so that every case covers a relist. With
+	// WatchListClient the reflector does not list at all.
 	failing := &storagetesting.StorageInjectingListErrors{Interface: s.under, Errors: 1}
 	if clientfeatures.FeatureGates().Enabled(clientfeatures.WatchListClient) {
 		failing.Errors = 0
@@ -116,7 +115,7 @@ func (s *cachedStore) open(t *testing.T) {
 	})
 	s.Interface = delegator
 
-	// The suites expect no failure of a list and no cache that is not ready.
+	// The suites expect a ready cache, and no injected list errors.
 	ctx, cancel := context.WithTimeout(context.Background(), wait.ForeverTestTimeout)
 	defer cancel()
 	eventually(ctx, t, func() bool {
@@ -167,7 +166,7 @@ func podIndexes() (map[string]storage.IndexerFunc, *cache.Indexers) {
 // the cacher). No other wait in the cacher has this duration.
 const compactionPeriod = 15 * time.Second
 
-// compactionClock is the real clock, except that tick ends waits of compactionPeriod.
+// compactionClock is the real clock, except that timers of compactionPeriod fire only on a send to ticks.
 type compactionClock struct {
 	clock.RealClock
 
@@ -191,8 +190,7 @@ func (t compactionTimer) C() <-chan time.Time      { return t.clock.ticks }
 func (t compactionTimer) Stop() bool               { return true }
 func (t compactionTimer) Reset(time.Duration) bool { return true }
 
-// compact compacts the store below and waits until the cache has forgotten as
-// much.
+// compact compacts the underlying store, and waits until the cache has seen the compaction.
 func (s *cachedStore) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	s.under.compact(ctx, t, resourceVersion)
@@ -207,7 +205,7 @@ func (s *cachedStore) compact(ctx context.Context, t *testing.T, resourceVersion
 func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	s.under.compact(ctx, t, resourceVersion)
-	etcd3.TestOnlyResetResourceSizeEstimator(s.under.Interface) // A new cache brings its own.
+	etcd3.TestOnlyResetResourceSizeEstimator(s.under.Interface) // The new cache installs its own estimator.
 	s.open(t)
 }
 
@@ -287,7 +285,7 @@ func TestCacher(t *testing.T) {
 	})
 	t.Run("DeleteExpectedDecodeError", func(t *testing.T) {
 		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
-		etcd3.TestOnlySetFatalOnDecodeError(t, false) // The suite means to see one.
+		etcd3.TestOnlySetFatalOnDecodeError(t, false) // The suite expects a decode error.
 		opts := cacherDefaults(t)
 		codec := &failingCodec{Codec: jsonCodec(t)}
 		opts.codec = codec
@@ -307,7 +305,7 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestListPaging(t.Context(), t, testCacher(t))
 	})
 	t.Run("CompactRevision", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, true) // It makes the store watch compact_rev_key.
+		gate(t, features.ListFromCacheSnapshot, true) // The feature makes the store watch compact_rev_key.
 		s := testCacher(t)
 		storagetesting.RunTestCompactRevision(t.Context(), t, s, s.under.increaseRV, s.compact)
 	})
@@ -352,7 +350,7 @@ func TestCacher(t *testing.T) {
 			if !ok {
 				return "", fmt.Errorf("%T is not a pod", obj)
 			}
-			return resourcePrefix + path.Join(pod.Namespace, pod.Name), nil // The suite leaves either empty.
+			return resourcePrefix + path.Join(pod.Namespace, pod.Name), nil // The suite uses empty namespaces and names.
 		}
 		storagetesting.RunTestKeySchema(t.Context(), t, newCachedStore(t, opts))
 	})
@@ -406,7 +404,7 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunWatchListMatchSingle(t.Context(), t, &settled{testCacher(t)})
 	})
 
-	// Upstream leaves these out (kubernetes issue 109831), but they hold.
+	// Upstream does not run these suites over the cache (kubernetes issue 109831), but they pass.
 	t.Run("ListResourceVersionMatch", func(t *testing.T) {
 		opts := cacherDefaults(t)
 		opts.transformer = newPrefixTransformer()

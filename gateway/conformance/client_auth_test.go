@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// authAnswer is answer for the requests of the Auth service.
+// authAnswer is like answer, for the requests of the Auth service.
 func (m *member) authAnswer(ctx context.Context, req proto.Message) string {
 	auth := pb.NewAuthClient(m.conn)
 	switch req := req.(type) {
@@ -68,7 +68,7 @@ func renderRole(r *pb.AuthRoleGetResponse) string {
 	return s + "]"
 }
 
-// token authenticates.
+// token logs in and returns the token.
 func (m *member) token(t *testing.T, name, password string) string {
 	t.Helper()
 	r, err := pb.NewAuthClient(m.conn).Authenticate(within(t), &pb.AuthenticateRequest{Name: name, Password: password})
@@ -77,12 +77,12 @@ func (m *member) token(t *testing.T, name, password string) string {
 	return r.Token
 }
 
-// with sends a token with each request of a context.
+// with returns a context whose requests carry a token.
 func with(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "token", token)
 }
 
-// tellAs is tell with a token, which may be empty.
+// tellAs is like tell, but sends a token unless it is empty.
 func tellAs(t *testing.T, m *member, token string, steps []step) {
 	t.Helper()
 	for _, s := range steps {

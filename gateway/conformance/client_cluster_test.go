@@ -34,8 +34,7 @@ func renderHashKV(r *pb.HashKVResponse) string {
 	return s
 }
 
-// renderMembers makes a function that shows all members of a response about
-// them.
+// renderMembers returns a function that renders the member list of a response.
 func renderMembers[R interface {
 	response
 	GetMembers() []*pb.Member
@@ -65,8 +64,7 @@ func TestStatus(t *testing.T) {
 	r, err := pb.NewMaintenanceClient(m.conn).Status(within(t), &pb.StatusRequest{})
 	require.NoError(t, err)
 	require.Equal(t, "rev=2", m.renderHeader(r.Header))
-	// kube-apiserver reads it; below 3.5.13 it would not serve consistent reads
-	// from its cache.
+	// kube-apiserver serves consistent reads from its cache only if the version is at least 3.5.13.
 	require.Equal(t, "3.7.4", r.Version)
 	require.Equal(t, "3.7.0", r.StorageVersion)
 	require.Equal(t, m.memberID, r.Leader, "a lonely member leads")
@@ -233,7 +231,7 @@ func TestDefragment(t *testing.T) {
 func TestCluster(t *testing.T) {
 	t.Parallel()
 	once(t)
-	// Without the check etcd changes a cluster that is younger than 5 seconds.
+	// With the strict check, etcd refuses to reconfigure a cluster that is younger than 5 seconds.
 	m := start(t, "--strict-reconfig-check=false")
 	me := fmt.Sprintf("%q [%s] [%s] me", "default", m.PeerURL(), m.Endpoint())
 	const learner, learner2 = "http://127.0.0.1:1", "http://127.0.0.1:2"

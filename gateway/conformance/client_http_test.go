@@ -13,7 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// http asks the client port and renders the answer as "code: body".
+// http sends an HTTP request to the client port, and renders the response as "code: body".
 func (m *member) http(t *testing.T, method, path, body string) string {
 	t.Helper()
 	req, err := http.NewRequestWithContext(within(t), method, m.Endpoint()+path, strings.NewReader(body))

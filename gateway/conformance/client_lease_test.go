@@ -152,8 +152,8 @@ func TestLeaseExpiry(t *testing.T) {
 	w.create(t, onRange("\x00", "\x00"))
 	w.expect(t, "#0 created rev=2")
 
-	// Keep-alives go on until the other lease has expired, and a while longer:
-	// until it would have expired too, as a third lease shows.
+	// Renew lease 8 until lease 7 has expired, and then until a third lease has expired too. By
+	// then lease 8 has outlived its TTL.
 	stream, err := pb.NewLeaseClient(m.conn).LeaseKeepAlive(t.Context())
 	require.NoError(t, err)
 	keep := func() {
@@ -184,7 +184,7 @@ func TestLeaseExpiry(t *testing.T) {
 	m.must(t, get("l"), "rev=5 count=1 [l=1@2/2/1/lease8]")
 	m.must(t, putLeased("k", "1", 7), "NotFound: etcdserver: requested lease not found")
 
-	// Left alone, it expires as well.
+	// Without keep-alives, lease 8 expires too.
 	w.expect(t, "#0 rev=6 del l@6")
 	m.must(t, &pb.LeaseLeasesRequest{}, "rev=6 leases=[]")
 	m.must(t, list("\x00", "\x00"), "rev=6 count=0 []")

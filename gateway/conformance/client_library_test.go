@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// etcd's client library knows the server's errors by their texts.
+// etcd's client library recognizes the server's errors by their texts.
 func TestClientErrors(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -122,7 +122,7 @@ func TestClientKeepAlive(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, int64(5), (<-alive).TTL)
 	cancel()
-	for range alive { // It is closed then.
+	for range alive { // Wait until the channel is closed.
 	}
 	_, err = client.KeepAliveOnce(within(t), 77)
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
@@ -142,7 +142,7 @@ func TestClientConcurrency(t *testing.T) {
 		once(t)
 		const holders, rounds = 4, 10
 		var g errgroup.Group
-		held := 0 // Guarded by nothing but the lock.
+		held := 0 // guarded only by the etcd lock
 		for range holders {
 			s := session(t)
 			g.Go(func() error {

@@ -10,12 +10,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// fixture writes keys whose orders by key, version, create revision, mod
-// revision and value are five different ones. It ends at revision 13 with
+// fixture writes keys that sort differently by key, version, create revision, mod revision and
+// value. At revision 13, its last, the store has
 //
 //	a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
 //
-// and e, which was put at 12 and deleted at 13.
+// The key e was put at 12 and deleted at 13.
 func (m *member) fixture(t *testing.T) {
 	t.Helper()
 	rev := 1
@@ -126,7 +126,7 @@ func TestRange(t *testing.T) {
 		{"an unknown order", sorted(key, 9, 0), "InvalidArgument: etcdserver: invalid sort option"},
 		{"an unknown target", sorted(9, ascend, 0), "InvalidArgument: etcdserver: invalid sort option"},
 
-		// Filters by revision. They choose the keys, not the count.
+		// Filters by revision. They affect the keys, but not the count.
 		{"min mod revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MinModRevision: 10}, "rev=13 count=4 [" + keyA + " " + keyC + "]"},
 		{"max mod revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MaxModRevision: 9}, "rev=13 count=4 [" + keyB + " " + keyD + "]"},
 		{"min create revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MinCreateRevision: 6}, "rev=13 count=4 [" + keyA + " " + keyD + "]"},
@@ -238,12 +238,12 @@ func (m *member) manyKeys(t *testing.T, n, size int) (last int64) {
 	return last
 }
 
-// A stream of many chunks is the same as one big answer.
+// A stream of many chunks has the same content as a single Range response.
 func TestRangeStreamLarge(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// A response of this size is streamed while the store reads it, even as one message.
+	// The server streams a response of this size while it reads the store, even if it is one message.
 	const keys = 3000
 	rev := m.manyKeys(t, keys, 1000)
 	kv := pb.NewKVClient(m.conn)
@@ -259,7 +259,7 @@ func TestRangeStreamLarge(t *testing.T) {
 	}
 }
 
-// A stream shows one revision, whatever is written while it is read.
+// A stream shows a single revision, regardless of concurrent writes.
 func TestRangeStreamIsASnapshot(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -276,7 +276,7 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 	require.NoError(t, err)
 	require.Nil(t, first.RangeResponse.Header)
 
-	// On a connection of its own: the other one's window is full.
+	// Use a new connection, because the first one's flow-control window is full.
 	other := *m
 	other.connect(t)
 	other.must(t, delRange("k", "l"), fmt.Sprintf("rev=%d deleted=%d", rev+1, keys))
@@ -284,8 +284,8 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 	require.Equal(t, whole, m.drain(t, rs, first.RangeResponse), "the same keys under the header of the beginning")
 }
 
-// A sort target without an order means ascending order, as for Range. etcd sorts each
-// chunk of a stream by itself and so loses its place: keys come twice.
+// A sort target without an order means ascending order, as for Range. etcd fails this test: it
+// sorts each chunk separately, loses its position, and sends keys twice.
 func TestRangeStreamTargetWithoutOrder(t *testing.T) {
 	t.Parallel()
 	once(t)

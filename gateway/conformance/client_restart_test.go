@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Acknowledged writes survive the process, however it ends.
+// Acknowledged writes survive both SIGKILL and SIGTERM.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *member){
@@ -21,7 +21,7 @@ func TestRestart(t *testing.T) {
 			t.Helper()
 			state, err := m.Stop()
 			require.NoError(t, err)
-			// etcd ends by the signal that it was sent; a clean exit will do.
+			// etcd re-raises the signal. A clean exit is accepted too.
 			status, ok := state.Sys().(syscall.WaitStatus)
 			require.True(t, ok)
 			require.True(t, state.Success() || status.Signal() == syscall.SIGTERM, state.String())
@@ -86,7 +86,7 @@ func TestKillWhileWriting(t *testing.T) {
 			require.Equal(t, acknowledged+1, r.Header.Revision)
 			acknowledged++
 		}
-		// One more is on its way when the process dies.
+		// One more put is in flight when the process is killed.
 		last := make(chan error)
 		go func() {
 			_, err := pb.NewKVClient(m.conn).Put(t.Context(), put("k", fmt.Sprint(acknowledged+1)))

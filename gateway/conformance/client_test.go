@@ -23,15 +23,15 @@ import (
 )
 
 const (
-	// requestTimeout bounds every request of a test, and every wait for a
-	// watch response. Reaching it fails the test.
+	// requestTimeout limits every request of a test, and every wait for a watch response. The test
+	// fails if it expires.
 	requestTimeout = 15 * time.Second
 
 	// maxMessageBytes is more than any answer in these tests.
 	maxMessageBytes = 64 << 20
 )
 
-// member is a server process of a test's own, with an empty store.
+// member is a server process that belongs to one test.
 type member struct {
 	*server.Server
 
@@ -42,7 +42,7 @@ type member struct {
 	clusterID, memberID uint64
 }
 
-// start runs a fresh server with more flags.
+// start runs a server with an empty store and additional flags.
 func start(t *testing.T, args ...string) *member {
 	t.Helper()
 	cases.watch(t)
@@ -51,7 +51,7 @@ func start(t *testing.T, args ...string) *member {
 	return m
 }
 
-// connect opens conn, a new one if there was one, and learns the ids that every header must carry.
+// connect opens a new conn, and records the IDs that every header must carry.
 func (m *member) connect(t *testing.T) {
 	t.Helper()
 	u, err := url.Parse(m.Endpoint())
@@ -88,7 +88,7 @@ func (m *member) client(t *testing.T) *clientv3.Client {
 	return c
 }
 
-// within bounds a request.
+// within returns a context that expires after requestTimeout.
 func within(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
@@ -104,8 +104,8 @@ type step struct {
 	want string
 }
 
-// tell sends the requests one after another. On a fresh member every revision
-// is known beforehand: the first write is 2, and so on without gaps.
+// tell runs the steps in order, each as a subtest, and compares the responses. On a fresh member
+// the revisions are predictable: the first write is 2, and there are no gaps.
 func tell(t *testing.T, m *member, steps []step) {
 	t.Helper()
 	for _, s := range steps {
@@ -119,7 +119,7 @@ func tell(t *testing.T, m *member, steps []step) {
 	}
 }
 
-// must sends a request that is not the point of the test but needed for it.
+// must sends a request that prepares the test, and stops the test if the response differs.
 func (m *member) must(t *testing.T, req proto.Message, want string) {
 	t.Helper()
 	require.Equal(t, want, m.answer(within(t), req), "%T{%s}", req, requestText(req))
@@ -285,7 +285,7 @@ func (m *member) renderTxn(r *pb.TxnResponse) string {
 	return s
 }
 
-// b saves the tables from conversions.
+// b shortens the conversions in test tables.
 func b(s string) []byte { return []byte(s) }
 
 func get(key string) *pb.RangeRequest       { return &pb.RangeRequest{Key: b(key)} }

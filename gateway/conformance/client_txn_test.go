@@ -64,7 +64,7 @@ func cmp(key, what, how string, with any) *pb.Compare {
 
 func ifs(all ...*pb.Compare) []*pb.Compare { return all }
 
-// over makes a comparison hold for a whole interval.
+// over extends a comparison to the range that ends at end.
 func over(end string, c *pb.Compare) *pb.Compare {
 	c.RangeEnd = b(end)
 	return c
@@ -79,7 +79,8 @@ func TestTxnCompare(t *testing.T) {
 	m.must(t, &pb.PutRequest{Key: b("l"), Value: b("1"), Lease: 7}, "rev=14")
 	m.must(t, &pb.LeaseGrantRequest{ID: 5, TTL: 1000}, "rev=14 lease=5 ttl=1000")
 
-	// relations says for which of below, at and above a relation holds.
+	// relations lists whether each relation holds if the key's value is less than, equal to or
+	// greater than the operand.
 	relations := []struct {
 		how             string
 		less, eq, great bool
@@ -101,12 +102,12 @@ func TestTxnCompare(t *testing.T) {
 		{"b", "value", "", "8", "80"},
 		{"l", "lease", 6, 7, 8},
 		{"b", "lease", -1, 0, 1},
-		// A key that is not there has zeros.
+		// A missing key compares as zero.
 		{"x", "version", -1, 0, 1},
 		{"x", "create", -1, 0, 1},
 		{"x", "mod", -1, 0, 1},
 		{"x", "lease", -1, 0, 1},
-		// And so has a deleted one.
+		// A deleted key compares as zero too.
 		{"e", "version", -1, 0, 1},
 		{"e", "create", -1, 0, 1},
 		{"e", "mod", -1, 0, 1},
@@ -131,7 +132,7 @@ func TestTxnCompare(t *testing.T) {
 	}
 
 	tell(t, m, []step{
-		// A key that is not there has no value, not even the empty one.
+		// A missing key has no value, not even an empty one.
 		{"no value = empty", txn(ifs(cmp("x", "value", "=", "")), nil, nil), "rev=14 else"},
 		{"no value != something", txn(ifs(cmp("x", "value", "!=", "1")), nil, nil), "rev=14 else"},
 		{"no value < something", txn(ifs(cmp("x", "value", "<", "1")), nil, nil), "rev=14 else"},
@@ -222,7 +223,7 @@ func TestTxn(t *testing.T) {
 		{"the revision that it would take is the future", txn(nil, ops(put("w", "2"), at(13, get("a"))), nil), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
 		{"none of them has left a trace", get("w"), "rev=12 count=1 [w=1@12/12/1]"},
 
-		// Checks come before the comparison and see both branches.
+		// Validation precedes the comparisons, and covers both branches.
 		{"a read without a key", txn(nil, nil, ops(&pb.RangeRequest{})), noKey},
 		{"a put without a key", txn(nil, nil, ops(put("", ""))), noKey},
 		{"a deletion without a key", txn(nil, nil, ops(del(""))), noKey},
@@ -270,8 +271,8 @@ func TestTxnNested(t *testing.T) {
 	})
 }
 
-// No key may be written twice in one transaction, and none both put and
-// deleted; two branches of which only one can be taken do not count together.
+// A transaction may not put a key twice, or both put and delete it. The two branches of a
+// transaction are checked separately.
 func TestTxnDuplicateKey(t *testing.T) {
 	t.Parallel()
 	m := start(t)
@@ -305,9 +306,8 @@ func TestTxnDuplicateKey(t *testing.T) {
 	})
 }
 
-// With k there, etcd 3.7.4 lets these through its check, because it takes the
-// interval from a to \0 for an empty one; then it dies while applying them, and
-// again at each start.
+// etcd 3.7.4 accepts these transactions, because its check treats the range from a to \0 as empty.
+// If k exists, etcd then crashes while applying them, and again at each start.
 func TestTxnDuplicateKeyFromKeyOn(t *testing.T) {
 	t.Parallel()
 	once(t)

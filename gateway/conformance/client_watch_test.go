@@ -20,7 +20,7 @@ type watchStream struct {
 	err       error // why responses was closed
 }
 
-// responsesBuffer is more than a test leaves unread.
+// responsesBuffer exceeds the number of responses that any test leaves unread.
 const responsesBuffer = 1000
 
 func (m *member) watch(t *testing.T) *watchStream {
@@ -106,7 +106,7 @@ func (w *watchStream) events(t *testing.T, id int64, n int) string {
 	return renderEvents(all)
 }
 
-// renderWatch shows a response as #id and what it says.
+// renderWatch renders a response as #id followed by its flags and events.
 func (m *member) renderWatch(r *pb.WatchResponse) string {
 	s := fmt.Sprintf("#%d", r.WatchId)
 	if r.Created {
@@ -285,7 +285,7 @@ func TestWatchStart(t *testing.T) {
 		w := m.watch(t)
 		w.create(t, from(8, on("k")))
 		w.expect(t, "#0 created rev=5")
-		w.requestProgress(t) // Not answered: it has not begun.
+		w.requestProgress(t) // No response, because the watch has not reached its start revision.
 		for i := range 4 {   // Up to revision 9.
 			m.must(t, put("k", fmt.Sprint(i+4)), fmt.Sprintf("rev=%d", i+6))
 		}
@@ -322,7 +322,7 @@ func TestWatchIDs(t *testing.T) {
 	w.create(t, withID(1<<40, "d"))
 	w.expect(t, "#1099511627776 created rev=1")
 
-	// The one that had the id first still watches.
+	// The first watch with that ID still works.
 	m.must(t, put("a", "1"), "rev=2")
 	w.expect(t, "#1 rev=2 put a=1@2/2/1")
 	m.must(t, put("d", "1"), "rev=3")
@@ -437,7 +437,7 @@ func TestWatchFilters(t *testing.T) {
 	nothing.requestProgress(t)
 	nothing.expect(t, "#-1 rev=5 progress")
 
-	// In the past as well.
+	// Filters apply to past events too.
 	deletions.create(t, &pb.WatchCreateRequest{Key: b("a"), RangeEnd: b("z"), StartRevision: 1, Filters: []pb.WatchCreateRequest_FilterType{noPut}})
 	deletions.expect(t, "#1 created rev=5")
 	require.Equal(t, "del k@3, del l@5", deletions.events(t, 1, 2))
@@ -457,7 +457,7 @@ func TestWatchCompacted(t *testing.T) {
 		w := m.watch(t)
 		w.create(t, from(12, onRange("a", "z")))
 		w.expect(t, "#0 created rev=13", "#0 canceled compacted=13")
-		// The stream goes on.
+		// The stream stays usable.
 		w.create(t, from(13, on("e")))
 		w.expect(t, "#1 created rev=13", "#1 rev=13 del e@13")
 	})
@@ -493,7 +493,7 @@ func TestWatchProgressNotify(t *testing.T) {
 
 	// Progress includes writes that the watch does not see.
 	m.must(t, put("other", "1"), "rev=2")
-	for m.renderWatch(w.next(t)) == "#0 rev=1 progress" { // It may have been on its way.
+	for m.renderWatch(w.next(t)) == "#0 rev=1 progress" { // Skip notifications that were already in flight.
 	}
 	w.expect(t, "#0 rev=2 progress")
 }
@@ -522,9 +522,8 @@ func TestWatchRequestProgress(t *testing.T) {
 	w.expect(t, "#-1 rev=3 progress")
 }
 
-// A progress notification promises that every event up to its revision has
-// been sent. Every revision here is an event of the watch, so the promise can
-// be checked at each.
+// A progress notification promises that every event up to its revision has been sent. Every
+// revision here is an event of the watch, so each notification can be checked.
 func TestWatchProgressNeverRunsAhead(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -563,8 +562,7 @@ func TestWatchProgressNeverRunsAhead(t *testing.T) {
 	require.Positive(t, notified)
 }
 
-// With fragment, a response that is too large comes in parts, all but the last
-// of them marked.
+// With Fragment set, a large response is split. All parts but the last are marked.
 func TestWatchFragment(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -582,7 +580,7 @@ func TestWatchFragment(t *testing.T) {
 	parts.create(t, &pb.WatchCreateRequest{Key: b("k"), RangeEnd: b("l"), PrevKv: true, Fragment: true})
 	parts.expect(t, "#0 created rev=2")
 
-	// The keys and the previous ones together are more than 2 MiB.
+	// With the previous values, the events exceed 2 MiB.
 	m.must(t, txn(nil, write, nil), "rev=3 then"+repeat(" {rev=3 put}", keys))
 	want := m.renderWatch(whole.next(t))
 	require.Equal(t, keys, strings.Count(want, "put"), want)
@@ -597,18 +595,18 @@ func TestWatchFragment(t *testing.T) {
 	}
 	require.Equal(t, want, "#0 rev=3 "+renderEvents(events))
 
-	// A small one is not cut.
+	// A small response is not split.
 	m.must(t, put("k", "1"), "rev=4")
 	parts.expect(t, "#0 rev=4 put k=1@4/4/1")
 }
 
-// A watcher that does not read gets everything when it does.
+// A watcher that stops reading loses no events.
 func TestWatchSlowReader(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// The reader's connection is its own; nothing is read from it until the
-	// writes are done, and they are more than its flow-control window takes.
+	// The watcher has a separate connection, and reads nothing until the writes are done. They
+	// exceed its flow-control window.
 	slow := *m
 	slow.connect(t)
 	stream, err := pb.NewWatchClient(slow.conn).Watch(t.Context())

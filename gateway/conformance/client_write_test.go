@@ -127,8 +127,7 @@ func TestCompact(t *testing.T) {
 	})
 }
 
-// A request may have 1.5 MiB; gRPC takes half a MiB more before it refuses to
-// read on.
+// A request may have 1.5 MiB. gRPC's own limit is 512 KiB higher.
 func TestRequestSize(t *testing.T) {
 	t.Parallel()
 	m := start(t)

@@ -6,11 +6,10 @@
 //	etcd3_test.go      Kubernetes' storage suites (k8s.io/apiserver's RunTest...)
 //	                   over its etcd3 store
 //	cacher_test.go     the same suites over kube-apiserver's watch cache
-//	suites_test.go     no suite of Kubernetes' is left out in silence
-//	skips_test.go      what is skipped, where, and why
+//	suites_test.go     checks that every suite is run or listed as skipped
+//	skips_test.go      the skipped cases, by target, with reasons
 //
-// The same tests run unchanged against the real etcd, which must pass: an
-// expectation that etcd does not meet is a mistake in the test, or a mistake of
-// etcd's with a row in skips_test.go. See README.md for how to run them, and
+// The same tests must pass unchanged against the real etcd. If etcd fails one, either the test is
+// wrong, or etcd has a bug that skips_test.go lists. See README.md for how to run the tests, and
 // package server for the process.
 package conformance

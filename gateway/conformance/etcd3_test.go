@@ -30,7 +30,7 @@ func testEtcd3(t *testing.T) *etcd3Store {
 	return newEtcd3Store(t, etcd3Defaults(t))
 }
 
-// progressNotified is a store whose server notifies idle watches each second.
+// progressNotified returns a store whose server sends progress notifications every second.
 func progressNotified(t *testing.T) *etcd3Store {
 	t.Helper()
 	opts := etcd3Defaults(t)
@@ -55,8 +55,8 @@ func (s *etcd3Store) storedObjectIsClean(ctx context.Context, t *testing.T, key 
 // maxPage is the largest page that the etcd3 store asks for.
 const maxPage = 10000
 
-// checkCalls makes the suites' check that a list reads each object once and
-// doubles its pages: pageSize + 2*pageSize + ... >= objects.
+// checkCalls checks that a list read each object once, and doubled its page size with each request:
+// pageSize + 2*pageSize + ... >= objects.
 func (s *etcd3Store) checkCalls(t *testing.T, pageSize, objects uint64) {
 	t.Helper()
 	transformer, ok := s.transformer.get().(*storagetesting.PrefixTransformer)
@@ -189,7 +189,7 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestTransformationFailure(t.Context(), t, &withPrefixTransformer{s, s.transformer})
 	})
 	t.Run("CompactRevision", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, true) // It makes the store watch compact_rev_key.
+		gate(t, features.ListFromCacheSnapshot, true) // The feature makes the store watch compact_rev_key.
 		s := testEtcd3(t)
 		storagetesting.RunTestCompactRevision(t.Context(), t, s, s.increaseRV, s.compact)
 	})
@@ -198,7 +198,7 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestListContinuation(t.Context(), t, s, s.checkCalls)
 	})
 	t.Run("ListPaginationRareObject", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, false) // It reads compact_rev_key, which would count.
+		gate(t, features.ListFromCacheSnapshot, false) // The feature's reads would distort the count.
 		s := testEtcd3(t)
 		storagetesting.RunTestListPaginationRareObject(t.Context(), t, s, s.checkCalls)
 	})

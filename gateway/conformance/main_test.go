@@ -21,7 +21,7 @@ import (
 // target is the program under test. It is set once, before any test runs.
 var target *server.Binary
 
-// cases collects how the cases of this run ended.
+// cases collects the outcomes of this run's cases.
 var cases tally
 
 func TestMain(m *testing.M) {
@@ -118,9 +118,8 @@ func (c *tally) report(w io.Writer) {
 	}
 }
 
-// once counts the test or subtest that calls it, as one case, and skips it if
-// skips_test.go says so. All cases call it, some through start or newEtcd3Store,
-// so that the summary is whole.
+// once counts the calling test as one case, and skips it if skips_test.go lists it. Every case must
+// call it, directly or through a helper, so that the summary is complete.
 func once(t *testing.T) {
 	t.Helper()
 	reason := "by the suite itself"
@@ -139,14 +138,14 @@ func long(t *testing.T) {
 	}
 }
 
-// shortSuites are the suites of Kubernetes that a -short run keeps: one of each
-// kind of thing that kube-apiserver does.
+// shortSuites are the Kubernetes suites that run with -short: one for each kind of operation that
+// kube-apiserver uses.
 var shortSuites = []string{
 	"Create", "ConditionalDelete", "GuaranteedUpdate", "ListContinuation", "CompactRevision",
 	"List", "ConsistentList", "NamespaceScopedWatch", "WatchFromZero", "WatchSemantics", "Correctness",
 }
 
-// longUnlessChosen is long for all suites but those.
+// longUnlessChosen is like long, except for the suites in shortSuites.
 func longUnlessChosen(t *testing.T) {
 	t.Helper()
 	if !slices.Contains(shortSuites, t.Name()[strings.LastIndexByte(t.Name(), '/')+1:]) {

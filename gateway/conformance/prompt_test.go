@@ -64,8 +64,8 @@ type promptWatch struct {
 	prefix string
 	events chan watch.Event
 
-	mu sync.Mutex // guards versions; nothing is taken after it
-	// versions are the resource versions of the objects that have come.
+	mu sync.Mutex // guards versions; no other lock is taken while it is held
+	// versions holds the resource versions of the received objects.
 	versions map[string]bool
 }
 
@@ -96,7 +96,7 @@ func (w *promptWatch) has(version string) bool {
 	return w.versions[version]
 }
 
-// versionOf returns the resource version of a pod, also in the wrappers that a cache has.
+// versionOf returns the resource version of a pod, which may be inside one of the cache's wrappers.
 func versionOf(obj runtime.Object) string {
 	if cached, ok := obj.(runtime.CacheableObject); ok {
 		obj = cached.GetObject()

@@ -37,7 +37,7 @@ func skipReason(name string) (string, bool) {
 	return skips[i].reason, true
 }
 
-// staleSkips lists the rows for this target that no case has asked for.
+// staleSkips returns the rows for this target that matched no case.
 func staleSkips() []string {
 	skipsMu.Lock()
 	defer skipsMu.Unlock()

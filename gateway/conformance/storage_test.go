@@ -103,7 +103,7 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	once(t)
 	srv := server.Run(t, server.Config{Binary: target.Path, Args: opts.serverArgs})
 
-	// The checker remembers what earlier servers could do.
+	// Use a new checker, because it caches the features of earlier servers.
 	checker := etcdfeature.DefaultFeatureSupportChecker
 	etcdfeature.DefaultFeatureSupportChecker = etcdfeature.NewDefaultFeatureSupportChecker()
 	t.Cleanup(func() { etcdfeature.DefaultFeatureSupportChecker = checker })
@@ -137,7 +137,7 @@ func (s *etcd3Store) increaseRV(ctx context.Context, t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-// keys lists what the size estimation counts.
+// keys lists the keys for the size estimator.
 func (s *etcd3Store) keys(ctx context.Context) ([]string, error) {
 	r, err := s.client.KV.Get(ctx, resourcePrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -150,7 +150,7 @@ func (s *etcd3Store) keys(ctx context.Context) ([]string, error) {
 	return keys, nil
 }
 
-// compact compacts as kube-apiserver does, and waits until the store knows.
+// compact compacts as kube-apiserver does, and waits until the store has seen the compaction.
 func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
@@ -166,7 +166,7 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	}
 }
 
-// pollPeriod is how often eventually asks.
+// pollPeriod is the polling interval of eventually.
 const pollPeriod = 10 * time.Millisecond
 
 // eventually polls for a change that Kubernetes makes in the background.
@@ -182,8 +182,7 @@ func gate(t *testing.T, feature featuregate.Feature, on bool) {
 	featuregatetesting.SetFeatureGateDuringTest(t, utilfeature.DefaultFeatureGate, feature, on)
 }
 
-// swappable is a transformer whose inside a suite exchanges while the store is
-// in use.
+// swappable wraps a transformer that a suite can replace while the store is in use.
 type swappable struct {
 	inside atomic.Pointer[value.Transformer]
 }
@@ -217,8 +216,9 @@ func newPrefixTransformer() *storagetesting.PrefixTransformer {
 	return storagetesting.NewPrefixTransformer([]byte(testPrefix), false)
 }
 
-// withPrefixTransformer is a store whose PrefixTransformer a suite may change. It must have
-// newPrefixTransformer's; the one in use cannot be copied while a cache reads in the background.
+// withPrefixTransformer is a store whose PrefixTransformer a suite may change. The store must use
+// newPrefixTransformer: changes start from a new one, because the one in use cannot be copied while
+// a cache reads in the background.
 type withPrefixTransformer struct {
 	storage.Interface
 
@@ -229,7 +229,7 @@ func (s *withPrefixTransformer) UpdatePrefixTransformer(modify storagetesting.Pr
 	return s.transformer.set(modify(newPrefixTransformer()))
 }
 
-// withTransformerOverride is the same for any transformer.
+// withTransformerOverride is like withPrefixTransformer, for any transformer.
 type withTransformerOverride struct {
 	storage.Interface
 
@@ -270,8 +270,8 @@ func (f *failingCodec) Decode(data []byte, defaults *schema.GroupVersionKind, in
 	return f.Codec.Decode(data, defaults, into)
 }
 
-// corruptObject is the error by which the etcd3 store knows an object that
-// cannot be read. Its type is private, so the store itself must make one.
+// corruptObject returns the error that the etcd3 store uses for an unreadable object. Its type is
+// unexported, so package etcd3 has to create it.
 func corruptObject(t *testing.T) error {
 	t.Helper()
 	broken := &failingTransformer{}

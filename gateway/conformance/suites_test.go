@@ -17,12 +17,10 @@ import (
 
 const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 
-// fromMemory is why suites that break the transformer under a store cannot be
-// run over the watch cache.
+// fromMemory is the reason for not running the suites with a failing transformer over the watch cache.
 const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
-// notRun lists the suites that a layer does not run, and why. The files are
-// those that run the others.
+// notRun lists the suites that a layer does not run, with the reasons. Each key is the test file of a layer.
 var notRun = map[string]map[string]string{
 	"etcd3_test.go": {
 		"RunTestOptionalWatchBookmarksWithCorrectResourceVersion": "bookmarks while objects are written are the cache's; upstream runs it there only",
@@ -42,9 +40,8 @@ var notRun = map[string]map[string]string{
 // ofVersion names the function in versionFile that runs the remaining suites of a layer.
 var ofVersion = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
-// Every suite that Kubernetes exports is run over each layer, or has a row in
-// notRun. So an upgrade of k8s.io/apiserver cannot bring one that is left out
-// in silence.
+// Every suite that Kubernetes exports must run over each layer, or have a row in notRun. So a new
+// suite in k8s.io/apiserver cannot go unnoticed.
 func TestNoSuiteIsForgotten(t *testing.T) {
 	suites := exportedSuites(t)
 	t.Logf("%d suites", len(suites))

@@ -11,7 +11,7 @@ import "time"
 type Clock interface {
 	Now() time.Time
 	Since(t time.Time) time.Duration
-	// After cannot be stopped; where the wait may end early, use NewTimer.
+	// After starts a timer that cannot be stopped. If the wait may end early, use NewTimer.
 	After(d time.Duration) <-chan time.Time
 	NewTimer(d time.Duration) Timer
 	// NewTicker panics if d is not positive.
@@ -21,11 +21,10 @@ type Clock interface {
 // Timer fires once, on C.
 type Timer interface {
 	C() <-chan time.Time
-	// Stop reports whether it kept the timer from firing. Once it has returned,
-	// no value that is older than the call will be received from C.
+	// Stop reports whether it prevented the timer from firing. After Stop returns, C delivers no stale value.
 	Stop() bool
-	// Reset starts the timer anew and reports whether it was still running. It
-	// needs no Stop and no draining before it.
+	// Reset restarts the timer and reports whether it was still running. The caller need not stop
+	// or drain it first.
 	Reset(d time.Duration) bool
 }
 

@@ -28,7 +28,7 @@ type Manual struct {
 
 var _ Clock = (*Manual)(nil)
 
-// NewManual returns a clock that stands at start.
+// NewManual returns a clock whose time is start.
 func NewManual(start time.Time) *Manual {
 	return &Manual{
 		now:     start,
@@ -37,14 +37,14 @@ func NewManual(start time.Time) *Manual {
 	}
 }
 
-// Now returns the time that the clock stands at.
+// Now returns the clock's current time.
 func (m *Manual) Now() time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.now
 }
 
-// Since returns the time between t and the clock's now.
+// Since returns the time that has passed on the clock since t.
 func (m *Manual) Since(t time.Time) time.Duration { return m.Now().Sub(t) }
 
 // After returns a channel that receives the time once d has passed.
@@ -87,8 +87,7 @@ func (m *Manual) Timers() int {
 	return len(m.waiting)
 }
 
-// WaitForTimers returns once at least n timers and tickers are running at the
-// same time. After counts as a timer.
+// WaitForTimers blocks until at least n timers and tickers are running. A pending call of After counts as a timer.
 func (m *Manual) WaitForTimers(n int) {
 	for {
 		m.mu.Lock()
@@ -101,7 +100,7 @@ func (m *Manual) WaitForTimers(n int) {
 	}
 }
 
-// nextLocked returns the alarm that falls due first, at end or before it.
+// nextLocked returns the earliest alarm that is due at or before end, or nil.
 func (m *Manual) nextLocked(end time.Time) *alarm {
 	var first *alarm
 	for a := range m.waiting {
@@ -118,7 +117,7 @@ func (m *Manual) nextLocked(end time.Time) *alarm {
 func (m *Manual) fireLocked(a *alarm) {
 	select {
 	case a.c <- m.now:
-	default: // a ticker whose receiver is slow
+	default: // drop the tick for a slow receiver
 	}
 	if a.period > 0 {
 		m.startLocked(a, a.period)

@@ -122,8 +122,9 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 // share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked picks the pending connection to evict, from the host of if that is not nil. It is
-// the oldest silent one, or else the oldest, if that has been pending for longer than patience.
+// victimLocked picks the pending connection to evict: the oldest silent one, or else the oldest one
+// if it has been pending for longer than patience. A non-nil host restricts the choice to that
+// host's connections.
 func (e *Entrance) victimLocked(now time.Time, of *host) *Guest {
 	var oldest *Guest
 	for p := e.pending.Front(); p != nil; p = p.Next() {

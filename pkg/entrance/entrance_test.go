@@ -30,7 +30,7 @@ func (c *caller) Close() error {
 	return nil
 }
 
-// house is an Entrance that a test sends callers to.
+// house is an Entrance with a manual clock and a captured log.
 type house struct {
 	*Entrance
 	t     *testing.T
@@ -47,7 +47,7 @@ func newHouse(t *testing.T, open, pending int) *house {
 	return h
 }
 
-// enter has somebody come, who says something if speaks.
+// enter offers a connection from an address. If speaks is set, the connection has already sent data.
 func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
 	h.t.Helper()
 	c = &caller{from: from}
@@ -60,8 +60,8 @@ func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
 	return c, g, ok
 }
 
-// TestTheOldestSilentOneGoes: a silent connection is closed to make room, and one that has sent
-// something gets some time.
+// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first, and that a
+// connection that has sent data is safe for patience.
 func TestTheOldestSilentOneGoes(t *testing.T) {
 	h := newHouse(t, 100, 4)
 	speaking, _, ok := h.enter("10.0.0.1", true)
@@ -98,21 +98,21 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.True(t, speaking.closed, "it has had its time")
 }
 
-// TestNoAddressTakesAll: an address with many connections evicts its own, or is refused.
+// TestNoAddressTakesAll checks that an address at its limit evicts only its own connections, or is refused.
 func TestNoAddressTakesAll(t *testing.T) {
 	h := newHouse(t, 8, 4)
 	const greedy, other = "2001:db8::1", "10.0.0.1"
 	first, _, ok := h.enter(other, false)
 	require.True(t, ok)
 	for i := range 20 {
-		// One network is one address.
+		// Addresses in one IPv6 network count as one address.
 		_, _, ok := h.enter([]string{greedy, "2001:db8::2"}[i%2], false)
 		require.True(t, ok)
 	}
 	require.False(t, first.closed)
 	require.Equal(t, 4, h.Pending())
 
-	// Those that are known are never closed: there are no more of one address.
+	// Settled connections are never evicted, so an address at its limit is refused.
 	h = newHouse(t, 8, 4)
 	var guests []*Guest
 	for range 6 {

@@ -9,16 +9,16 @@ import (
 	"syscall"
 )
 
-// An HTTP server keeps at most maxHTTP connections, and at most one in filesPerHTTP of the files
-// that the process may open.
+// An HTTP server keeps at most maxHTTP connections, and uses at most 1/filesPerHTTP of the process's file limit.
 const (
 	maxHTTP      = 1024
 	filesPerHTTP = 8
 )
 
 // HTTP bounds the connections of an HTTP server. It never refuses a new connection, because a probe
-// may come from the same address as a flood. It closes the connection that has been idle longest.
-// If over three quarters are busy in a handler, it closes the one that has been busy longest.
+// may come from the same address as a flood. At the limit it closes the connection that has been
+// idle longest. If over three quarters are busy in a handler, it closes the one that has been busy
+// longest.
 type HTTP struct {
 	limit int
 
@@ -33,7 +33,8 @@ type HTTP struct {
 type visitor struct {
 	place    *list.Element
 	handlers int
-	// hijacked is set if the server will not report the connection's end. It ends with its handler.
+	// hijacked is set if the server will not report that the connection is closed. The visitor is
+	// then removed when its handler returns.
 	hijacked bool
 }
 
@@ -70,7 +71,7 @@ func (h *HTTP) Open() int {
 	return len(h.visitors)
 }
 
-// enter adds c, and returns the connection that must make room for it, if any.
+// enter adds c, and returns the connection to close in exchange, if any.
 func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

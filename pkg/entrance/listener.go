@@ -59,7 +59,7 @@ func (c *conn) CloseWrite() error {
 	return half.CloseWrite()
 }
 
-// beneath returns the connection under c's TLS, or c.
+// beneath returns the underlying connection if c is a TLS connection, and otherwise c.
 func beneath(c net.Conn) net.Conn {
 	if t, ok := c.(interface{ NetConn() net.Conn }); ok {
 		return t.NetConn()

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// sources returns the text of all tests, and that of the program.
+// sources returns the concatenated source of all test files, and of all other Go files.
 func sources(t *testing.T) (string, string) {
 	t.Helper()
 	var tests, program strings.Builder
@@ -33,7 +33,7 @@ func sources(t *testing.T) (string, string) {
 	return tests.String(), program.String()
 }
 
-// TestLimitsPage looks whether the tests, metrics and flags of the page on limits exist.
+// TestLimitsPage checks that the tests, metrics and flags named in docs/limits.md exist.
 func TestLimitsPage(t *testing.T) {
 	read := func(path string) string {
 		content, err := os.ReadFile("../../" + path)

@@ -15,9 +15,9 @@ import (
 const root = "../.."
 
 var (
-	// linkInPage is a link, or a picture, whose address has no scheme.
+	// linkInPage matches a Markdown link or image whose address has no scheme.
 	linkInPage = regexp.MustCompile(`\]\(([^)\s:]+)\)`)
-	// pageInText is a page that code or a page names by its path from the root.
+	// pageInText matches the path of a Markdown file, relative to the repository's root.
 	pageInText = regexp.MustCompile(`(?:^|[\s(` + "`" + `"])((?:\.ci|benchmarks|cmd|docs|gateway|manifests|pkg|storage)/[\w./-]+\.md)\b`)
 	codeBlock  = regexp.MustCompile("(?ms)^```.*?^```")
 	heading    = regexp.MustCompile(`(?m)^#+ (.+)$`)
@@ -29,8 +29,8 @@ func isSkipped(folder string) bool {
 	return slices.Contains([]string{".git", "bin", "data", "dist", "node_modules", "testdata", "results"}, folder)
 }
 
-// TestLinks follows every link of the pages to another file, or to a heading, and looks for
-// every page that code and scripts name.
+// TestLinks checks that every Markdown link leads to an existing file or heading, and that every
+// page named in code or scripts exists.
 func TestLinks(t *testing.T) {
 	links, names := 0, 0
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
@@ -74,7 +74,7 @@ func TestLinks(t *testing.T) {
 	require.Greater(t, names, 10)
 }
 
-// follow says what is wrong with a link in a page.
+// follow returns the reason why a link in a page is broken, or "".
 func follow(page, link string) string {
 	file, anchor, _ := strings.Cut(link, "#")
 	target := page

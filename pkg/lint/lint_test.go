@@ -54,8 +54,7 @@ type listed struct {
 	Imports    []string
 }
 
-// list returns every package of the module, even those that do not compile:
-// that is for the build to say.
+// list returns every package of the module, even those that do not compile. The build reports those.
 func list(t *testing.T) []listed {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-e", "-json=ImportPath,Name,Imports", "./...")

@@ -51,7 +51,7 @@ func TestPackageDocs(t *testing.T) {
 	checked := map[string]bool{}
 	for _, path := range goFiles(t) {
 		dir := filepath.Dir(path)
-		// hollow-nodes is no package: build.sh compiles its one file in another module.
+		// hollow-nodes is not a package: build.sh compiles its only file in another module.
 		if checked[dir] || filepath.Base(dir) == "hollow-nodes" {
 			continue
 		}

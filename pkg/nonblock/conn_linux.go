@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// Wrap returns a connection that uses this package's Read and Write, if c is a TCP connection, and
-// otherwise c. It has all methods of a [net.TCPConn].
+// Wrap returns a connection that uses this package's Read and Write and has all methods of a
+// [net.TCPConn]. If c is not a TCP connection, Wrap returns c.
 func Wrap(c net.Conn) net.Conn {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
@@ -59,7 +59,7 @@ func (c *conn) Read(b []byte) (int, error) {
 // Write implements net.Conn.
 func (c *conn) Write(b []byte) (int, error) { return c.transfer(&c.out, b) }
 
-// transfer makes one call. Its errors are those of package net.
+// transfer performs one read or write. It returns the same errors as package net.
 func (c *conn) transfer(d *direction, b []byte) (int, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -67,7 +67,7 @@ func (c *conn) transfer(d *direction, b []byte) (int, error) {
 	err := d.wait(d.try)
 	d.buf = nil
 	if err != nil {
-		err = errors.Unwrap(err) // It is a net.OpError of a raw call.
+		err = errors.Unwrap(err) // Strip the net.OpError that RawConn adds.
 	} else {
 		err = os.NewSyscallError(d.op, d.err)
 	}

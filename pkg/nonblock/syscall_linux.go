@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts bound a short call, which keeps its processor from other goroutines and
-// delays the garbage collector.
+// shortBytes and shortParts limit the size of a raw system call, because such a call blocks its
+// processor and delays the garbage collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16
@@ -57,7 +57,7 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// The race detector pairs reads only with writes of package syscall.
+		// This empty write is for the race detector, which orders reads only after writes made by package syscall.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -18,7 +18,7 @@ var (
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )
 
-// Check returns one of the errors above if it applies to a file, and nil otherwise.
+// Check returns ErrMarked, ErrWide or ErrEncrypted if the content has that problem, and nil otherwise.
 func Check(content []byte) error {
 	switch {
 	case bytes.HasPrefix(content, []byte("\xef\xbb\xbf")):

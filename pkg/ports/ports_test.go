@@ -16,7 +16,8 @@ func TestFree(t *testing.T) {
 	}
 }
 
-// TestPortsAreOfOneProcess: what one process was given is given to no other, though nobody listens there.
+// TestPortsAreOfOneProcess checks that a port given to one process is not given to another, even if
+// nothing listens on it.
 func TestPortsAreOfOneProcess(t *testing.T) {
 	var one, other taker
 	t.Cleanup(func() {

@@ -9,7 +9,7 @@ import (
 
 const variable = "PEBBLEDASH_SEED"
 
-// First returns the first seed of a test. Tests with several take the next numbers too.
+// First returns the first seed of a test. A test that needs several seeds counts up from it.
 func First() uint64 {
 	switch text := os.Getenv(variable); text {
 	case "":

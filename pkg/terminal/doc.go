@@ -1,3 +1,3 @@
-// Package terminal escapes untrusted text, so that a terminal shows it and does not obey it. Keys,
-// values, and errors that quote them are untrusted.
+// Package terminal escapes untrusted text, so that a terminal does not interpret its control
+// sequences. Keys, values, and errors that quote them are untrusted.
 package terminal

@@ -18,13 +18,13 @@ func Line(s string) string {
 	return s
 }
 
-// Text returns s with invalid UTF-8 and all control characters but newline and tab in Go's notation.
+// Text escapes invalid UTF-8 and all control characters except newline and tab, in Go's notation.
 // The output of a JSON or YAML encoder keeps its meaning.
 func Text(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {
 	var out []byte
-	copied := 0 // out stands for s[:copied]
+	copied := 0 // out is the escaped form of s[:copied]
 	for i, r := range s {
 		invalid := r == utf8.RuneError && !strings.HasPrefix(s[i:], string(utf8.RuneError))
 		if !invalid && (!unicode.IsControl(r) || r == '\n' || r == '\t') ||
@@ -45,8 +45,8 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [Text] to each write. It belongs in front of any buffer, because it escapes a
-// character or an allowed sequence that is split between two writes.
+// Writer applies [Text] to each write. Buffer its output and not its input: a character or an
+// allowed sequence that is split between two writes is escaped.
 type Writer struct {
 	To io.Writer
 	// Allowed are escape sequences that pass unchanged, such as the program's own colours.

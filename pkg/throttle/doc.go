@@ -1,3 +1,3 @@
-// Package throttle limits log messages that any client can cause to one line a second. The line
-// counts the messages that were left out.
+// Package throttle limits a log message that any client can trigger to one line a second. Each line
+// reports how many were suppressed.
 package throttle

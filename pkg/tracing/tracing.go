@@ -30,8 +30,8 @@ const (
 	Logged
 	Committed
 	Applied
-	// Confirming is when a write that has changed nothing begins to wait until the
-	// epoch is confirmed and what it saw is applied.
+	// Confirming is when a write that changed nothing begins to wait for the confirmation of the
+	// epoch, and for the effects that it read to be applied.
 	Confirming
 	Confirmed
 

@@ -30,8 +30,7 @@ func TestContext(t *testing.T) {
 	require.Same(t, r, From(NewContext(t.Context(), r)))
 }
 
-// TestNotTraced marks a request that is not traced: that allocates nothing, and
-// does no harm.
+// TestNotTraced checks that marking an untraced request has no effect and does not allocate.
 func TestNotTraced(t *testing.T) {
 	ctx := t.Context()
 	require.Zero(t, testing.AllocsPerRun(100, func() { From(ctx).Mark(Applied) }))

@@ -12,14 +12,14 @@
 //	'o' sequence (8)                                                  requests as JSON, one a line
 //	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
 //
-// resource is the common beginning of a resource's keys, and name the rest of a key. end is the end of
-// the request in milliseconds since 1970, and minute is that time in minutes. class is an index of
-// durationClasses. A sequence is about the time in nanoseconds, so it also grows across a loss of the
-// log. The layout is part of the file format, and should not be changed.
+// resource is the common prefix of a resource's keys, and name is the rest of a key. end is the
+// request's end time in Unix milliseconds, and minute is that time in minutes. class is an index into
+// durationClasses. sequence is roughly the Unix time in nanoseconds, so it keeps growing even if the
+// log is lost. The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //
-//  1. A request that arrives again, by any way, is the same row.
+//  1. A request that arrives twice, from kube-apiserver or from another member, is stored in the same row.
 //  2. Add never waits for the disk. It drops and counts the requests that do not fit its queue.
 //  3. Find returns no request that ended before Config.Horizon.
 //  4. If the database fails, the member continues without it.

@@ -16,15 +16,15 @@ const (
 	// followInterval is how often a member asks the others for new requests.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches bounds the calls to one member before the next has its turn.
+	// maxFetches limits the consecutive calls to one member in a round.
 	maxFetches = 32
 	cursorLen  = 8
 )
 
 var errBadCursor = errors.New("auditlog: a message between members has no cursor")
 
-// Outbox answers another member. The answer is a new cursor, followed by the requests that this member
-// has received from kube-apiserver between the two cursors.
+// Outbox serves another member's Fetch. It returns a new cursor, followed by the requests that this
+// member received from kube-apiserver between the old and the new cursor.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor
@@ -63,7 +63,8 @@ func (l *Log) runFollower(ctx context.Context) {
 		case <-ticker.C():
 		}
 		for _, member := range l.cfg.Peers() {
-			// A member without an audit log refuses. After any error the next round asks from the same cursor.
+			// A member without an audit log returns an error. After any error the next round retries from the
+			// same cursor.
 			if err := l.follow(ctx, member); err != nil {
 				l.cfg.Logger.Debug("cannot copy audit events from a member", "member", fmt.Sprintf("%x", member), "error", err)
 			}
@@ -114,7 +115,7 @@ func (l *Log) readCursor(key []byte) ([]byte, error) {
 	return cursor, err
 }
 
-// decodeAnswer returns the requests in an answer of Outbox whose keys have a history here.
+// decodeAnswer decodes the result of Outbox. It skips requests for keys whose history this member does not keep.
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor
@@ -124,7 +125,7 @@ func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 		if err := json.Unmarshal(line, &r); err != nil {
 			return nil, fmt.Errorf("auditlog: %w", err)
 		}
-		// A member with another --etcd-prefix has keys that mean nothing here.
+		// Skip keys outside the prefix: the other member may have a different --etcd-prefix.
 		if row, err := newRow(l.cfg.Prefix, &r); err == nil && !time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 			rows = append(rows, row)
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config of a Log. All fields are required.
+// Config configures a Log. All fields are required.
 type Config struct {
 	Dir string
 	FS  engine.FS
@@ -29,9 +29,9 @@ type Config struct {
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long requests stay in the outbox.
 	CatchUp time.Duration
-	// MaxBytes bounds the size on disk. The oldest requests go first.
+	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
-	// Peers returns the other members that are connected. Fetch calls Outbox at one of them.
+	// Peers returns the IDs of the connected members. Fetch calls Outbox on one of them.
 	Peers   func() []uint64
 	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)
 	Metrics *Metrics
@@ -42,18 +42,18 @@ type Config struct {
 const (
 	cacheBytes    = 4 << 20
 	memTableBytes = 2 << 20
-	// maxQueuedBytes bounds the requests that wait for the disk.
+	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
 	// maxEntryBytes is the size at which an entry of the outbox, or an answer to a member, is full.
 	maxEntryBytes = 512 << 10
-	// minFreeBytes is the disk space that the log leaves to the member.
+	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
 	// maxFound bounds the requests that Find decodes.
 	maxFound = 512
 )
 
 var (
-	// ErrTooMany means that Find has found more requests than it returns.
+	// ErrTooMany means that Find matched more than maxFound requests.
 	ErrTooMany = errors.New("auditlog: too many requests for the key at that time")
 
 	errClosed    = errors.New("auditlog: closed")
@@ -66,14 +66,14 @@ type Log struct {
 	cfg  Config
 	db   *engine.DB
 	fuse *engine.Fuse
-	// wake tells the writer that the queue has rows.
+	// wake notifies the writer that the queue is not empty.
 	wake    chan struct{}
 	stop    context.CancelFunc
 	workers sync.WaitGroup
 	warned  throttle.Throttle
 	// untrimmed counts the bytes written since the last trim.
 	untrimmed atomic.Int64
-	// sequence is that of the last entry of the outbox. Only the writer uses it.
+	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64
 
 	open   sync.RWMutex // is held while db is in use; guards closed
@@ -81,7 +81,7 @@ type Log struct {
 
 	trimming sync.Mutex // is held by trim; may be taken under open
 
-	mu          sync.Mutex // guards the fields below; nothing is taken after it
+	mu          sync.Mutex // guards the fields below; no other lock is taken while it is held
 	queue       []row
 	queuedBytes int
 }
@@ -151,7 +151,7 @@ func (l *Log) Close() error {
 	return l.fuse.Do(l.db.Close)
 }
 
-// do calls fn, which uses the database.
+// do calls fn, which may use the database. It returns an error if the log is closed or has failed.
 func (l *Log) do(fn func() error) error {
 	l.open.RLock()
 	defer l.open.RUnlock()
@@ -237,7 +237,7 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes requests and one further row, atomically and durably.
+// commit writes rows and the pair key, value in one synced batch.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {

@@ -37,7 +37,7 @@ func testConfig() (Config, *clock.Manual) {
 	}, now
 }
 
-// openIdle opens a log without its goroutines, so that the test does their steps.
+// openIdle opens a log without its goroutines, so that the test can run their steps itself.
 func openIdle(t *testing.T, cfg Config) *Log {
 	t.Helper()
 	l, err := open(cfg)
@@ -50,7 +50,7 @@ func request(key, user string, start time.Time, duration time.Duration) *Request
 	return &Request{Key: key, Verb: Update, User: user, Start: start.UnixMilli(), End: start.Add(duration).UnixMilli()}
 }
 
-// usersAt returns the users of the requests in the second from at.
+// usersAt returns the users of the requests that were in progress in the second starting at at.
 func usersAt(t *testing.T, l *Log, key string, at time.Time) (users []string) {
 	t.Helper()
 	found, err := l.Find(key, at, at.Add(time.Second))
@@ -65,7 +65,7 @@ func TestFind(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := Open(cfg)
 	require.NoError(t, err)
-	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // The second spans two minutes.
+	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // The searched second crosses a minute boundary.
 	for range 2 {
 		l.Add(request(pod, "earlier", at.Add(-time.Second), 999*time.Millisecond))
 		l.Add(request(pod, "first", at.Add(-time.Second), time.Second))
@@ -132,7 +132,7 @@ func TestAuditLogIsBounded(t *testing.T) {
 	require.Empty(t, usersAt(t, l, pod+"0", first.Add(80*time.Minute)), "20 minutes are more than the limit")
 	require.Len(t, usersAt(t, l, pod+"0", now.Now().Add(-3*time.Minute)), 1)
 
-	// The disk takes nothing, and Add still returns.
+	// Add does not block even if nothing drains the queue.
 	for range maxQueuedBytes/len(name) + 1 {
 		l.Add(request(pod, name, now.Now(), 0))
 	}
@@ -145,7 +145,7 @@ func TestFollow(t *testing.T) {
 	origin := openIdle(t, cfg)
 	cfg.FS, cfg.Metrics = engine.NewMem(), NewMetrics(nil)
 	cfg.Fetch = func(_ context.Context, _ uint64, cursor []byte) ([]byte, error) { return origin.Outbox(cursor) }
-	const requests = 600 // They need several answers.
+	const requests = 600 // enough to need several calls of Outbox
 	for i := range requests {
 		origin.Add(request(fmt.Sprint(pod, i), strings.Repeat("u", 2000), now.Now(), 0))
 	}
@@ -156,7 +156,7 @@ func TestFollow(t *testing.T) {
 	require.Len(t, usersAt(t, l, fmt.Sprint(pod, requests-1), now.Now()), 1)
 	require.NoError(t, l.Close())
 
-	// After a restart it gets only what it has missed.
+	// After a restart the follower fetches only the requests that it has missed.
 	origin.Add(request(pod, "alice", now.Now(), 0))
 	origin.writeQueue()
 	l = openIdle(t, cfg)
@@ -195,7 +195,7 @@ func TestDamagedLogIsReplaced(t *testing.T) {
 	require.NoError(t, err)
 	l.Add(request(pod, "alice", now.Now(), 0))
 	l.writeQueue()
-	l.tryTrim(t.Context()) // It flushes a table.
+	l.tryTrim(t.Context()) // trim flushes a table.
 	require.NoError(t, l.Close())
 	tables, err := filepath.Glob(filepath.Join(cfg.Dir, "*.sst"))
 	require.NoError(t, err)

@@ -22,15 +22,15 @@ const (
 	Delete Verb = "delete"
 	// Remove is a delete request that is known to have removed the object.
 	Remove Verb = "remove"
-	// Finalize is an update that took the last finalizer, and so removed the object.
+	// Finalize is an update that removed the last finalizer, and thereby the object.
 	Finalize Verb = "finalize"
 )
 
 // Request is a successful write request to kube-apiserver. It has no field for a body, which may be
 // a Secret. Its JSON is part of the file format.
 type Request struct {
-	// Key is the object's key. If the request names no object, Key is the beginning of the keys
-	// of its collection, and ends with a slash.
+	// Key is the object's key. If the request names no object, Key is the key prefix of the
+	// collection, and ends with a slash.
 	Key         string `json:"key"`
 	Verb        Verb   `json:"verb"`
 	Subresource string `json:"sub,omitempty"`
@@ -43,7 +43,7 @@ type Request struct {
 	// Revision and UID are those of the object in the response, if they are known.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote means that the request was conditional on another revision, and so has made Revision.
+	// Wrote means that the request created Revision. This is known if it was conditional on a different revision.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies means that the event had the bodies of request and response.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -63,8 +63,9 @@ const (
 	tableRequests = 'r'
 )
 
-// durationClasses are upper bounds of requests' durations. Rows are sorted by the requests' ends, so
-// a search must read on for as long as a request may take. For most requests that is short.
+// durationClasses are upper bounds on the duration of a request. Rows are sorted by end time, so a
+// search must read past its interval by the longest duration. The classes keep that distance short
+// for most requests.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

@@ -28,13 +28,13 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that are older than the history. While the log is too large, it then
-// deletes the oldest quarter of the remaining time.
+// trim deletes the requests that are older than the history. Then, while the log is too large, it
+// deletes the oldest quarter of the remaining time range.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimming.Lock()
 	defer l.trimming.Unlock()
 	l.untrimmed.Store(0)
-	if err := l.db.Flush(); err != nil { // The estimate counts only tables.
+	if err := l.db.Flush(); err != nil { // EstimateDiskUsage ignores memtables.
 		return err
 	}
 	now := minuteOf(l.cfg.Clock.Now().UnixMilli())

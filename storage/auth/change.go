@@ -12,7 +12,7 @@ type Write struct {
 	Value []byte
 }
 
-// Each change returns the rows to write, which are none if nothing changes, or an error.
+// Each method below returns the rows to write, or an error. If nothing changes, it returns no rows.
 
 // Enable enables authentication. secret must be a fresh random value.
 func (st *State) Enable(secret []byte) ([]Write, error) {
@@ -63,8 +63,8 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	return st.counted(Write{Key: userPrefix + name}), nil
 }
 
-// ChangePassword sets a user's password. For a user without a password it only invalidates the
-// tokens.
+// ChangePassword sets a user's password. If the user was created with NoPassword, it only
+// invalidates the user's tokens.
 func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	old, err := st.User(name)
 	if err != nil {
@@ -95,7 +95,7 @@ func (st *State) GrantRole(name, role string) ([]Write, error) {
 	return st.counted(userRow(&u)), nil
 }
 
-// RevokeRole takes a role from a user.
+// RevokeRole removes a role from a user.
 func (st *State) RevokeRole(name, role string) ([]Write, error) {
 	if st.enabled && name == Root && role == Root {
 		return nil, ErrInvalidAuthMgmt
@@ -153,7 +153,7 @@ func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 	return st.counted(roleRow(&Role{Name: role, Permissions: grant(old.Permissions, *p)})), nil
 }
 
-// RevokePermission takes the permissions for exactly this range from a role.
+// RevokePermission removes a role's permissions for exactly this range.
 func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error) {
 	old := st.roles[role]
 	if old == nil {

@@ -12,7 +12,7 @@ type table struct {
 	rows    map[string][]byte
 }
 
-// change makes a change of a table, as the gateway does.
+// change is a change to the table, in the form that the gateway uses.
 type change func(st *State) ([]Write, error)
 
 func (tb *table) state(t *testing.T) *State {
@@ -91,7 +91,8 @@ func forbid(role, key, end string) change {
 func enable(st *State) ([]Write, error)  { return st.Enable([]byte("secret")) }
 func disable(st *State) ([]Write, error) { return st.Disable() }
 
-// population is root, alice who may read a, and bob who has no role.
+// population returns a table with root, alice who may read the key a, bob who has no role, and cert
+// who has no password.
 func population(t *testing.T) *table {
 	t.Helper()
 	tb := new(table)
@@ -147,7 +148,7 @@ func TestLoadDamaged(t *testing.T) {
 			require.ErrorContains(t, err, key)
 		})
 	}
-	// A later version may have more rows.
+	// Unknown rows are ignored, because a later version may add some.
 	tb := population(t)
 	tb.rows["quota/alice"] = []byte("?")
 	_, err := Load(1, tb.rows)
@@ -167,7 +168,7 @@ func TestClosed(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestRefusedChanges has every reason for which a change is refused, off and on.
+// TestRefusedChanges covers every reason to refuse a change, with authentication off and on.
 func TestRefusedChanges(t *testing.T) {
 	on := population(t)
 	on.do(t, enable)
@@ -234,7 +235,7 @@ func TestEnable(t *testing.T) {
 	require.Empty(t, writes, "it is off")
 }
 
-// TestChanges has what changes leave, each of which raises the revision by one.
+// TestChanges checks the result of each change, and that it raises the revision by one.
 func TestChanges(t *testing.T) {
 	roles := func(user string, want ...string) func(*testing.T, *State) {
 		return func(t *testing.T, st *State) {

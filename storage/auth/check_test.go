@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// identified is a user as of a state.
+// identified returns a user's Identity at the revision of st.
 func identified(st *State, user string) Identity {
 	return Identity{User: user, Revision: st.Revision()}
 }
@@ -29,7 +29,7 @@ func TestCheckRange(t *testing.T) {
 		{"a\x00", "", false, false},
 		{"a", "b", false, false},
 		{"c", "", true, false},
-		{"c", "i", true, false}, // three that meet or overlap
+		{"c", "i", true, false}, // spans three adjacent or overlapping permissions
 		{"c", "i\x00", false, false},
 		{"c", "\x00", false, false},
 		{"b", "d", false, false},
@@ -37,12 +37,12 @@ func TestCheckRange(t *testing.T) {
 		{"e", "i", true, false},
 		{"h", "", true, true},
 		{"i", "", false, false},
-		{"k", "", false, false}, // a type that nobody knows
+		{"k", "", false, false}, // an unknown permission type
 		{"m", "", false, true},
 		{"x", "\x00", true, false},
 		{"z", "zz", true, false},
 		{"\x00", "\x00", false, false},
-		{"d", "c", true, false}, // no key at all
+		{"d", "c", true, false}, // a reversed range
 		{"i", "c", false, false},
 	} {
 		t.Run(fmt.Sprintf("%q to %q", c.key, c.end), func(t *testing.T) {
@@ -58,14 +58,14 @@ func TestCheckRange(t *testing.T) {
 	}
 }
 
-// TestSpans compares merged spans with a look at every key.
+// TestSpans compares merged spans with a brute-force check of every key.
 func TestSpans(t *testing.T) {
 	const keys = 24
 	key := func(i int) []byte { return []byte{byte(i + 1)} }
 	for seed := range uint64(300) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		var s spans
-		var in [keys + 1]bool // the last stands for all that come later
+		var in [keys + 1]bool // the last element stands for all greater keys
 		for range r.IntN(6) {
 			from := r.IntN(keys)
 			to := from + 1 + r.IntN(keys-from)

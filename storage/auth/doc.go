@@ -4,8 +4,8 @@
 // against a State, and returns the rows to write ([Write]). The caller replicates them and loads
 // the table again. Nothing here waits, reads files or uses a network.
 //
-// An [Identity] is a user, with the revision of the State that recognized it. It comes from a token
-// ([Tokens]) or from a certificate.
+// An [Identity] is a user name and the revision of the State that authenticated the user. It is
+// derived from a token ([Tokens]) or from a certificate.
 //
 // # Invariants
 //
@@ -18,7 +18,7 @@
 //
 // # Errors
 //
-// The errors have etcd's texts. Where etcd has no code for one, clients see its text.
+// The errors have etcd's texts. If etcd has no gRPC code for an error, clients see this text.
 //
 //	a change that names nothing          ErrUserEmpty, ErrRoleEmpty, ErrPermissionNotGiven
 //	something is missing                 ErrUserNotFound, ErrRoleNotFound, ErrRoleNotGranted,

@@ -33,8 +33,8 @@ func (p *Permission) isValid() bool {
 	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, fromKeyOn) || bytes.Compare(p.Key, p.End) < 0)
 }
 
-// grant returns permissions with p added, replacing one for the same range. As in etcd, it finds
-// that one only if it is the first with its key.
+// grant returns a copy of permissions with p added. An existing permission for the same range is
+// replaced, but as in etcd only if it is the first one with that key.
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
@@ -82,8 +82,8 @@ func (s spans) merge() spans {
 // endsBefore reports whether there is a key between s and begin.
 func (s span) endsBefore(begin []byte) bool { return s.end != nil && bytes.Compare(s.end, begin) < 0 }
 
-// contain reports whether s covers [key, end), or just key if end is empty. For an empty range only
-// key counts.
+// contain reports whether s covers [key, end), or just key if end is empty. If the range is empty,
+// only key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {

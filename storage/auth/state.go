@@ -9,17 +9,17 @@ import (
 	"sync"
 )
 
-// Table is the name of the table of records that has users and roles. Part of the file
-// format, and should not be changed.
+// Table is the name of the record table that stores users and roles. It is part of the file format,
+// and should not be changed.
 const Table = "auth"
 
-// Root is the user that must exist before authentication can be switched on, and
-// the role that may do everything.
+// Root is the name of both the role that may do everything and the user that must exist before
+// authentication can be enabled.
 const Root = "root"
 
-// The keys of the table's rows, part of the file format, and should not be changed:
+// The keys of the table's rows. They are part of the file format, and should not be changed:
 //
-//	meta          metaRow; the first change makes it
+//	meta          metaRow; the first change creates it
 //	secret        the secret for simple tokens, used with the members' keys, while
 //	              authentication is on
 //	user/<name>   User
@@ -50,7 +50,7 @@ type User struct {
 	NoPassword bool `json:"no_password,omitempty"`
 	// Roles are sorted.
 	Roles []string `json:"roles,omitempty"`
-	// Since is the revision at which the user got this name and password.
+	// Since is the revision at which the user was created or the password was last changed.
 	Since uint64 `json:"since"`
 }
 
@@ -138,8 +138,8 @@ func (st *State) User(name string) (*User, error) {
 // Users returns the users' names, sorted.
 func (st *State) Users() []string { return slices.Sorted(maps.Keys(st.users)) }
 
-// Role returns a role, which the caller must not modify, or ErrRoleNotFound. The permissions of
-// root are synthesized.
+// Role returns a role, which the caller must not modify, or ErrRoleNotFound. The role root is
+// always reported with access to all keys.
 func (st *State) Role(name string) (*Role, error) {
 	r := st.roles[name]
 	switch {

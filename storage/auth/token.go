@@ -20,7 +20,7 @@ type Tokens interface {
 	Verify(st *State, token string) (Identity, bool)
 }
 
-// Members is the cluster as tokens need it.
+// Members provides the clocks and signing keys of the cluster's members.
 type Members interface {
 	// TimeOf returns a member's current time, or false if that is unknown. The local member's time
 	// is always known. These clocks never jump.
@@ -29,8 +29,8 @@ type Members interface {
 	// nil if they are unknown. The local member's keys are always known. Keys exist only in memory,
 	// and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have such keys, so that no member of the first
-	// version, which knows only the table's secret, can return.
+	// HaveTokenKeys reports whether all members have signing keys. If so, no member that supports
+	// only versionShared can rejoin the cluster.
 	HaveTokenKeys() bool
 }
 
@@ -49,19 +49,21 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens are signed by the issuing member, with a key that it announces to the others. So a
-// login writes nothing, and every member can verify any token. The key exists only in memory, so no
-// file or backup has it, and it ends with the process or by rotation. The signature also covers the
-// table's secret, so a token does not survive disabling authentication.
+// simpleTokens are signed by the issuing member, with a key that it announces to the other members.
+// So a login writes nothing, and every member can verify any token. The key exists only in memory,
+// never in a file or backup, and is discarded on rotation or when the process exits. The signature
+// also covers the table's secret, so disabling authentication invalidates all tokens.
 //
-// Members of the first version sign with the secret alone, which is in every backup. All members do
-// so while the cluster may contain such a member. Afterwards those tokens stay valid for one more
-// TTL, and only on members that saw the switch.
+// Older members support only versionShared: they sign with the table's secret alone, which is in
+// every backup. All members use that format while the cluster may contain an older member. After
+// the switch such tokens stay valid for one more TTL, and only on members that were running at the
+// switch.
 //
-// As in etcd, a token is valid for a TTL after its last use, but each member sees only the uses on
-// that member. If it has seen none, it counts from the time of issue, on the issuer's clock,
-// because clocks differ. A client that moves to another member with an old token is refused, and
-// logs in again. As in etcd, a member refuses its own tokens after it restarts.
+// As in etcd, a token is valid for a TTL after its last use, but each member sees only the requests
+// that it serves. If a member has not seen a token yet, it measures the age from the time of issue
+// on the issuer's clock, because clocks differ. A client that moves to another member with an old
+// token is refused, and logs in again. As in etcd, a member refuses its own tokens after it
+// restarts.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
@@ -168,7 +170,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) takes(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // even before this member knows that all members issue them
+		return true // even if this member still issues versionShared
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.shared.Load() <= int64(t.ttl)
 	}
@@ -198,7 +200,7 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 }
 
 // parse verifies a token that is not cached. It returns nil if the signature is wrong, or if the
-// token's age is unknown because this member has not met the issuer since its own start.
+// token's age is unknown because this member has had no contact with the issuer since it started.
 func (t *simpleTokens) parse(secret, token string) *seenToken {
 	b, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil || len(b) < tokenUser+tokenSignature || !t.takes(b[0], t.now()) || secret == "" {

@@ -23,7 +23,7 @@ import (
 
 var begin = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// mint makes the tokens of a member as the flag says. All members have the same time.
+// mint returns a function that creates a member's Tokens for an --auth-token value. All members share one clock.
 func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) func(member uint64) Tokens {
 	t.Helper()
 	m, err := NewMint(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: reads(files)})
@@ -31,15 +31,15 @@ func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) fun
 	return func(member uint64) Tokens { return m(member, ahead{clock: c}) }
 }
 
-// ahead are the times of members that differ from a clock.
+// ahead is a fake Members whose clocks are offset from one shared clock.
 type ahead struct {
 	clock clock.Clock
 	by    map[uint64]time.Duration
-	// never was met.
+	// never is a member whose clock and keys are unknown.
 	never uint64
-	// first is set if there may be members of the first version.
+	// first is set if the cluster may contain members that support only versionShared.
 	first *bool
-	// renewed counts the keys that the members had before; they know the last of them.
+	// renewed counts the key rotations. Members know the current and the previous key.
 	renewed int
 }
 
@@ -97,7 +97,7 @@ func TestSimpleTokens(t *testing.T) {
 	st := tb.do(t, enable)
 	alice := issued(t, first, st, "alice")
 	require.NotEqual(t, alice, issued(t, first, st, "alice"))
-	for _, tokens := range []Tokens{first, second} { // no member needs to be told
+	for _, tokens := range []Tokens{first, second} { // any member can verify the token
 		knows(t, tokens, st, alice, "alice")
 		knows(t, tokens, st, alice, "alice")
 	}
@@ -106,7 +106,7 @@ func TestSimpleTokens(t *testing.T) {
 	_, err := first.Issue(st, "mallory")
 	require.ErrorIs(t, err, ErrAuthFailed)
 
-	// A member that was restarted does not know its own any more.
+	// A restarted member refuses its own earlier tokens.
 	refuses(t, of(1), st, alice)
 	knows(t, of(3), st, alice, "alice")
 
@@ -121,7 +121,7 @@ func TestSimpleTokens(t *testing.T) {
 		refuses(t, first, st, bad)
 	}
 
-	// A change elsewhere leaves the token good, and makes who shows it as new.
+	// After an unrelated change the token stays valid, and its Identity has the new revision.
 	st = tb.do(t, grantRole("bob", "reader"))
 	who, ok := first.Verify(st, alice)
 	require.True(t, ok)
@@ -144,7 +144,7 @@ func TestSimpleTokensEnd(t *testing.T) {
 			knows(t, tokens, st, alice, "alice")
 			st = tb.do(t, c...)
 			refuses(t, tokens, st, alice)
-			refuses(t, of(2), st, alice) // one that has not seen it
+			refuses(t, of(2), st, alice) // a member that has not cached the token
 			if st.Enabled() && st.secret == "secret" {
 				knows(t, tokens, st, bob, "bob")
 			}
@@ -158,11 +158,11 @@ func TestSimpleTokensAge(t *testing.T) {
 	used, other := of(1), of(2)
 	st := population(t).do(t, enable)
 	alice := issued(t, used, st, "alice")
-	for range 5 { // each use gives it a minute
+	for range 5 { // each use extends the token by a minute
 		clk.Advance(50 * time.Second)
 		knows(t, used, st, alice, "alice")
 	}
-	refuses(t, other, st, alice) // which has seen none of the uses
+	refuses(t, other, st, alice) // this member has seen none of the uses
 	clk.Advance(time.Minute)
 	knows(t, used, st, alice, "alice")
 	clk.Advance(time.Minute + time.Second)
@@ -170,8 +170,8 @@ func TestSimpleTokensAge(t *testing.T) {
 	refuses(t, used, st, alice)
 }
 
-// TestSimpleTokensOfOtherTimes says that a token lasts as long wherever it is shown, whatever
-// the members' clocks say.
+// TestSimpleTokensOfOtherTimes checks that a token has the same lifetime on every member, even if
+// their clocks differ.
 func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	clk := clock.NewManual(begin)
 	times := ahead{clock: clk, by: map[uint64]time.Duration{1: -time.Hour, 2: time.Hour}, never: 9}
@@ -205,7 +205,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	st := population(t).do(t, enable)
 	members := ahead{clock: clk, first: &upgrading}
 	first, second := m(1, members), m(2, members)
-	// stolen is made of a backup's rows, as a member of the first version makes tokens.
+	// stolen returns a token that is signed only with the secret, which any backup contains.
 	stolen := func() string { return issued(t, m(3, ahead{clock: clk, first: &upgrading}), st, "alice") }
 
 	old, forged := issued(t, first, st, "alice"), stolen()
@@ -213,10 +213,10 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	knows(t, first, st, forged, "alice")
 
 	upgrading = false
-	for _, tokens := range []Tokens{first, second} { // what was made before is good for a while
+	for _, tokens := range []Tokens{first, second} { // earlier tokens stay valid for one TTL
 		knows(t, tokens, st, old, "alice")
 	}
-	refuses(t, m(2, members), st, old) // but where nobody knows of before
+	refuses(t, m(2, members), st, old) // except on a member that started after the switch
 	own := issued(t, first, st, "alice")
 	knows(t, second, st, own, "alice")
 	clk.Advance(40 * time.Second)
@@ -227,7 +227,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 		refuses(t, tokens, st, forged)
 	}
 	own = issued(t, first, st, "alice")
-	upgrading = true // as for a member that has not heard of it yet
+	upgrading = true // like a member that has not seen the switch yet
 	knows(t, m(5, members), st, own, "alice")
 	forged = stolen()
 	upgrading = false
@@ -256,7 +256,7 @@ func TestSimpleTokensOfOldKeys(t *testing.T) {
 	knows(t, maker, st, old, "alice")
 }
 
-// TestMemory forgets what has ended, and remembers no more than it may.
+// TestMemory checks that the token cache evicts invalid tokens and respects maxTokens.
 func TestMemory(t *testing.T) {
 	var m memory[int]
 	good := func(n int) bool { return n > 0 }
@@ -291,7 +291,7 @@ func TestParseTokenSpec(t *testing.T) {
 	}
 }
 
-// keyFiles makes a pair of keys of every kind.
+// keyFiles returns key files of every supported kind, and some invalid ones.
 func keyFiles(t *testing.T) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{"secret": []byte("nobody knows"), "none": {}, "bad": []byte("no key")}
@@ -314,7 +314,7 @@ func keyFiles(t *testing.T) map[string][]byte {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	require.NoError(t, err)
 	add("ed", private, public)
-	// As "openssl ecparam -genkey" writes it.
+	// "openssl ecparam -genkey" writes the parameters before the key.
 	files["ec.key"] = append(pem.EncodeToMemory(&pem.Block{Type: "EC PARAMETERS", Bytes: []byte{6, 0}}), files["ec.key"]...)
 	files["locked.key"] = pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte{0}})
 	return files
@@ -344,7 +344,7 @@ func TestJWTs(t *testing.T) {
 			}
 			after := population(t).do(t, enable, addRole("more"))
 			for _, v := range verifiers {
-				for range 2 { // the second time from memory
+				for range 2 { // the second call hits the cache
 					who, ok := v.Verify(after, alice)
 					require.True(t, ok)
 					require.Equal(t, identified(st, "alice"), who, "it is as old as it is")
@@ -364,7 +364,7 @@ func TestNewMintRefuses(t *testing.T) {
 	files := keyFiles(t)
 	for spec, want := range map[string]error{
 		"jwt":                                                   errMethod,
-		"jwt,sign-method=none":                                  nil, // with a text of its own
+		"jwt,sign-method=none":                                  nil, // nil means any error
 		"jwt,sign-method=X":                                     errMethod,
 		"jwt,sign-method=HS256":                                 errMissingKey,
 		"jwt,sign-method=HS256,pub-key=ec.pub":                  errMissingKey,

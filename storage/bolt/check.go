@@ -12,9 +12,10 @@ import (
 // maxDepth is deeper than any tree of a file that fits on a disk.
 const maxDepth = 40
 
-// Check returns an error if a file of size bytes could make bbolt fail. It detects pages that are
-// missing, of the wrong kind or referenced twice, elements that exceed their page, and unsorted
-// keys. bbolt's own check trusts the lengths in the file. Check uses one bit of memory per page.
+// Check validates the structure of a file of size bytes, so that bbolt can read it safely. It
+// detects pages that are missing, of the wrong kind or referenced twice, elements that exceed their
+// page, and unsorted keys. bbolt's own check trusts the lengths in the file. Check uses one bit of
+// memory per page.
 func Check(r io.ReaderAt, size int64) error {
 	c := checker{r: r}
 	root, err := c.meta(size)

@@ -34,8 +34,7 @@ const (
 	// maxKey and maxValue are bbolt's limits.
 	maxKey   = 32768
 	maxValue = math.MaxInt32 - 2
-	// minBranch is the minimum number of elements of a branch. A page is held back until it has one
-	// more.
+	// minBranch is the minimum number of elements of a branch. A full branch is written only once it has more.
 	minBranch = 2
 
 	// At most 1/maxWaste of a leaf's pages is empty, except in the last leaf of a tree.
@@ -81,7 +80,7 @@ type Writer struct {
 
 	// planned is Layout.names, or 0 during Plan.
 	planned uint64
-	// names is the tree of the buckets, and rows the tree of the current bucket, name.
+	// names is the tree of bucket names. rows is the tree of the current bucket, and name is that bucket's name.
 	names, rows tree
 	name        []byte
 	inBucket    bool
@@ -106,7 +105,7 @@ func (w *Writer) Bucket(name string) error {
 	return w.err
 }
 
-// closeBucket finishes the current bucket. Its root absorbs all pages before end.
+// closeBucket finishes the current bucket. Unused pages before end become overflow pages of its root.
 func (w *Writer) closeBucket(end uint64) {
 	if !w.inBucket {
 		return
@@ -114,7 +113,7 @@ func (w *Writer) closeBucket(end uint64) {
 	w.inBucket = false
 	root := w.finish(&w.rows, end)
 	row := binary.LittleEndian.AppendUint64(make([]byte, 0, 16), root)
-	row = binary.LittleEndian.AppendUint64(row, 0) // its sequence
+	row = binary.LittleEndian.AppendUint64(row, 0) // the bucket's sequence number
 	w.put(&w.names, flagBucket, w.name, len(row), func(dst []byte) []byte { return append(dst, row...) })
 }
 
@@ -126,8 +125,8 @@ func (w *Writer) Set(key, value []byte) error {
 // maxBulkKey limits the keys of Bulk, so that a branch holds several.
 const maxBulkKey = 512
 
-// Bulk replaces the rows of a bucket during Plan. It reserves enough pages for up to rows rows,
-// with up to bytes bytes of keys and values, and keys of up to maxKey bytes.
+// Bulk stands in for the rows of a bucket during Plan. It reserves enough pages for the given
+// number of rows, total size of keys and values, and maximum key length.
 func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -175,8 +174,9 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// Close a page that is nearly full, and extend any other with overflow pages. Otherwise two
-	// values of three quarters of a page would each waste a quarter.
+	// If the row does not fit, close the leaf only if it is nearly full, and otherwise extend it
+	// with overflow pages. Without this, values of three quarters of a page would each waste a
+	// quarter.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -202,7 +202,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 // tree is the unwritten right edge of a tree.
 type tree struct {
 	leaf leaf
-	// branches are from the lowest to the highest.
+	// branches has one element per level, lowest first.
 	branches []branch
 	// last is the greatest key so far; nil if there is none.
 	last []byte
@@ -242,7 +242,7 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// Keep the last element for the next page, so that it has two.
+		// Move the last element to the next page, so that the next page has at least two.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -250,14 +250,14 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 		b.elements = append(b.elements[:0], last)
 		b.size = headerLen + last.size()
 		w.push(t, level+1, first, page)
-		b = &t.branches[level] // it may have moved
+		b = &t.branches[level] // push may have reallocated t.branches
 	}
 	b.elements = append(b.elements, e)
 	b.size += e.size()
 }
 
-// finish writes the rest of a tree, resets it, and returns its root. The root absorbs all pages
-// before end.
+// finish writes the rest of a tree, resets it, and returns its root. Unused pages before end become
+// overflow pages of the root.
 func (w *Writer) finish(t *tree, end uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -354,7 +354,7 @@ func (w *Writer) writeMeta(l Layout, page uint64) {
 	for _, v := range [...]uint32{magic, version, PageSize, 0} {
 		w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
 	}
-	// The last field is the transaction ID. The meta page with the greater one counts.
+	// The last field is the transaction ID. bbolt uses the meta page with the greater ID.
 	for _, v := range [...]uint64{l.root, 0, freelistPage, l.pages, page} {
 		w.buf = binary.LittleEndian.AppendUint64(w.buf, v)
 	}

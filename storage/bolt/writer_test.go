@@ -44,7 +44,7 @@ func fillWith(buckets []bucket) func(*bolt.Writer) error {
 	}
 }
 
-// write writes a file, with some bytes behind it as a snapshot has them.
+// write writes a file with trailing bytes, like a snapshot's checksum.
 func write(t *testing.T, fill func(*bolt.Writer) error) string {
 	t.Helper()
 	layout, err := bolt.Plan(fill)
@@ -112,8 +112,7 @@ func same(t *testing.T, db *bbolt.DB, buckets []bucket) {
 	}))
 }
 
-// random returns buckets of rows; keys of some are so long that a branch has room
-// for one or none.
+// random returns buckets with random rows. Some keys are so long that at most one fits into a branch page.
 func random(rng *rand.Rand) []bucket {
 	var buckets []bucket
 	for i := range rng.IntN(6) {
@@ -157,11 +156,9 @@ func TestRandom(t *testing.T) {
 	}
 }
 
-// TestGoOn deletes and writes in a file with bbolt, as an etcd that was restored
-// from it does.
+// TestGoOn modifies a written file with bbolt, as an etcd that was restored from it would.
 func TestGoOn(t *testing.T) {
-	// A page has 30 rows, a branch 123 pages: of 3691 to 3720 rows there is a page
-	// that would be alone.
+	// A leaf holds 30 rows and a branch 123 leaves. So with 3691 to 3720 rows the last leaf would have no sibling.
 	for _, rows := range []int{1, 2, 100, 3690, 3691, 3720, 8000} {
 		b := bucket{name: "key"}
 		for n := range rows {
@@ -171,9 +168,9 @@ func TestGoOn(t *testing.T) {
 		db := open(t, write(t, fillWith(buckets)), false)
 		for n := 0; n < rows; {
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
-				for range 7 { // a page is not emptied at once
+				for range 7 { // small steps, so that no page is emptied at once
 					if n < rows {
-						// From the end: the last pages are alone first.
+						// Delete from the end, because the last pages lose their siblings first.
 						require.NoError(t, tx.Bucket([]byte("key")).Delete(b.rows[rows-1-n].key))
 						n++
 					}
@@ -191,8 +188,8 @@ func TestGoOn(t *testing.T) {
 	}
 }
 
-// TestBulk plans rows of which it knows no more than how many and how long they are;
-// the file is sound, and not much longer than one that was planned row by row.
+// TestBulk plans a bucket from only the number and size of its rows. The file must be valid, and
+// not much larger than one that was planned row by row.
 func TestBulk(t *testing.T) {
 	rounds, first := 60, seeds.First()
 	if testing.Short() {
@@ -212,7 +209,7 @@ func TestBulk(t *testing.T) {
 			for n := range rng.IntN(3000) {
 				r := row{fmt.Appendf(nil, "%0*d", 17+rng.IntN(2), n*2), make([]byte, rng.IntN(size))}
 				if rng.IntN(2) == 0 {
-					r.value = make([]byte, size) // all the same: the worst or the best case
+					r.value = make([]byte, size) // equal sizes give the worst or the best case
 				}
 				big.rows = append(big.rows, r)
 			}
@@ -242,7 +239,7 @@ func TestBulk(t *testing.T) {
 			db := open(t, writePlanned(t, layout, fillWith(buckets)), false)
 			checkFile(t, db)
 			same(t, db, buckets)
-			// Spare pages are freed together with the page that they continue.
+			// Spare pages are overflow pages, so bbolt frees them when it rewrites their page.
 			last := buckets[len(buckets)-1]
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				return tx.Bucket([]byte(last.name)).Put([]byte("zz"), []byte("1"))

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// cacheBytes is the block cache of each database.
+// cacheBytes is the size of each database's block cache.
 const cacheBytes = 32 << 20
 
 // advice tells the operator what to do about damage.
@@ -95,7 +95,7 @@ func (d *Dir) guard(fn func() error) error { return d.guarded.Do(fn) }
 // Close closes the databases and unlocks the directory.
 func (d *Dir) Close() error {
 	if d.history != nil {
-		_ = d.history.Close() // as below
+		_ = d.history.Close() // Nothing was written, so the error does not matter.
 	}
 	// Nothing was written, so errors do not matter. After damage Pebble reports leaked iterators
 	// here.
@@ -118,12 +118,11 @@ func (d *Dir) CreatedBy() string { return d.dir.CreatedBy() }
 type Group struct {
 	ID   mvcc.GroupID
 	Name string
-	// Applied is the state's position in the log. Reads may ask for the revisions from Compacted to
-	// Revision.
+	// Applied is the state's position in the log. The revisions from Compacted to Revision can be read.
 	Applied             mvcc.Applied
 	Revision, Compacted int64
-	// Begun is set if the log was ever written. It holds the entries [First, Last], which may be
-	// none. Term, Vote and Commit are raft's hard state.
+	// Begun is set if the log was ever written. The log holds the entries [First, Last], and may be
+	// empty. Term, Vote and Commit are raft's hard state.
 	Begun                           bool
 	First, Last, Term, Vote, Commit uint64
 	// Bytes is the size of the stored versions, and Disk the size of all rows on disk.
@@ -134,8 +133,8 @@ type Group struct {
 	Records  []mvcc.RecordTable
 }
 
-// Unapplied returns the number of log entries that the state lacks. Only a start of the member
-// reveals whether they are committed.
+// Unapplied returns the number of log entries that are not applied to the state. Whether they are
+// committed is known only once the member starts.
 func (g *Group) Unapplied() uint64 {
 	if !g.Begun || g.Last < g.Applied.Index {
 		return 0
@@ -221,7 +220,7 @@ func (d *Dir) Members() (members []member.Info, removed []uint64, err error) {
 	return members, removed, err
 }
 
-// space opens the states of all groups as one.
+// space opens the states of all groups as one key space.
 func (d *Dir) space() (*keyspace.Space, error) {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	for _, g := range d.routes.Groups() {
@@ -234,8 +233,8 @@ func (d *Dir) space() (*keyspace.Space, error) {
 	return keyspace.New(d.routes, stores), nil
 }
 
-// Keys calls fn for every key that begins with prefix, as it was at a revision, in
-// key order; revision 0 is everything that is applied. keysOnly leaves the values out.
+// Keys calls fn, in key order, for every key with the prefix at a revision. Revision 0 means the
+// latest applied state. If keysOnly is set, the values are omitted.
 func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly bool, fn func(*mvccpb.KeyValue) error) error {
 	return d.guard(func() error {
 		space, err := d.space()

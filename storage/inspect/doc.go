@@ -6,12 +6,12 @@
 //
 //  1. Nothing in the directory changes, except the times of the empty lock files. The databases are
 //     opened read-only, on a file system that refuses writes.
-//  2. The directory is locked meanwhile. No member can start in it, and the directory of a running
-//     member is refused.
-//  3. Memory holds only a few rows, and the part of the logs that is not in tables yet.
+//  2. The directory is locked while it is open. No member can start in it, and Open refuses the
+//     directory of a running member.
+//  3. Memory holds only a few rows, and the part of the logs that has not been flushed to tables.
 //
-// The result is the state that a starting member finds, before it applies the log. After a crash
-// the state may lack entries of the log ([Group.Unapplied]).
+// The package shows the state as a starting member finds it, before it applies the log. After a
+// crash some log entries may be missing from the state ([Group.Unapplied]).
 //
 // A Dir is not safe for concurrent use.
 package inspect

@@ -13,7 +13,7 @@ import (
 type logs interface {
 	group.Logs
 	Close() error
-	// check reads everything.
+	// check reads all logs, and returns an error if they are damaged.
 	check() error
 	// strangers reports the data of unknown groups.
 	strangers(known map[mvcc.GroupID]bool, report func(Damage)) error
@@ -41,7 +41,7 @@ func (d *Dir) openLogs(fs engine.FS) (logs, error) {
 
 type logFiles struct{ *raftlog.Files }
 
-func (f logFiles) check() error { return nil } // Open has read them.
+func (f logFiles) check() error { return nil } // raftlog.Open has checked the files.
 
 func (f logFiles) strangers(known map[mvcc.GroupID]bool, report func(Damage)) error {
 	for _, g := range f.Groups() {

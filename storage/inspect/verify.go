@@ -27,12 +27,12 @@ func (d *Damage) Error() string {
 type Verified struct {
 	Group
 	Rows mvcc.Rows
-	// Damaged counts the reports for the group.
+	// Damaged is the number of problems reported for the group.
 	Damaged int
 }
 
-// Verify reads everything. It calls report for each damage, and group after each group. It returns
-// an error only if ctx is done.
+// Verify reads all logs and the state. It calls report for each problem, and group after it has
+// checked a group. It returns an error only if ctx is done.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verified)) error {
 	for _, part := range []struct {
 		name  string
@@ -73,8 +73,8 @@ func (d *Dir) checkLogs() error {
 	return d.logs.check()
 }
 
-// VerifyHistory is like Verify for the history of compacted versions. there reports whether the
-// directory has one.
+// VerifyHistory is like Verify for the history of compacted versions. The second result reports
+// whether the directory has a history.
 func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, there bool, err error) {
 	switch {
 	case d.historyErr != nil:

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Collect assembles the result that stream passes to a Walk of r. It fails if the result differs from the
-// one announced at the start.
+// Collect calls stream with a Walk, and assembles the streamed keys into one result for r. It returns an
+// error if the result does not match the Extent that was announced at the start.
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
 	var said *evaluate.Extent
 	var kvs []*mvccpb.KeyValue
@@ -30,7 +30,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// The bound may also be too high by the values that are left out.
+	// For a keys-only range, Extent.Bytes may also include the omitted values.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {

@@ -81,8 +81,7 @@ func newLineage(tb testing.TB, seed uint64) *lineage {
 	return l
 }
 
-// moment picks the write at which something happens: during the start, soon
-// after it, or later.
+// moment picks the number of the write at which the disk fails. Low numbers fall into the member's start.
 func (l *lineage) moment() int64 {
 	switch l.rng.IntN(4) {
 	case 0:
@@ -99,9 +98,9 @@ func (l *lineage) crash() {
 	l.tb.Helper()
 	l.tally.Crashes++
 	var left disk
-	var from, to int64 // the moments between which the power fails
+	var from, to int64 // the power fails between these logical times
 	recorder := sim.NewRecorder(crewSize)
-	chance := rand.New(rand.NewPCG(l.rng.Uint64(), 4)) // For the goroutine that makes that write.
+	chance := rand.New(rand.NewPCG(l.rng.Uint64(), 4)) // used by the goroutine whose write triggers the crash
 	power := &outage{at: l.moment(), struck: make(chan struct{})}
 	power.strike = func() {
 		from = recorder.Now()
@@ -122,7 +121,7 @@ func (l *lineage) crash() {
 	crew.stop()
 	calls := recorder.Calls()
 
-	// This member does not know of the crash, so it can still answer the calls.
+	// The crash only cloned the disk. The original member kept running, so it must match all calls.
 	whole := l.model.Clone()
 	require.NoError(l.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
 	require.NoError(l.tb, sim.Same(target, whole))
@@ -192,8 +191,8 @@ func leaseOf(op evaluate.Op) int64 {
 	return 0
 }
 
-// checkCompaction checks that no acknowledged compaction is lost, and that
-// there is none that nobody asked for.
+// checkCompaction checks that no acknowledged compaction is lost, and that the compacted revision
+// was requested by some call.
 func (l *lineage) checkCompaction(target *memberTarget, calls []*sim.Call, from, to int64) {
 	l.tb.Helper()
 	least := max(0, l.model.Compacted())
@@ -220,8 +219,8 @@ func (l *lineage) checkHash(target *memberTarget) {
 	l.tally.Hashes++
 }
 
-// exhaust writes to a member on a permanently broken disk until it gives up. It must give up at once if it
-// cannot write its log. If it cannot write its state, it must give up instead of blocking for ever.
+// exhaust writes to a member on a permanently broken disk until it fails. It must fail at once if it
+// cannot write its log. If it cannot write its state, it must fail instead of blocking for ever.
 func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 	l.tb.Helper()
 	big := bytes.Repeat([]byte("x"), 32<<10)
@@ -245,8 +244,7 @@ func (l *lineage) fault() {
 		path: []string{"", "data/raft", "data/state"}[l.rng.IntN(3)],
 	}
 	recorder := sim.NewRecorder(crewSize)
-	// A start on a faulty disk is not tried: Pebble's Open may then hang or
-	// panic, which ends a start as well but this test too.
+	// Arm the fault only after the start, because Pebble's Open may hang or panic on a faulty disk.
 	target, err := newMember(l.disk, broken, l.routes)
 	require.NoError(l.tb, err)
 	broken.armed.Store(true)

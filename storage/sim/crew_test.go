@@ -15,15 +15,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// crew are callers that work on one store at once: each on keys of its own and on keys that all share,
-// with leases of its own. Worker 0 alone compacts. sim.Replay requires these rules.
+// crew is a set of concurrent workers on one store. Each uses both shared and private keys, and only
+// its own leases. Only worker 0 compacts. sim.Replay requires these rules.
 type crew struct {
 	target   *memberTarget
 	recorder *sim.Recorder
 	workers  sync.WaitGroup
 	members  []*worker
 	quit     atomic.Bool
-	// revision and compacted are the greatest that a worker has seen.
+	// revision and compacted are the greatest current and compacted revisions that any worker has seen.
 	revision, compacted atomic.Int64
 }
 
@@ -77,7 +77,7 @@ func (c *crew) start(n int) {
 	}
 }
 
-// done is closed when all workers have ended.
+// done returns a channel that is closed when all workers have finished.
 func (c *crew) done() <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
@@ -87,13 +87,13 @@ func (c *crew) done() <-chan struct{} {
 	return done
 }
 
-// stop lets every worker end the call it is in.
+// stop waits for every worker to finish its current call, and prevents further calls.
 func (c *crew) stop() {
 	c.quit.Store(true)
 	c.workers.Wait()
 }
 
-// worker is one caller. It is the sim.State that its generator looks at.
+// worker is one caller. It implements sim.State for its generator.
 type worker struct {
 	crew   *crew
 	number int
@@ -176,8 +176,7 @@ func tally(calls []*sim.Call) sim.Tally {
 	return t
 }
 
-// follower reads a store's changes as they come, as a watch does that always
-// lags.
+// follower reads a store's changes as they happen, like a watch that always lags.
 type follower struct {
 	target *memberTarget
 	reads  []followed
@@ -186,7 +185,7 @@ type follower struct {
 	done   chan struct{}
 }
 
-// followed is one read of changes: all of those in [from, to].
+// followed is the result of one read: all events in [from, to].
 type followed struct {
 	from, to int64
 	events   []*mvccpb.Event
@@ -243,7 +242,7 @@ func (f *follower) check(history []*mvccpb.Event) error {
 	return nil
 }
 
-// lastOfEach drops the events that one of the same revision and key follows.
+// lastOfEach keeps only the last event of each key in each revision.
 func lastOfEach(events []*mvccpb.Event) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {

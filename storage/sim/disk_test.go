@@ -16,10 +16,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// disk is a file system in memory that outlives a member. After a power loss it has exactly the synced
-// data. With a journal it has every name instead, and a random part of the unsynced blocks. Names are
-// never lost at random, because Pebble requires that a directory does not keep a later change and lose an
-// earlier one.
+// disk is an in-memory file system that outlives a member. After a power loss it has exactly the synced
+// data. With journal set it also keeps all directory entries, and a random part of the unsynced blocks.
+// Directory entries are never lost at random, because Pebble requires that a directory does not keep a
+// later change and lose an earlier one.
 type disk struct {
 	mem     guarded
 	journal bool
@@ -37,8 +37,8 @@ func (d disk) fs() engine.FS {
 	return d.mem
 }
 
-// guarded keeps a MemFS from locking itself up: two of its methods take a lock
-// twice that CrashClone waits for.
+// guarded prevents a deadlock in MemFS. Lock and ReuseForWrite take a lock recursively, and block
+// if CrashClone waits for it in between.
 type guarded struct {
 	*engine.MemFS
 	mu *sync.Mutex
@@ -104,7 +104,7 @@ func (fs journaled) RemoveAll(name string) error  { return fs.sync(name, fs.FS.R
 type outage struct {
 	at    int64
 	count atomic.Int64
-	// strike is called by the goroutine that makes that write.
+	// strike is called by the goroutine that performs write number at.
 	strike func()
 	struck chan struct{}
 }
@@ -118,9 +118,9 @@ func (o *outage) MaybeError(op errorfs.Op) error {
 	return nil
 }
 
-// fail makes the power fail now, if its moment has not come.
+// fail triggers the power loss now, unless it has already happened.
 func (o *outage) fail() {
-	if o.count.Add(o.at) < 2*o.at { // No write will be that one any more.
+	if o.count.Add(o.at) < 2*o.at { // The count is now past at, so no write can trigger it.
 		o.strike()
 		close(o.struck)
 	}
@@ -130,8 +130,7 @@ func (o *outage) fail() {
 // String implements errorfs.Injector.
 func (o *outage) String() string { return fmt.Sprintf("power fails at write %d", o.at) }
 
-// yielding lets others run whenever something is synced, as a disk does that
-// takes its time.
+// yielding yields the processor at every sync, to imitate a slow disk.
 type yielding struct{}
 
 // MaybeError implements errorfs.Injector.
@@ -152,13 +151,13 @@ func (yielding) String() string { return "syncs take time" }
 // errFault is the error of a faulty disk.
 var errFault = errors.New("the disk is broken")
 
-// fault makes one write fail, or every one from there on.
+// fault fails write number at and, if lasting is set, all later writes.
 type fault struct {
 	at      int64
 	lasting bool
 	// path is the required prefix of the file's name.
 	path string
-	// armed is set while writes count.
+	// armed enables the counting of writes.
 	armed atomic.Bool
 	count atomic.Int64
 	hit   atomic.Bool
@@ -170,8 +169,7 @@ func (f *fault) MaybeError(op errorfs.Op) error {
 	case op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose || !f.armed.Load() || !strings.HasPrefix(op.Path, f.path):
 		return nil
 	case op.Kind == errorfs.OpFileSync && op.Path == "data/state":
-		// Pebble answers a directory that can not be synced with a panic, which
-		// would end the test.
+		// Pebble panics if it cannot sync a directory, which would abort the test.
 		return nil
 	}
 	if n := f.count.Add(1); n == f.at || f.lasting && n > f.at {

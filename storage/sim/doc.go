@@ -1,16 +1,17 @@
-// Package sim has a model of etcd's semantics, and random requests with which tests compare the
-// store and the model. The model is too simple to have the store's errors.
+// Package sim provides a model of etcd's semantics, and generates random requests with which tests
+// compare the store to the model. The model is kept simple, so that it does not share the store's
+// bugs.
 //
 //	model.go     the reference: every change ever made, in one slice
-//	generate.go  random requests over few keys, near every boundary
-//	history.go   one caller: every answer of a store beside the model's
-//	replay.go    many callers: the order that explains their answers
-//	same.go      the whole content of a store beside the model
-//	format.go    requests and answers as a line of text
+//	generate.go  random requests on a few keys, aimed at edge cases
+//	history.go   one caller: compares every response with the model's
+//	replay.go    concurrent callers: orders their calls, then compares
+//	same.go      compares a store's whole content with the model
+//	format.go    formats requests and responses as text
 //
-// The tests here run a member through crashes and disk faults, with the same seeds in every run, or
-// new ones with PEBBLEDASH_SEED=new. A failure prints the command that repeats it: exactly for one
-// caller, and approximately for many.
+// The tests here run a member through crashes and disk faults. They use the same seeds in every
+// run, or new ones with PEBBLEDASH_SEED=new. A failure prints the command that repeats it. The
+// repetition is exact for one caller, and approximate for concurrent callers.
 //
 //	go test ./storage/sim -run TestCrashes -seed 4711
 //	go test ./storage/sim -factor 20        many more histories

@@ -60,7 +60,7 @@ type etcdHistory struct {
 
 	// live delivers every event from the first on.
 	live clientv3.WatchChan
-	// compactions has every revision that was compacted.
+	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
 }
 
@@ -159,8 +159,8 @@ func (h *etcdHistory) hash() {
 	h.tally.Hashes++
 }
 
-// watches opens n watches of random spans from random revisions and compares
-// what each delivers of the past.
+// watches opens up to n watches on random spans from random revisions, and compares their past
+// events with the model.
 func (h *etcdHistory) watches(n int) {
 	ctx, cancel := context.WithTimeout(h.tb.Context(), 30*time.Second)
 	defer cancel()
@@ -176,7 +176,7 @@ func (h *etcdHistory) watches(n int) {
 		from := max(1, h.gen.Revision(h.model))
 		empty := len(end) > 0 && string(end) != "\x00" && bytes.Compare(key, end) >= 0
 		if empty || from > h.model.Revision() {
-			continue // Nothing of the past; etcd refuses a watch of an empty span.
+			continue // There are no past events, or etcd would refuse the empty span.
 		}
 		opts := []clientv3.OpOption{clientv3.WithRev(from), clientv3.WithPrevKV()}
 		if len(end) > 0 {
@@ -208,7 +208,7 @@ func (h *etcdHistory) watches(n int) {
 	}
 }
 
-// drain compares the events of the watch that was there all the time.
+// drain compares the events of the live watch with the model's whole history.
 func (h *etcdHistory) drain() {
 	var got []*mvccpb.Event
 	want := h.model.History()

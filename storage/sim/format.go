@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// FormatOp writes a request as one line.
+// FormatOp formats a request as one line.
 func FormatOp(op evaluate.Op) string {
 	var b strings.Builder
 	formatOp(&b, op)
@@ -88,9 +88,8 @@ func formatCompare(b *strings.Builder, i int, c evaluate.Compare) {
 	}
 }
 
-// FormatResult writes all of the answer to op as one line: two answers are
-// equal if their lines are. A nested txn's own revision is left out, because
-// etcd does not answer it.
+// FormatResult formats the complete response to op as one line, so that responses can be compared
+// as strings. It omits the revision of a nested txn, because etcd does not return it.
 func FormatResult(op evaluate.Op, r evaluate.Result, err error) string {
 	if err != nil {
 		return FormatError(err)
@@ -133,7 +132,7 @@ func formatResult(b *strings.Builder, op evaluate.Op, r evaluate.Result) {
 	b.WriteString("}")
 }
 
-// FormatError writes a failure; how a semantic one is wrapped is left out.
+// FormatError formats an error. A semantic error is reduced to its sentinel.
 func FormatError(err error) string {
 	if e := Semantic(err); e != nil {
 		err = e
@@ -141,7 +140,7 @@ func FormatError(err error) string {
 	return fmt.Sprintf("error: %v", err)
 }
 
-// FormatKV writes a key's state.
+// FormatKV formats a key with its value and metadata.
 func FormatKV(kv *mvccpb.KeyValue) string {
 	if kv == nil {
 		return "none"
@@ -153,7 +152,7 @@ func FormatKV(kv *mvccpb.KeyValue) string {
 	return s
 }
 
-// FormatEvent writes an event, with the state before it if prev is set.
+// FormatEvent formats an event, including its PrevKv if prev is set.
 func FormatEvent(e *mvccpb.Event, prev bool) string {
 	s := e.Type.String() + " " + FormatKV(e.Kv)
 	if prev {
@@ -162,7 +161,7 @@ func FormatEvent(e *mvccpb.Event, prev bool) string {
 	return s
 }
 
-// FormatEvents writes each event on a line of its own.
+// FormatEvents formats events, one per line.
 func FormatEvents(events []*mvccpb.Event, prev bool) string {
 	var b strings.Builder
 	for _, e := range events {
@@ -171,7 +170,7 @@ func FormatEvents(events []*mvccpb.Event, prev bool) string {
 	return b.String()
 }
 
-// value quotes a value, or names a big one by its length and checksum.
+// value quotes a short value, and abbreviates a long one to its length and checksum.
 func value(v []byte) string {
 	if len(v) > 40 {
 		return fmt.Sprintf("<%d bytes %08x>", len(v), crc32.ChecksumIEEE(v))

@@ -33,8 +33,8 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a source of randomness whose high bits, which decide, are data's
-// while there are any.
+// choices is a rand.Source that takes the top byte of each value from data, until data runs out.
+// The top bits determine most random choices.
 type choices struct {
 	data []byte
 	rest rand.Source

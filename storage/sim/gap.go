@@ -1,5 +1,5 @@
 package sim
 
-// Skip makes the change that follows revision the next, unless the model is
-// further: a failure of a member may leave a gap in the revisions.
+// Skip advances the model to revision, unless it is already past it. A member's failure may leave
+// such a gap in the revisions.
 func (m *Model) Skip(revision int64) { m.revision = max(m.revision, revision) }

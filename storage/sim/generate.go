@@ -13,20 +13,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// Weights say how often each kind of request is generated, relative to each
-// other.
+// Weights are the relative frequencies of the kinds of request.
 type Weights struct {
 	Put, Delete, Txn, Range, Compact, Grant, Revoke int
 }
 
-// DefaultWeights visit every kind, writes first.
+// DefaultWeights returns weights that include every kind of request and favor writes.
 func DefaultWeights() Weights {
 	return Weights{Put: 30, Delete: 10, Txn: 30, Range: 20, Compact: 2, Grant: 3, Revoke: 2}
 }
 
-// Keys returns the default keys: few, prefixes of one another, and next to the
-// bytes that end ranges and escapes. Twelve is the number up to which etcd's
-// sort keeps equal keys in order.
+// Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes
+// 0x00 and 0xff. There are only twelve, because etcd's sort is stable only up to that length.
 func Keys() [][]byte {
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
@@ -43,14 +41,13 @@ type State interface {
 	Get(key []byte) *mvccpb.KeyValue
 }
 
-// Generator makes random requests, the same ones from the same seed and the
-// same states.
+// Generator generates random requests. The same seed and states yield the same requests.
 type Generator struct {
 	Weights Weights
 	Keys    [][]byte
-	// BigValue bounds the length of the few values that are not short.
+	// BigValue is the maximum length of the occasional large value.
 	BigValue int
-	// LeaseBase is the number before the first of the few leases.
+	// LeaseBase is added to the generated lease IDs, which are 1 to 8.
 	LeaseBase int64
 	// Rewrites lets a txn put a key twice, or delete and put it, in ways that
 	// etcd's API refuses.
@@ -72,7 +69,7 @@ func newGenerator(src rand.Source) *Generator {
 	}
 }
 
-// Next makes a request.
+// Next returns a random request.
 func (g *Generator) Next(s State) evaluate.Op {
 	w := g.Weights
 	n := g.rng.IntN(w.Put + w.Delete + w.Txn + w.Range + w.Compact + w.Grant + w.Revoke)
@@ -96,16 +93,16 @@ func (g *Generator) Next(s State) evaluate.Op {
 	panic("sim: no weight is positive")
 }
 
-// oneIn is true once in n times.
+// oneIn returns true with probability 1/n.
 func (g *Generator) oneIn(n int) bool { return g.rng.IntN(n) == 0 }
 
 // Key picks a key.
 func (g *Generator) Key() []byte { return g.Keys[g.rng.IntN(len(g.Keys))] }
 
-// Span picks a key and an end, in all forms that requests have.
+// Span picks a key and a range end, in any of the forms that a request allows.
 func (g *Generator) Span() (key, end []byte) {
 	if key = g.Key(); g.oneIn(8) {
-		key = append(bytes.Clone(key), 0) // Where the next page begins.
+		key = append(bytes.Clone(key), 0) // The start key of a following page.
 	}
 	switch g.rng.IntN(8) {
 	case 0, 1:
@@ -117,7 +114,7 @@ func (g *Generator) Span() (key, end []byte) {
 	case 4:
 		return key, append(bytes.Clone(key), 0)
 	case 5:
-		// The prefix.
+		// All keys with the prefix key.
 		end = bytes.Clone(key)
 		for i := len(end) - 1; i >= 0; i-- {
 			if end[i] < 0xff {
@@ -127,7 +124,7 @@ func (g *Generator) Span() (key, end []byte) {
 		}
 		return key, []byte{0}
 	default:
-		// Now and then empty or backward.
+		// An arbitrary range, which is occasionally empty or reversed.
 		if end = g.Key(); g.oneIn(8) {
 			end = append(bytes.Clone(end), 0)
 		}
@@ -138,8 +135,8 @@ func (g *Generator) Span() (key, end []byte) {
 	}
 }
 
-// Revision picks a revision near the head, the compaction's or the future; 0,
-// for the head, most of the time, or a negative one.
+// Revision picks a revision for a read. Half of the time it is 0, which means the latest. Otherwise
+// it is near the current or the compacted revision, between the two, or negative.
 func (g *Generator) Revision(s State) int64 {
 	switch g.rng.IntN(12) {
 	case 0:
@@ -172,8 +169,7 @@ func (g *Generator) value() []byte {
 	return fmt.Appendf(nil, "v%d", g.values)
 }
 
-// lease picks a lease that is there, if there is one, and seldom one that is
-// not.
+// lease usually picks an existing lease, and occasionally an ID that may not exist.
 func (g *Generator) lease(s State) int64 {
 	if all := s.Leases(); len(all) > 0 && !g.oneIn(20) {
 		return all[g.rng.IntN(len(all))]
@@ -183,7 +179,7 @@ func (g *Generator) lease(s State) int64 {
 
 func (g *Generator) someLease() int64 { return g.LeaseBase + 1 + g.rng.Int64N(8) }
 
-// Put makes a Put.
+// Put returns a random Put.
 func (g *Generator) Put(s State) *evaluate.Put {
 	p := &evaluate.Put{Key: g.Key(), PrevKV: g.oneIn(3)}
 	p.IgnoreValue, p.IgnoreLease = g.oneIn(12), g.oneIn(12)
@@ -196,7 +192,7 @@ func (g *Generator) Put(s State) *evaluate.Put {
 	return p
 }
 
-// Delete makes a DeleteRange, of one key half of the time.
+// Delete returns a random DeleteRange. At least half of them delete a single key.
 func (g *Generator) Delete(State) *evaluate.DeleteRange {
 	d := &evaluate.DeleteRange{Key: g.Key(), PrevKV: g.oneIn(2)}
 	if g.oneIn(2) {
@@ -205,7 +201,7 @@ func (g *Generator) Delete(State) *evaluate.DeleteRange {
 	return d
 }
 
-// Range makes a Range.
+// Range returns a random Range.
 func (g *Generator) Range(s State) *evaluate.Range {
 	r := &evaluate.Range{Revision: g.Revision(s), KeysOnly: g.oneIn(6), CountOnly: g.oneIn(8)}
 	r.Key, r.End = g.Span()
@@ -264,7 +260,7 @@ func (g *Generator) compare(s State) evaluate.Compare {
 	return c
 }
 
-// Txn makes a Txn, now and then with others inside.
+// Txn returns a random Txn, which may contain nested ones.
 func (g *Generator) Txn(s State) *evaluate.Txn { return g.txn(s, 3) }
 
 func (g *Generator) txn(s State, depth int) *evaluate.Txn {
@@ -297,10 +293,10 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 	return ops
 }
 
-// writes returns the keys that ops may put and the spans that they may delete,
-// and whether etcd's API takes them: a key is put once at most, and not if it
-// is in a span that is deleted at its level, above it, or by a nested txn before
-// it. A nested txn may delete what one before it puts.
+// writes returns the keys that ops may put, the spans that they may delete, and whether etcd's API
+// accepts ops. etcd refuses to put a key twice. It also refuses to put a key that is deleted at the
+// same level, at an outer level, or by an earlier nested txn. A nested txn may delete a key that an
+// earlier one puts.
 func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok bool) {
 	hit := func(k string) bool {
 		return slices.ContainsFunc(dels, func(d *evaluate.DeleteRange) bool { return within(k, d.Key, d.End) })
@@ -315,7 +311,7 @@ func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok 
 		if !is {
 			continue
 		}
-		// The branches were found good when they were made.
+		// The branches were validated when they were generated.
 		then, thenDels, _ := writes(t.Success)
 		other, otherDels, _ := writes(t.Failure)
 		nested := append(then, other...)
@@ -336,7 +332,7 @@ func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok 
 	return puts, dels, true
 }
 
-// Compact makes a Compact, mostly of a revision that may be compacted.
+// Compact returns a random Compact, usually of a valid revision.
 func (g *Generator) Compact(s State) *evaluate.Compact {
 	low := max(1, s.Compacted())
 	switch g.rng.IntN(10) {
@@ -349,7 +345,7 @@ func (g *Generator) Compact(s State) *evaluate.Compact {
 	}
 }
 
-// Grant makes a LeaseGrant of one of few leases.
+// Grant returns a random LeaseGrant for one of a few IDs.
 func (g *Generator) Grant(State) *evaluate.LeaseGrant {
 	l := &evaluate.LeaseGrant{ID: g.someLease(), TTL: 600 + g.rng.Int64N(1000)}
 	if g.oneIn(12) {
@@ -358,7 +354,7 @@ func (g *Generator) Grant(State) *evaluate.LeaseGrant {
 	return l
 }
 
-// Revoke makes a LeaseRevoke.
+// Revoke returns a random LeaseRevoke.
 func (g *Generator) Revoke(s State) *evaluate.LeaseRevoke {
 	return &evaluate.LeaseRevoke{ID: g.lease(s)}
 }

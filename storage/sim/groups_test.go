@@ -63,7 +63,7 @@ var groupsKeys = []string{
 	"/registry/pods-x", "/registry/pods/", "/registry/pods/a", "/registry/pods/b", "/registry/pods0", "\xff",
 }
 
-// groupsTable has the routes that the keys are about.
+// groupsTable returns the routes for groupsKeys.
 func groupsTable(tb testing.TB) *route.Table {
 	tb.Helper()
 	table, err := route.Parse("events#events;leases#leases;pods#pods", "/registry")
@@ -73,10 +73,10 @@ func groupsTable(tb testing.TB) *route.Table {
 
 // groupsTally counts events that need several groups.
 type groupsTally struct {
-	// multiGroup are requests of several groups, batched those that came after
-	// another in their batch, drains those that had to wait.
+	// multiGroup counts requests that span several groups, batched those that were not first in
+	// their batch, and drains those that had to wait for entries in flight.
 	multiGroup, batched, drains, joins, leaves int
-	// counted are the tries of requests that had to be counted.
+	// counted counts the evaluations that were retried after an evaluate.Uncounted error.
 	counted int
 }
 
@@ -89,9 +89,8 @@ func (t *groupsTally) add(o groupsTally) {
 	t.counted += o.counted
 }
 
-// groupsTarget is a store of several groups whose logs, in memory, never lose
-// anything. A request is answered when it has been evaluated; the groups apply
-// some of it later, each at its own pace.
+// groupsTarget is a store of several groups with in-memory logs that never lose anything. A request
+// is answered once it is evaluated. Each group applies its entries later, at its own pace.
 type groupsTarget struct {
 	tb    testing.TB
 	rng   *rand.Rand
@@ -101,15 +100,13 @@ type groupsTarget struct {
 	space *keyspace.Space
 	// prompt is set if each request is applied before it is answered.
 	prompt bool
-	// maxListed is that of the evaluators.
+	// maxListed is the evaluators' Limits.Listed.
 	maxListed int
 	groups    map[mvcc.GroupID]*groupTarget
 	multi     *evaluate.MultiGroup
-	// batch are the groups that a batch of several requests holds, 0 if there is
-	// none.
+	// batch is the set of groups that the open multi-group batch holds, or 0 if none is open.
 	batch mvcc.GroupSet
-	// last is the revision that was handed out last, compacted that of the last
-	// compaction which core has applied.
+	// last is the last revision handed out. compacted is the revision of the last compaction that core has applied.
 	last, compacted int64
 	// leases are those that core has applied.
 	leases map[int64]*leaseTarget
@@ -126,7 +123,8 @@ type groupTarget struct {
 
 type groupEntry struct {
 	effects []byte
-	// first is its least revision, 0 if it has none; multiGroup is set if it is a part of a batch.
+	// first is the entry's lowest revision, or 0 if it has none. multiGroup is set if the entry
+	// belongs to a multi-group batch.
 	first      int64
 	multiGroup bool
 }
@@ -242,8 +240,7 @@ func (s *groupsTarget) Groups(id int64) []mvcc.GroupID {
 	return nil
 }
 
-// someKeys picks those that the next requests are about: of one group, half of
-// the time, or of several.
+// someKeys picks the keys for the next requests. About half of the time they belong to a single group.
 func (s *groupsTarget) someKeys() (keys [][]byte) {
 	mask := 1 << (1 + s.rng.IntN(len(s.groups)))
 	if s.rng.IntN(2) == 0 {
@@ -259,7 +256,7 @@ func (s *groupsTarget) someKeys() (keys [][]byte) {
 
 func (g *groupTarget) applied() int { return int(g.store.Applied().Index) }
 
-// apply applies the group's log up to n entries, in batches of some.
+// apply applies the group's log up to entry n, in batches of random size.
 func (s *groupsTarget) apply(g *groupTarget, n int) error {
 	for g.applied() < n {
 		b := g.store.NewBatch()
@@ -323,7 +320,7 @@ func (s *groupsTarget) closed() int64 {
 	return closed
 }
 
-// makeEffective makes the last compaction effective if it may be.
+// makeEffective puts the last compaction into effect once all groups have reached its revision.
 func (s *groupsTarget) makeEffective() {
 	if s.batch == 0 && s.closed() >= s.compacted {
 		s.space.SetCompacted(s.compacted)
@@ -356,7 +353,7 @@ func (s *groupsTarget) hold(groups mvcc.GroupSet) error {
 	return nil
 }
 
-// release applies the effects of the batch, and lets its groups go.
+// release applies the effects of the batch, and releases its groups.
 func (s *groupsTarget) release() error {
 	held, err := s.seal()
 	for _, p := range held {
@@ -535,7 +532,7 @@ func (s *groupsTarget) HashKV(revision int64) (uint32, error) {
 		revision = s.last
 	}
 	if revision > s.last {
-		return 0, mvcc.ErrFutureRevision // for the member to say
+		return 0, mvcc.ErrFutureRevision // in a real store the member checks this
 	}
 	hash, _, err := s.space.HashKV(context.Background(), revision)
 	return hash, err
@@ -589,9 +586,9 @@ func (s *groupsTarget) Crash(rng *rand.Rand) error {
 	return s.open()
 }
 
-// checkRows checks that compactions have left no row behind. Each version has
-// two rows, a lease one, a group that takes part in it one, a key of a lease one;
-// a few are not about any key.
+// checkRows checks that compactions have left no row behind. It expects two rows per version, one
+// per lease, one per group that has joined a lease, one per leased key, and up to four metadata
+// rows per group.
 func (s *groupsTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())

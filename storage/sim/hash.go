@@ -11,12 +11,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns etcd's checksum of the history up to a revision; 0 is the head. etcd returns the same,
-// unless it has a stored hash from a compaction.
+// HashKV returns etcd's checksum of the history up to a revision; 0 means the latest. etcd returns the
+// same value, unless it has stored a hash during a compaction.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether a target may return this hash: the current one or, at the last compacted
-// revision, the hash under an earlier compaction.
+// IsHashKV reports whether hash is a valid result of HashKV at a revision. At the compacted
+// revision, a hash that was computed before the last compaction is valid too.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
@@ -40,8 +40,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// Of the changes up to the compaction, those count that are still there at
-	// the revision; if nothing is, those that the compaction left.
+	// A change at or before the compacted revision is hashed only if it is still its key's current
+	// version at revision. If no key exists at revision, the compacted revision is used instead.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted

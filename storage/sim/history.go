@@ -12,16 +12,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Target is a store under test. It fails as the Model does, with the same
-// sentinels; any other error ends the history.
+// Target is a store under test. It must return the same sentinel errors as the Model; any other
+// error fails the run.
 type Target interface {
-	// Do runs a request and answers when it is done.
+	// Do runs a request and returns its result.
 	Do(op evaluate.Op) (evaluate.Result, error)
-	// RangeStream answers r key by key, put together; see Collect.
+	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// Changes, Previous, HashKV, Revision, Compacted, Leases and Lease are the
-	// Model's; the events of Changes are without PrevKv, and Compacted is 0 if
-	// there was no compaction.
+	// Changes, Previous, HashKV, Revision, Compacted, Leases and Lease are like the Model's
+	// methods, except that Changes omits PrevKv, and Compacted returns 0 if there was no
+	// compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)
@@ -29,19 +29,19 @@ type Target interface {
 	Compacted() int64
 	Leases() ([]int64, error)
 	Lease(id int64) (ttl int64, keys [][]byte, err error)
-	// Restart stops the store in good order and opens it again.
+	// Restart closes the store cleanly and reopens it.
 	Restart() error
 	// Crash loses some or all of the data that was not durable, and opens the store again.
 	Crash(rng *rand.Rand) error
 }
 
-// Chances say how often a History does something beside the generated
-// requests: once in so many times, never if 0.
+// Chances control the additional actions of a History. A value of n runs the action before one in n
+// requests, and 0 disables it.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
 
-// DefaultChances restart rarely: it takes long.
+// DefaultChances returns the default Chances. Restarts are rare, because they are slow.
 func DefaultChances() Chances {
 	return Chances{Stream: 15, Pages: 40, Changes: 15, Hash: 30, Leases: 50, Restart: 250, Crash: 120}
 }
@@ -53,7 +53,7 @@ type Tally struct {
 	Restarts, Crashes, Faults           int
 }
 
-// Add adds another's counts.
+// Add adds the counts of o to t.
 func (t *Tally) Add(o Tally) {
 	t.Histories += o.Histories
 	t.Ops += o.Ops
@@ -93,7 +93,7 @@ type History struct {
 	trace []string
 }
 
-// traceLines is how much of a history a failure shows.
+// traceLines is the number of steps that a failure prints.
 const traceLines = 40
 
 // NewHistory prepares a history with the defaults.
@@ -151,7 +151,7 @@ func (h *History) step() error {
 	return h.stepTo(h.Generator.Next(h.Model))
 }
 
-// stepTo does one request.
+// stepTo runs one request on the target and the model, and compares the results.
 func (h *History) stepTo(op evaluate.Op) error {
 	h.note("%s", FormatOp(op))
 	want, wantErr := h.Model.Do(op)
@@ -170,7 +170,7 @@ func (h *History) note(format string, args ...any) {
 	h.trace = append(h.trace, fmt.Sprintf("%6d: ", h.Tally.Ops)+fmt.Sprintf(format, args...))
 }
 
-// stream compares a stream with the same range unstreamed.
+// stream compares the target's RangeStream with the model's Range.
 func (h *History) stream() error {
 	r := h.Generator.Range(h.Model)
 	r.SortTarget, r.SortOrder = evaluate.SortByKey, evaluate.SortNone
@@ -182,7 +182,7 @@ func (h *History) stream() error {
 	return differ(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr))
 }
 
-// pages lists a span page by page, at the revision that the first page showed.
+// pages lists a span page by page, at the revision of the first page.
 func (h *History) pages() error {
 	r := &evaluate.Range{Limit: 1 + h.rng.Int64N(3), Revision: h.Generator.Revision(h.Model), KeysOnly: h.rng.IntN(2) == 0}
 	r.Key, r.End = h.Generator.Span()
@@ -204,7 +204,7 @@ func (h *History) pages() error {
 		r = &next
 		switch h.rng.IntN(20) {
 		case 0:
-			// The rest goes away under the reader.
+			// A compaction between two pages may remove the list's revision.
 			if err := h.stepTo(h.Generator.Compact(h.Model)); err != nil {
 				return err
 			}

@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestHistories runs histories of one caller against a member, half of the time
-// one of four groups.
+// TestHistories runs histories of one caller against a member. In half of them the member has four groups.
 func TestHistories(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {
@@ -43,9 +42,8 @@ func TestHistories(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// TestConcurrentHistories runs histories of several callers at once against a
-// member, half of the time one of four groups, and finds the order that explains
-// their answers.
+// TestConcurrentHistories runs concurrent callers against a member, and checks their responses with
+// a Replay. In half of the histories the member has four groups.
 func TestConcurrentHistories(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {

@@ -21,20 +21,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// callTimeout bounds every call of a member: one that takes so long hangs.
+// callTimeout limits every call to a member. A call that takes longer counts as hung.
 const callTimeout = 20 * time.Second
 
-// graceTimeout bounds the wait for a failed member to come to an end by itself.
-// It need not: its process would end instead.
+// graceTimeout limits the wait for a failed member's Close. Close need not return, because a real
+// process would exit instead.
 const graceTimeout = 200 * time.Millisecond
 
 // memberTarget is a member on a disk in memory.
 type memberTarget struct {
 	*member.Member
 	disk disk
-	// routes are those that it begins with; nil is core alone.
+	// routes are the member's initial routes. If nil, core is the only group.
 	routes *route.Table
-	// maxListed is the member's: many requests delete more keys.
+	// maxListed is the member's Config.MaxListed. It is small, so that many deletes become bulk deletes.
 	maxListed int
 	sink      *sink
 	// failure receives the member's fatal error.
@@ -43,8 +43,7 @@ type memberTarget struct {
 	broken error
 }
 
-// newMember opens a member on a disk, seen through inj unless that is nil,
-// of several groups unless routes is nil. The test closes it.
+// newMember opens a member on a disk. inj, if not nil, injects faults. The caller must close the member.
 func newMember(d disk, inj engine.Injector, routes *route.Table) (*memberTarget, error) {
 	t := &memberTarget{disk: d, routes: routes, maxListed: 2}
 	return t, t.open(inj)
@@ -116,7 +115,7 @@ func (t *memberTarget) awaitFailure() {
 	}
 }
 
-// Close closes the member. A failed one may not come to an end.
+// Close closes the member. It gives up on a failed member after graceTimeout.
 func (t *memberTarget) Close() error {
 	done := make(chan error, 1)
 	go func() { done <- t.Member.Close() }()
@@ -224,13 +223,12 @@ type sink struct {
 	more chan struct{}
 
 	mu sync.Mutex // guards the fields below
-	// events are all so far, revision is the store's with them.
+	// events holds all published events, and revision the last published revision.
 	events   []*mvccpb.Event
 	revision int64
-	// bulk has the spans of which a revision has deleted many keys, whose events are not
-	// published.
+	// bulk holds the spans of bulk deletes by revision. Their events are not published.
 	bulk map[int64][]mvcc.Span
-	// err is the first problem with them.
+	// err collects the violations of the publishing order.
 	err error
 }
 
@@ -242,7 +240,7 @@ func (s *sink) Publish(events []*mvccpb.Event, revision int64) {
 	defer s.mu.Unlock()
 	last := s.revision
 	for _, e := range events {
-		// Those of one revision come in one call.
+		// All events of one revision must arrive in one call.
 		if rev := e.Kv.ModRevision; rev <= s.revision || rev < last || rev > revision {
 			s.err = errors.Join(s.err, fmt.Errorf("revision %d was published after %d, in a call up to %d", rev, last, revision))
 		}
@@ -264,7 +262,7 @@ func (s *sink) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision i
 	s.Publish(events, revision)
 }
 
-// Restored implements revline.Sink: the member begins in the middle of the history.
+// Restored implements revline.Sink. It is called if the member starts in the middle of the history.
 func (s *sink) Restored(revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -35,27 +35,26 @@ type change struct {
 	// revision of the deletion, as etcd's events do.
 	kv      *mvccpb.KeyValue
 	deleted bool
-	// sub is the place among the changes of one revision.
+	// sub is the index among the changes of one revision.
 	sub int64
 }
 
 // Model is a store with etcd's semantics, in memory.
 type Model struct {
-	// MinTTL is the least time to live that a lease is granted, in seconds.
+	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Quirks makes two answers those of etcd 3.7, against etcd's own API
-	// documentation: keys-only answers leave out leases, and a limit without a
-	// sort order is applied before the sort, by key.
+	// Quirks reproduces two deviations of etcd 3.7 from its API documentation: keys-only responses
+	// omit leases, and a limit without a sort order is applied in key order, before sorting.
 	Quirks bool
 
 	// revision is that of the last change, 1 on a fresh store.
 	revision int64
 	// compacted is the last compaction's revision, -1 if there was none.
 	compacted int64
-	// compactions are all, the first being that there was none.
+	// compactions holds the revisions of all compactions, after an initial -1.
 	compactions []int64
-	// history is every change in order, and keys is the same by key. A change
-	// of the txn that runs now has the mod revision revision+1.
+	// history holds every change in order, and keys indexes the changes by key. The changes of the
+	// running txn have the mod revision revision+1.
 	history []change
 	keys    map[string][]change
 	// leases maps a lease to its time to live in seconds.
@@ -73,7 +72,7 @@ func NewModel() *Model {
 	}
 }
 
-// Clone returns a model of its own with the same history.
+// Clone returns an independent copy of the model.
 func (m *Model) Clone() *Model {
 	c := *m
 	c.history, c.leases, c.keys = slices.Clone(m.history), maps.Clone(m.leases), map[string][]change{}
@@ -90,7 +89,7 @@ func (m *Model) Revision() int64 { return m.revision }
 // Compacted is the revision of the last compaction, -1 if there was none.
 func (m *Model) Compacted() int64 { return m.compacted }
 
-// Leases lists the leases there are, in ascending order.
+// Leases returns the IDs of all leases, in ascending order.
 func (m *Model) Leases() []int64 { return slices.Sorted(maps.Keys(m.leases)) }
 
 // Get returns the key's present state, nil if it does not exist.
@@ -102,8 +101,7 @@ func (m *Model) Do(op evaluate.Op) (evaluate.Result, error) {
 	case *evaluate.Txn:
 		return m.run(op)
 	case *evaluate.Range, *evaluate.Put, *evaluate.DeleteRange:
-		// One step alone behaves as in a txn of its own, but that a negative
-		// revision is the head.
+		// A single op behaves like a txn with only that op, except that a negative revision means the latest.
 		if r, ok := op.(*evaluate.Range); ok && r.Revision < 0 {
 			head := *r
 			head.Revision = 0
@@ -163,8 +161,8 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// now is the revision that a step of a running txn sees: the txn's own, from
-// its first change on.
+// now returns the revision at which a step of the running txn reads. After the txn's first change,
+// that is the txn's new revision.
 func (m *Model) now() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)
@@ -179,8 +177,8 @@ type step struct {
 	steps     []step
 }
 
-// run is a txn: first every compare of it, nested ones too, against the state
-// before it; then every check, against the same; then its steps.
+// run runs a txn in three phases. It evaluates all compares, including nested ones, and then
+// validates all steps, both against the state before the txn. Then it executes the steps.
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
@@ -196,7 +194,7 @@ func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
 	return res, nil
 }
 
-// undo takes back every change from number n on.
+// undo reverts all changes from index n on.
 func (m *Model) undo(n int) {
 	for _, c := range m.history[n:] {
 		k := string(c.kv.Key)
@@ -224,8 +222,8 @@ func (m *Model) decide(op evaluate.Op) step {
 	return s
 }
 
-// holds reports whether a compare holds for every key in its span. Where there is none, it is made with a
-// key of version 0, revisions 0 and lease 0, and fails if it is about the value.
+// holds reports whether a compare holds for every key in its span. If the span has no keys, a compare of
+// the value fails, and any other compare sees 0.
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
@@ -266,7 +264,7 @@ func (m *Model) holds(c evaluate.Compare) bool {
 	return true
 }
 
-// check returns the error of a request before any of it is executed.
+// check validates a step and its nested steps, before any is executed.
 func (m *Model) check(s step) error {
 	switch op := s.op.(type) {
 	case *evaluate.Range:
@@ -383,7 +381,7 @@ func (m *Model) read(r *evaluate.Range) evaluate.Result {
 		revision = m.now()
 	}
 	kvs := m.live(r.Key, r.End, revision)
-	// The count is that of the span: no filter and no limit lessens it.
+	// Count includes all keys of the span, regardless of filters and limit.
 	res := evaluate.Result{Revision: m.now(), Count: int64(len(kvs))}
 	if r.CountOnly {
 		return res
@@ -498,9 +496,9 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events in a span with from <= mod revision <= to, in order. They may begin at the
-// compaction's revision: a key's change at that revision is kept, even if it is a deletion. PrevKv is the
-// state before the event's revision, where that was not compacted.
+// Changes returns the events in a span with from <= mod revision <= to, in order. from may equal the
+// compacted revision, because a key's change at that revision is kept, even a deletion. PrevKv is the
+// key's state before the event's revision, unless that state is compacted.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
@@ -523,7 +521,7 @@ func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error
 	return events, nil
 }
 
-// History returns every event there ever was, compacted or not, without PrevKv.
+// History returns all events, including compacted ones, without PrevKv.
 func (m *Model) History() []*mvccpb.Event {
 	var events []*mvccpb.Event
 	for _, c := range m.history {
@@ -536,7 +534,8 @@ func (m *Model) History() []*mvccpb.Event {
 	return events
 }
 
-// Kept counts the changes that the last compaction has left: those after it, and each key's version at it.
+// Kept returns the number of changes that survive the last compaction: all later changes, and each key's
+// version at the compacted revision.
 func (m *Model) Kept() int {
 	n := 0
 	for _, changes := range m.keys {
@@ -555,8 +554,7 @@ func (m *Model) Kept() int {
 	return n
 }
 
-// supersededAt reports whether a later change of the same revision is about the same key as change number
-// i.
+// supersededAt reports whether the key of change i is changed again in the same revision.
 func (m *Model) supersededAt(i int) bool {
 	c := m.history[i]
 	for _, d := range m.history[i+1:] {

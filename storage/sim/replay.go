@@ -13,18 +13,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A Call is one request of a concurrent history and its answer.
+// A Call is a request and its response in a concurrent history.
 type Call struct {
-	// Worker made the call; a worker makes one after another.
+	// Worker is the worker that made the call. The calls of one worker do not overlap.
 	Worker int
 	Op     evaluate.Op
 	Result evaluate.Result
 	// Err is a semantic failure, or nil.
 	Err error
-	// Unknown is set if the call failed in another way, with or without effect. It is its worker's last
-	// call.
+	// Unknown is set if the call failed with a non-semantic error, so it may or may not have taken
+	// effect. The worker makes no further calls.
 	Unknown bool
-	// Begin and End are moments of the Recorder's clock, before and after.
+	// Begin and End are the Recorder's logical times before and after the call.
 	Begin, End int64
 }
 
@@ -36,8 +36,7 @@ func (c *Call) String() string {
 	return s + FormatResult(c.Op, c.Result, c.Err)
 }
 
-// Recorder notes calls. Its methods may be called concurrently, but those of
-// one worker one after another.
+// Recorder records calls. Different workers may use it concurrently.
 type Recorder struct {
 	clock atomic.Int64
 	calls [][]*Call
@@ -46,10 +45,10 @@ type Recorder struct {
 // NewRecorder returns a Recorder for workers 0 to n-1.
 func NewRecorder(n int) *Recorder { return &Recorder{calls: make([][]*Call, n)} }
 
-// Now returns a new moment: later than every one before.
+// Now advances the logical clock and returns its time.
 func (r *Recorder) Now() int64 { return r.clock.Add(1) }
 
-// Do makes a call through do and notes it.
+// Do runs op through do, and records the call.
 func (r *Recorder) Do(worker int, op evaluate.Op, do func(evaluate.Op) (evaluate.Result, error)) *Call {
 	c := &Call{Worker: worker, Op: op, Begin: r.Now()}
 	c.Result, c.Err = do(op)
@@ -65,47 +64,42 @@ func (r *Recorder) Do(worker int, op evaluate.Op, do func(evaluate.Op) (evaluate
 	return c
 }
 
-// Calls returns every call, each worker's in order. Nothing may be recorded
-// any more.
+// Calls returns all calls, in order for each worker. REQUIRES: recording has ended.
 func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
-// A Replay finds the one order of concurrent calls that their revisions allow,
-// runs them through the model in it and compares every answer.
+// A Replay orders concurrent calls by their revisions, runs them through the model in that order,
+// and compares every response.
 //
-// A call that changed something takes its place by its revision. One that
-// changed nothing has its place after the change whose revision its answer
-// shows, if it shows one; a failure shows none, and has its place anywhere
-// between the changes that were answered before it began and those that had
-// begun before it ended. Two rules make this enough: leases are granted,
-// revoked and named by one worker each, and all compactions are worker 0's.
+// A call that changed a key is ordered by its revision. A successful call that changed nothing
+// follows the change whose revision it returned. A failed call returns no revision. It may be
+// placed anywhere after the changes that were acknowledged before it began, and before those that
+// began after it ended. This order suffices under two rules: each lease is granted, revoked and
+// used by only one worker, and only worker 0 compacts.
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the last revision that there is; calls beyond it are left out.
-	// 0 is no bound.
+	// UpTo is the store's last revision; later calls are ignored. 0 means no limit.
 	UpTo int64
-	// Witness returns the events of a revision that no answered call has made. If it is nil, there must be
-	// no such revision.
+	// Witness returns the store's events at a revision that no acknowledged call created. If Witness is
+	// nil, there must be no such revision.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash, if not 0, is the moment of a crash. The crash may have lost an unacknowledged change, and
-	// kept a later one of another group. Calls that were answered afterwards may have seen the lost
-	// change.
+	// Crash, if not 0, is the logical time of a crash. The crash may have lost an unacknowledged
+	// change, and kept a later one of another group. Calls that were answered afterwards may have seen
+	// the lost change.
 	Crash int64
 
-	// queues are each worker's calls that have no place yet.
+	// queues holds each worker's calls that are not placed yet.
 	queues [][]*Call
-	// changed are the calls that must have made a revision.
+	// changed maps a revision to the acknowledged call that created it.
 	changed map[int64]*Call
 	bounds  bounds
 	// gap is set if the crash has lost a revision.
 	gap bool
-	// compacted are the compactions that a reader may see as the last one, as far
-	// as moments tell.
+	// compacted holds the compactions that a read may see as the latest, judging by logical time.
 	compacted []compaction
 }
 
-// compaction is one that was the last until the moment at which the next was
-// answered.
+// compaction is a compacted revision, and the logical time at which the next compaction was acknowledged.
 type compaction struct{ revision, until int64 }
 
 // Run runs the calls. Afterwards the model has the store's expected state.
@@ -192,7 +186,7 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 	return false
 }
 
-// advance gives the next revision to the call that made it. done is true if there is none.
+// advance runs the call that created the next revision. done is true if there is no next revision.
 func (r *Replay) advance() (done bool, err error) {
 	revision := r.Model.revision + 1
 	if lost, err := r.lost(revision); lost || err != nil {
@@ -230,13 +224,13 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// shown are the workers who were answered with it: after the crash, and so
-	// everything that they did later.
+	// shown marks the workers whose next call returned this revision. If that was after the crash,
+	// the call and all later calls of the worker are discarded.
 	shown := make([]bool, len(r.queues))
 	for w, q := range r.queues {
 		shown[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
 		if shown[w] && q[0].End <= r.Crash {
-			return false, nil // it must be there
+			return false, nil // an acknowledged revision must not be lost
 		}
 	}
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
@@ -252,7 +246,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	return true, nil
 }
 
-// made takes a call that has made a revision out of its queue.
+// made checks that c created the revision in the model, and removes c from its queue.
 func (r *Replay) made(c *Call, revision int64) error {
 	if r.Model.revision != revision {
 		return fmt.Errorf("sim: the call should have made revision %d, the model is at %d:\n%s", revision, r.Model.revision, c)
@@ -357,7 +351,7 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest checks the calls that have found no place.
+// rest returns an error if a call remains that should have been placed.
 func (r *Replay) rest() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {
@@ -384,8 +378,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies from a store the state that has no revision and could not be known: the last compaction,
-// and the existence of the leases that unsure selects.
+// Adopt copies the state that revisions do not determine from t: the compacted revision, and the leases
+// for which unsure returns true.
 func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 	if m.compacted = t.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -409,10 +403,10 @@ func (m *Model) Adopt(t Target, unsure func(lease int64) bool) error {
 	return nil
 }
 
-// bounds tells between which revisions a call can have had its place.
+// bounds computes the range of revisions at which a call can have taken effect.
 type bounds struct {
-	// ended and begun hold, for each moment at which a call ended or began, the
-	// greatest revision of those up to it.
+	// ended and begun are sorted by the time at which the calls ended or began. Each element holds
+	// the greatest revision so far.
 	ended, begun []bound
 }
 
@@ -445,8 +439,8 @@ func newBounds(calls []*Call) bounds {
 	return b
 }
 
-// of returns the greatest revision that was answered before c began, and the
-// greatest of those calls that had begun before it ended.
+// of returns the greatest revision that was acknowledged before c began, and the greatest revision
+// of the calls that began before c ended.
 func (b bounds) of(c *Call) (low, high int64) {
 	return before(b.ended, c.Begin).revision, before(b.begun, c.End).revision
 }

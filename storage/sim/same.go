@@ -39,15 +39,15 @@ func differ(got, want string) error {
 	return fmt.Errorf("sim: the answers differ\nstore: %s\nmodel: %s", got, want)
 }
 
-// sameMarks compares the revisions that a store shows.
+// sameMarks compares the current and the compacted revision of the store with the model's.
 func sameMarks(t Target, m *Model) error {
 	return differ(
 		fmt.Sprintf("revision %d, compacted %d", t.Revision(), t.Compacted()),
 		fmt.Sprintf("revision %d, compacted %d", m.Revision(), max(0, m.Compacted())))
 }
 
-// sameChanges compares the events of a span from one revision to another, both
-// included, and the states before them, and returns how many there were.
+// sameChanges compares the events of a span in the revisions [from, to], and their previous values.
+// It returns the number of events.
 func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, error) {
 	want, wantErr := m.Changes(key, end, from, to)
 	got, gotErr := t.Changes(key, end, from, to)
@@ -70,9 +70,9 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	return len(want), nil
 }
 
-// dropSuperseded removes the events at the compaction's revision that a later
-// one of the same revision and key follows: whether they are still there
-// depends on how far the deletion of old versions is, in etcd too.
+// dropSuperseded removes each event at the compacted revision whose key changes again in that
+// revision. As in etcd, such an event may or may not exist, depending on the progress of the
+// background deletion.
 func dropSuperseded(events []*mvccpb.Event, compacted int64) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {
@@ -86,7 +86,7 @@ func dropSuperseded(events []*mvccpb.Event, compacted int64) []*mvccpb.Event {
 	return kept
 }
 
-// sameLeases compares the leases there are, their times to live and keys.
+// sameLeases compares all leases, with their TTLs and keys.
 func sameLeases(t Target, m *Model) error {
 	ids, err := t.Leases()
 	if err != nil {

@@ -14,10 +14,10 @@ var (
 	factorFlag = flag.Float64("factor", 1, "run this many times the usual number of histories")
 )
 
-// base is where the seeds of this run begin.
+// base is the first seed of this run.
 var base = seeds.First()
 
-// histories returns how many to run where n are usual.
+// histories returns the number of histories to run, given the default n.
 func histories(n int) int {
 	switch {
 	case *seedFlag != 0:
@@ -25,7 +25,7 @@ func histories(n int) int {
 	case testing.Short():
 		n /= 10
 	case invariants.Enabled:
-		n /= 8 // Each takes that much longer, most of it in Pebble.
+		n /= 8 // The assertions make each history about eight times slower, mostly in Pebble.
 	}
 	return max(1, int(float64(n)**factorFlag))
 }
@@ -38,7 +38,7 @@ func seedOf(i int) uint64 {
 	return base + uint64(i)
 }
 
-// replay makes a failing test print the command that runs the same again.
+// replay makes a failing test print the command that repeats it.
 func replay(tb testing.TB, seed uint64) {
 	tb.Helper()
 	tb.Cleanup(func() {

@@ -57,10 +57,9 @@ type storeTarget struct {
 	log [][]byte
 	// proposed is the revision of the last entry of the log.
 	proposed int64
-	// leases are those that exist as far as the log is applied, and their times
-	// to live.
+	// leases maps the applied leases to their TTLs.
 	leases map[int64]int64
-	// maxListed is the evaluator's.
+	// maxListed is the evaluator's Limits.Listed.
 	maxListed int
 	// bulk counts the requests after which tombstones of bulk deletes were missing.
 	bulk int
@@ -109,17 +108,17 @@ func (s *storeTarget) open() error {
 	return nil
 }
 
-// Exists tells the evaluator about the leases that are applied.
+// Exists implements evaluate.Leases.
 func (s *storeTarget) Exists(id int64) bool {
 	_, ok := s.leases[id]
 	return ok
 }
 
-// Joined and Groups report a single group.
+// Joined and Groups implement evaluate.Leases for a store with only one group.
 func (s *storeTarget) Joined(int64, mvcc.GroupID) bool { return false }
 func (s *storeTarget) Groups(int64) []mvcc.GroupID     { return nil }
 
-// apply applies the log up to n entries, in batches of some.
+// apply applies the log up to entry n, in batches of random size.
 func (s *storeTarget) apply(n int) error {
 	for s.applied() < n {
 		b := s.store.NewBatch()
@@ -152,8 +151,8 @@ func (s *storeTarget) apply(n int) error {
 	return nil
 }
 
-// checkRows checks that compactions have left no row behind. Each version has
-// two rows, a lease one, a key of a lease one; four are not about any key.
+// checkRows checks that compactions have left no row behind. It expects two rows per version, one
+// per lease, one per leased key, and up to four metadata rows.
 func (s *storeTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())
@@ -222,8 +221,7 @@ func (s *storeTarget) do(ctx context.Context, op evaluate.Op) (evaluate.Result, 
 			return evaluate.Result{}, werr
 		}
 	}
-	// Some stay in flight. The answer is right already: nothing of this log can
-	// be lost.
+	// Leave some entries in flight. The response is already final, because this log loses nothing.
 	if keep := s.rng.IntN(4); len(s.log)-s.applied() > keep {
 		if aerr := s.apply(len(s.log) - keep); aerr != nil {
 			return evaluate.Result{}, aerr

@@ -7,7 +7,7 @@
 //
 // # The buckets
 //
-// As etcd 3.7 has them (server/storage/schema, server/storage/mvcc):
+// The buckets are those of etcd 3.7 (server/storage/schema, server/storage/mvcc):
 //
 //	bucket            key                                  value
 //	key               main (8), '_', sub (8), 't' or not   mvccpb.KeyValue; of a tombstone, only the key

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The buckets, in the order of a file.
+// The buckets, in the order in which they are written.
 const (
 	bucketAlarm          = "alarm"
 	bucketAuth           = "auth"

@@ -61,7 +61,7 @@ func wrap(path string, err error) error {
 func packedIn(in *os.File) (io.Reader, error) {
 	magic := make([]byte, 4)
 	if _, err := in.ReadAt(magic, 0); err != nil {
-		return nil, nil //nolint:nilerr // too short for anything; whoever reads it says so
+		return nil, nil //nolint:nilerr // Open reports a file that is too short
 	}
 	switch {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
@@ -93,7 +93,7 @@ func packedIn(in *os.File) (io.Reader, error) {
 	return found.Open()
 }
 
-// untilDone reads until a context ends.
+// untilDone is a reader that fails once ctx is done.
 type untilDone struct {
 	ctx context.Context
 	io.Reader

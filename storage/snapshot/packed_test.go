@@ -39,7 +39,7 @@ func TestUnpack(t *testing.T) {
 	for name, c := range map[string]struct {
 		content []byte
 		limit   int64
-		want    string // of the error
+		want    string // a part of the error text
 	}{
 		"plain":         {[]byte("a snapshot"), 0, ""},
 		"gz":            {gz.Bytes(), 10, ""},

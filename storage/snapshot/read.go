@@ -61,7 +61,7 @@ func checkPages(path string, size int64) error {
 	return nil
 }
 
-// checkHash returns a file's size and whether it ends with a checksum. Unless skip is set, it verifies that.
+// checkHash returns a file's size and whether it ends with a checksum. It verifies the checksum unless skip is set.
 func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed bool, err error) {
 	in, err := os.Open(path)
 	if err != nil {
@@ -93,7 +93,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	return size, true, nil
 }
 
-// stopping is a reader that ends with ctx.
+// stopping is a reader that fails once ctx is done.
 type stopping struct {
 	ctx context.Context
 	r   io.Reader
@@ -150,7 +150,7 @@ func guard(path string, fn func() error) (err error) {
 
 func (f *File) view(fn func(*bbolt.Tx) error) error { return f.db.View(fn) }
 
-// Compacted returns the compacted revision, and the revision up to which the freed rows are deleted. Either may be 0.
+// Compacted returns the revisions of the last scheduled and the last finished compaction. Either may be 0.
 func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 	err = guard(f.path, func() error {
 		return f.view(func(tx *bbolt.Tx) error {

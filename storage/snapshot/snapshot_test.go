@@ -135,7 +135,7 @@ func TestFormat(t *testing.T) {
 			"\x00\x00\x00\x00\x00\x00\x00\x03_\x00\x00\x00\x00\x00\x00\x00\x00": kv(&mvccpb.KeyValue{Key: []byte("z"), Value: []byte("2"), CreateRevision: 2, ModRevision: 3, Version: 2}),
 		},
 		"lease": {
-			// Its end came after revision 3: it ends again.
+			// Lease 7 was revoked after revision 3, so the file has it with revokedTTL.
 			"\x00\x00\x00\x00\x00\x00\x00\x07": "\x08\x07\x10\x01",
 			"\xff\xff\xff\xff\xff\xff\xff\xf7": "\x08\xf7\xff\xff\xff\xff\xff\xff\xff\xff\x01\x10\x46\x18\x1e",
 		},
@@ -171,7 +171,7 @@ func TestFormat(t *testing.T) {
 	require.Equal(t, "1", string(tables["authUsers"]["root"]))
 }
 
-// TestCompacted has compactions in a file, done and not.
+// TestCompacted checks that a file records both scheduled and finished compactions.
 func TestCompacted(t *testing.T) {
 	s := fill(t)
 	_, f := s.write(4)
@@ -210,7 +210,7 @@ func TestBatches(t *testing.T) {
 	for rev := int64(2); rev < 1200; rev++ {
 		size := rng.IntN(100)
 		if rev > 900 {
-			size = rng.IntN(300_000) // fewer go into a batch than the ones before
+			size = rng.IntN(300_000) // larger rows, so that fewer fit into a batch
 		}
 		s.apply(int(rev)%2, func(e *mvcc.Effects) {
 			e.Revision(rev)
@@ -278,7 +278,7 @@ func TestBatches(t *testing.T) {
 	require.Len(t, want, n)
 }
 
-// TestRevisionWithoutChange keeps the revision where no row has it.
+// TestRevisionWithoutChange checks that a file keeps a last revision that changed no key.
 func TestRevisionWithoutChange(t *testing.T) {
 	s := fill(t)
 	s.apply(0, func(e *mvcc.Effects) { e.Revision(9) })

@@ -24,7 +24,7 @@ type Source struct {
 	Voters, Learners []uint64
 	Members          []Member
 	Removed          []uint64
-	// StorageVersion and ClusterVersion are those of the etcd that we behave like.
+	// StorageVersion and ClusterVersion are the versions of the etcd release that Pebbledash emulates.
 	StorageVersion, ClusterVersion string
 	// Tables are the rows of the buckets alarm, auth, authRoles and authUsers.
 	Tables Tables
@@ -64,7 +64,7 @@ type Writer struct {
 	leases []Lease
 	// known holds the IDs in leases.
 	known map[int64]bool
-	// rows and bytes measure the key bucket.
+	// rows and bytes are the row count and the size of the key bucket.
 	rows, bytes int64
 	key         []byte
 }
@@ -117,7 +117,7 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 // revokedTTL is the TTL for a revoked lease, whose real TTL is unknown.
 const revokedTTL = 1
 
-// count counts a version. Versions arrive in key order.
+// count adds a version to the size of the key bucket. Versions arrive in key order.
 func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	wr.rows++
 	wr.bytes += revisionLen + int64(versionSize(v))

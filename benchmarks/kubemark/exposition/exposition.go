@@ -15,10 +15,10 @@ type Sample struct {
 	Value  float64
 }
 
-// maxLineBytes bounds a line; kube-apiserver's are far below.
+// maxLineBytes limits the length of a line. kube-apiserver's lines are much shorter.
 const maxLineBytes = 1 << 20
 
-// Parse reads the samples whose names keep wants.
+// Parse returns the samples for whose names keep returns true.
 func Parse(r io.Reader, keep func(name string) bool) ([]Sample, error) {
 	var samples []Sample
 	lines := bufio.NewScanner(r)
@@ -34,7 +34,7 @@ func Parse(r io.Reader, keep func(name string) bool) ([]Sample, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%q: %w", line, err)
 		}
-		value, _, _ := strings.Cut(strings.TrimSpace(rest), " ") // A time may follow.
+		value, _, _ := strings.Cut(strings.TrimSpace(rest), " ") // A timestamp may follow.
 		if s.Value, err = strconv.ParseFloat(value, 64); err != nil {
 			return nil, fmt.Errorf("%q: %w", line, err)
 		}

@@ -9,9 +9,9 @@ import (
 
 // Histogram counts values by upper bounds, cumulatively as in Prometheus.
 type Histogram struct {
-	// Buckets are by upper bound; the greatest is infinite.
+	// Buckets maps upper bounds to counts. The greatest bound is +Inf.
 	Buckets map[float64]float64
-	// Sum is of all values.
+	// Sum is the sum of all values.
 	Sum float64
 }
 
@@ -51,7 +51,7 @@ func (h Histogram) Since(earlier Histogram) Histogram {
 	return d
 }
 
-// Plus is both together.
+// Plus returns the sum of two histograms.
 func (h Histogram) Plus(other Histogram) Histogram {
 	d := Histogram{Buckets: map[float64]float64{}, Sum: h.Sum + other.Sum}
 	for bound, n := range h.Buckets {
@@ -63,7 +63,7 @@ func (h Histogram) Plus(other Histogram) Histogram {
 	return d
 }
 
-// Count is how many values there are.
+// Count returns the number of values.
 func (h Histogram) Count() float64 { return h.Buckets[math.Inf(1)] }
 
 // Quantile interpolates within a bucket as Prometheus' histogram_quantile does. Values above the greatest

@@ -1,6 +1,6 @@
-// Package etcd is a module of its own that pins etcd, the peer that pebbledash
-// is measured against, so that none of etcd's server code enters pebbledash's
-// module graph. Its commands are upstream's mains and add nothing to them.
+// Package etcd pins the version of etcd that Pebbledash is measured against. It is a separate
+// module, so that etcd's server code stays out of Pebbledash's module graph. Its commands only call
+// upstream's.
 //
 // Only tests and benchmarks run these binaries; ../build.sh builds them.
 package etcd

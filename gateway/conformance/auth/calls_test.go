@@ -71,7 +71,7 @@ func streaming[Resp any, P interface {
 			}
 		}
 		if method == pb.Maintenance_Snapshot_FullMethodName {
-			if err := stream.CloseSend(); err != nil { // Only then the server has the request.
+			if err := stream.CloseSend(); err != nil { // The server handles the request only after CloseSend.
 				return failed(err)
 			}
 		}
@@ -91,7 +91,7 @@ func failed(err error) string {
 // differing are the fields of answers that differ from run to run.
 var differing = []string{"clusterId", "memberId", "raftTerm", "ID", "TTL"}
 
-// show writes an answer in one line: its revision, and the rest as JSON.
+// show formats a response as one line: its revision, and the other fields as JSON.
 func show(m proto.Message) string {
 	b, err := protojson.Marshal(m)
 	if err != nil {
@@ -123,7 +123,7 @@ func show(m proto.Message) string {
 	return out + " " + strings.ReplaceAll(string(b), `"`, "")
 }
 
-// text has keys and values as they are and not in base64.
+// text decodes the base64 keys and values in v, in place.
 func text(v any) {
 	switch v := v.(type) {
 	case []any:
@@ -219,7 +219,7 @@ func ranged(r *pb.RangeRequest, change func(*pb.RangeRequest)) call {
 	return unary[pb.RangeResponse](pb.KV_Range_FullMethodName, r)
 }
 
-// streamed shows the answers, and how they end.
+// streamed is a RangeStream call. It shows all responses, and the error if there is one.
 func streamed(r *pb.RangeRequest) call {
 	return call{pb.KV_RangeStream_FullMethodName, func(ctx context.Context, conn *grpc.ClientConn) string {
 		stream, err := pb.NewKVClient(conn).RangeStream(ctx, r)
@@ -246,7 +246,7 @@ func transacted(r *pb.TxnRequest) call {
 
 const fromKey = "\x00"
 
-// calls are all calls by name. Those of a lease show neither its id nor its time.
+// calls holds all calls by name. Lease calls show neither the ID nor the TTL.
 var calls = map[string]call{
 	"get-a":             unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("a", "")),
 	"get-a-to-d":        unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("a", "d")),

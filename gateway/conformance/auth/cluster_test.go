@@ -49,8 +49,8 @@ func write(t *testing.T, conn *grpc.ClientConn, token, key string) error {
 	return err
 }
 
-// TestCluster checks three members. All accept a token that one has issued, and all refuse at once a right
-// that one has revoked. This also holds after one member, or all, were killed.
+// TestCluster checks that three members all accept a token that one has issued, and all enforce a revoked
+// permission at once. This must also hold after one or all members were killed.
 func TestCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three servers")
@@ -80,7 +80,7 @@ func TestCluster(t *testing.T) {
 		}
 	}
 
-	// Each time another member is asked to revoke, and all are asked at once.
+	// Each round revokes a permission through a different member, and then tries it on all members concurrently.
 	carol := token(t, conns[1], "carol")
 	for round := range 15 {
 		admin := pb.NewAuthClient(conns[round%3])
@@ -105,11 +105,11 @@ func TestCluster(t *testing.T) {
 		}
 	}
 
-	// A member that was down when a password was changed knows of it when it is back.
+	// A member that was down during a password change enforces it after its restart.
 	root := token(t, conns[0], "root")
 	require.NoError(t, members[2].Kill())
 	err := rpctypes.ErrLeaderChanged
-	for errors.Is(err, rpctypes.ErrLeaderChanged) { // It may have been the leader.
+	for errors.Is(err, rpctypes.ErrLeaderChanged) { // The killed member may have been the leader.
 		_, err = pb.NewAuthClient(conns[0]).UserChangePassword(withToken(t, root),
 			&pb.AuthUserChangePasswordRequest{Name: "carol", Password: "another"})
 		err = rpctypes.Error(err)

@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestJWT runs testdata/jwt.txt, whose commands are those of TestMatrix, with tokens
-// that were signed outside, some of them badly, and one that the server has made.
+// TestJWT runs testdata/jwt.txt, with the commands of TestMatrix. The callers have valid and
+// invalid tokens that the test signs, and one token that the server issues.
 func TestJWT(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two servers")

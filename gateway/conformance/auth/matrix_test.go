@@ -74,8 +74,8 @@ func dial(t *testing.T, s *server.Server, config *tls.Config) *grpc.ClientConn {
 	return conn
 }
 
-// fill makes users, roles, keys and leases, and switches authentication on. Each
-// user's password is the name.
+// fill creates users, roles, keys and leases, and enables authentication. Each user's password
+// equals the name. The roles are:
 //
 //	reader  reads a to d, and x
 //	writer  writes from b on
@@ -134,10 +134,10 @@ func token(t *testing.T, conn *grpc.ClientConn, user string) string {
 
 // TestMatrix runs testdata/matrix.txt. The commands of the script:
 //
-//	call name   every caller makes the call, one after another; the answers are
-//	            those of the callers that are named before them
+//	call name   every caller makes the call, one after another; each line of
+//	            the output has a caller's name and its response
 //
-// A server without certificates comes first, then one that demands them.
+// The callers use two servers: one without TLS, and one that requires client certificates.
 func TestMatrix(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two servers")

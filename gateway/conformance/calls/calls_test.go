@@ -62,7 +62,7 @@ func TestPut(t *testing.T) {
 	for length() == 0 {
 		put()
 	}
-	// Leave out the member's background work, and calls that follow the previous put.
+	// Record an idle second, to exclude background work from the calls of a put.
 	rest(100 * time.Millisecond)
 	marks := []int64{length()}
 	rest(time.Second)
@@ -100,12 +100,13 @@ func TestPut(t *testing.T) {
 // call is one function that was entered.
 type call struct {
 	goroutine, stack string
-	// function is like storage/group.Group.run; depth counts the functions of ours around it.
+	// function is a name such as storage/group.Group.run. depth is the number of this module's
+	// frames that enclose the call.
 	function string
 	depth    int
 }
 
-// nameless are the parts of a function's name that stand for function literals and the like.
+// nameless matches the parts of a function's name that denote closures, wrappers and pointer receivers.
 var nameless = regexp.MustCompile(`\.func\d+|\.gowrap\d+|-range\d+|-fm|\.\d+|\[\.\.\.\]|[(*)]`)
 
 func parse(lines []byte) (calls []call) {
@@ -146,7 +147,7 @@ func describe(calls []call) string {
 	return out.String()
 }
 
-// step is a row of the page: a package and a function.
+// step matches a row of the table in docs/architecture.md: a package and a function.
 var step = regexp.MustCompile("(?m)^\\| \\d+ \\| `([a-z/]+)` \\| `([A-Za-z.]+)` \\|")
 
 func checkPage(t *testing.T, path string, calls []call) {

@@ -17,17 +17,17 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Authority signs certificates. Its own is Folder/ca.crt.
+// Authority signs certificates. Its CA certificate is Folder/ca.crt.
 type Authority struct {
 	Folder string
 
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
-	// last is the serial number that was given last.
+	// last is the last serial number issued.
 	last int64
 }
 
-// New makes an authority of a name and writes ca.crt.
+// New creates an authority with the given name, and writes ca.crt.
 func New(folder, name string) (*Authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -46,8 +46,8 @@ func New(folder, name string) (*Authority, error) {
 	return a, a.write("ca.crt", "CERTIFICATE", der)
 }
 
-// Issue writes file.crt, good for serving on addresses and for connecting as
-// commonName, and file.key.
+// Issue writes file.crt and file.key. The certificate is valid for a server on addresses, and for a
+// client named commonName.
 func (a *Authority) Issue(file, commonName string, addresses ...string) error {
 	der, key, err := a.sign(commonName, addresses...)
 	if err != nil {

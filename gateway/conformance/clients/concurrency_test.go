@@ -32,7 +32,7 @@ func TestMutex(t *testing.T) {
 	require.True(t, queue().IsCreate())
 	cancel()
 	require.ErrorIs(t, <-left, context.Canceled)
-	// It stays in the queue if it gives up before its key is acknowledged.
+	// The waiter's key remains if it gave up before the put was acknowledged, so delete it.
 	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 
@@ -83,7 +83,7 @@ func TestElection(t *testing.T) {
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 }
 
-// between runs a transaction, and calls a function once after its first reads.
+// between runs an STM transaction, and calls meanwhile once, after the first read of the first attempt.
 func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads []string, meanwhile func(), writes func(stm concurrency.STM)) (attempts int, saw []string, err error) {
 	t.Helper()
 	_, err = concurrency.NewSTM(c, func(stm concurrency.STM) error {
@@ -108,8 +108,7 @@ func TestIsolation(t *testing.T) {
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// The transaction has read a when another one changes a, b, or a key that
-		// the first one writes.
+		// The expected numbers of attempts if, after a is read, another client changes a, b, or the written key.
 		changedRead, changedUnread, changedWritten int
 	}{
 		{"serializable snapshot", concurrency.SerializableSnapshot, 2, 2, 2},

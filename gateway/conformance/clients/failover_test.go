@@ -25,15 +25,15 @@ import (
 )
 
 const (
-	// enough is how many rounds each client does between two acts of the play.
+	// enough is the number of rounds that each client must finish before the next kill or restart.
 	enough = 5
-	// attempt bounds one try, and again is the pause before the next.
+	// attempt is the timeout of one try, and again is the pause before the next try.
 	attempt = 5 * time.Second
 	again   = 10 * time.Millisecond
 )
 
-// play is a cluster whose leader is killed and restarted twice while clients work in rounds. The next act
-// begins when every client has done enough rounds since the last.
+// play is a cluster whose leader is killed and restarted twice while clients work in rounds. Before each
+// kill or restart, every client must finish enough rounds.
 type play struct {
 	members   []*server.Server
 	endpoints []string
@@ -41,7 +41,7 @@ type play struct {
 	over      chan struct{}
 }
 
-// A part is a client. It runs until round returns false, and returns the first problem that it finds.
+// A part is one client's workload. It runs until round returns false, and returns the first problem that it finds.
 type part func(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error
 
 var parts = map[string]part{
@@ -78,7 +78,7 @@ func TestFailover(t *testing.T) {
 	}
 	err := p.direct(ctx, dial(t, p.endpoints...))
 	close(p.over)
-	// The clients' errors are more precise.
+	// Check the clients' errors first, because they are more precise.
 	require.NoError(t, clients.Wait())
 	require.NoError(t, err)
 }
@@ -116,7 +116,8 @@ func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
 	return p.until(ctx, nil)
 }
 
-// until counts rounds until acted receives. If acted is nil, it counts until every client has done enough.
+// until receives finished rounds until acted delivers a result. If acted is nil, it returns once every
+// client has finished enough rounds.
 func (p *play) until(ctx context.Context, acted <-chan error) error {
 	counts := map[string]int{}
 	for done := 0; acted != nil || done < len(parts); {
@@ -148,7 +149,7 @@ func (p *play) leader(ctx context.Context, c *clientv3.Client) (*server.Server, 
 	return found, err
 }
 
-// persist tries something until it succeeds.
+// persist retries do until it succeeds or ctx is done.
 func persist(ctx context.Context, do func(context.Context) error) error {
 	ticker := clock.Real{}.NewTicker(again)
 	defer ticker.Stop()
@@ -167,7 +168,7 @@ func persist(ctx context.Context, do func(context.Context) error) error {
 	}
 }
 
-// patient is a session that outlives the play.
+// patient returns a session whose lease outlasts the test.
 func patient(ctx context.Context, c *clientv3.Client) (s *concurrency.Session, err error) {
 	err = persist(ctx, func(context.Context) (err error) {
 		s, err = concurrency.NewSession(c, concurrency.WithTTL(300))
@@ -176,7 +177,7 @@ func patient(ctx context.Context, c *clientv3.Client) (s *concurrency.Session, e
 	return s, err
 }
 
-// mutexPart runs several owners of a lock, which change data that only the lock guards.
+// mutexPart runs several contenders for a lock, and checks that only one holds it at a time.
 func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	var inside atomic.Int32
 	var owners errgroup.Group
@@ -216,7 +217,7 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 		}
 		candidates.Go(func() error {
 			for {
-				// One that has resigned is not told that it leads again.
+				// Use a new Election for each campaign, because a resigned one does not notice that it leads again.
 				e := concurrency.NewElection(s, "/election")
 				if err := persist(ctx, func(ctx context.Context) error { return e.Campaign(ctx, strconv.Itoa(i)) }); err != nil {
 					return err
@@ -237,7 +238,7 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 				more := round()
 				leading.Add(-1)
 				key := e.Key()
-				// The outcome of a resignation may be unknown.
+				// Resign by deleting the key, which can be retried if the outcome is unknown.
 				err = persist(ctx, func(ctx context.Context) error {
 					_, err := c.Delete(ctx, key)
 					return err
@@ -251,8 +252,8 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 	return candidates.Wait()
 }
 
-// stmPart moves money between accounts, at every level that keeps it from being
-// lost, and counts it.
+// stmPart transfers money between accounts at each isolation level that prevents lost updates, and
+// checks the total.
 func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	const accounts, each = 5, 100
 	account := func(i int) string { return fmt.Sprintf("/account/%d", i%accounts) }
@@ -496,7 +497,7 @@ func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func()
 	return nil
 }
 
-// lockServicePart takes turns in owning a lock of the service.
+// lockServicePart is like mutexPart for the Lock service.
 func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	locks := lockpb.NewLockClient(c.ActiveConnection())
 	var inside atomic.Int32

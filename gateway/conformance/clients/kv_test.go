@@ -128,7 +128,7 @@ func TestMirror(t *testing.T) {
 	require.Equal(t, "new", copied[key(0)])
 	require.NotContains(t, copied, key(1))
 	require.NotContains(t, copied, "other")
-	require.Len(t, copied, n) // one is gone, and the end has come
+	require.Len(t, copied, n) // one key was deleted, and k-end was added
 }
 
 // base returns the initial keys of a syncer.
@@ -171,5 +171,5 @@ func TestSnapshot(t *testing.T) {
 	}
 	require.NoError(t, err)
 	require.Equal(t, "3.7.0", version)
-	require.FileExists(t, path) // It is renamed once its hash was found to be right.
+	require.FileExists(t, path) // The client renames the file only after it has verified the hash.
 }

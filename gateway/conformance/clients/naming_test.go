@@ -30,7 +30,7 @@ func service(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// ask sends a request, and returns which server has answered.
+// ask sends a request, and returns the address of the server that answered.
 func ask(ctx context.Context, cc *grpc.ClientConn) (string, error) {
 	var p peer.Peer
 	_, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Peer(&p), grpc.WaitForReady(true))
@@ -62,7 +62,7 @@ func TestNaming(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first, who)
 
-	// Both are changed at once.
+	// Add one endpoint and delete the other in one update.
 	require.NoError(t, manager.Update(within(t), []*endpoints.UpdateWithOpts{
 		endpoints.NewAddUpdateOpts("service/b", endpoints.Endpoint{Addr: second}),
 		endpoints.NewDeleteUpdateOpts("service/a"),

@@ -21,7 +21,7 @@ func lease(t *testing.T, c *clientv3.Client) int64 {
 	return int64(r.ID)
 }
 
-// requireText wants an error as it comes from a server that calls itself.
+// requireText checks for an error of the Lock or Election service, which has the code Unknown and the given text.
 func requireText(t *testing.T, want string, err error) {
 	t.Helper()
 	require.Equal(t, codes.Unknown, status.Code(err), "%v", err)
@@ -64,7 +64,7 @@ func TestLockService(t *testing.T) {
 	require.NoError(t, err)
 	require.NotNil(t, <-next)
 
-	// Without a lease one is made.
+	// If the request has no lease, the server grants one.
 	r, err := locks.Lock(within(t), &lockpb.LockRequest{Name: []byte("window")})
 	require.NoError(t, err)
 	kv, err := c.Get(within(t), string(r.Key))

@@ -56,7 +56,7 @@ func findChromium(t *testing.T) string {
 	return path
 }
 
-// open shows a page in a new browser.
+// open starts a browser and loads the console's overview.
 func open(t *testing.T, chromium, base string) *browser {
 	t.Helper()
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.UserDataDir(t.TempDir()),
@@ -96,7 +96,7 @@ func (b *browser) note(trouble string) {
 	b.troubles = append(b.troubles, trouble)
 }
 
-// forgive forgets the troubles so far that contain a text.
+// forgive discards the recorded errors that contain text.
 func (b *browser) forgive(text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -108,7 +108,7 @@ func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
 	get(b, chromedp.Steps(actions...))
 }
 
-// get runs an action, and returns what it returns.
+// get runs an action and returns its result.
 func get[T any](b *browser, action chromedp.Action[T]) T {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, patience)
@@ -127,7 +127,7 @@ func call[P, R any](b *browser, command cdp.Command[P, R], params P) R {
 	return get(b, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, command, params) })
 }
 
-// quoted writes a text for XPath, which knows no escapes.
+// quoted returns text as an XPath expression. XPath strings have no escapes, so it uses concat.
 func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
@@ -139,8 +139,8 @@ func (b *browser) click(text, seen string) {
 	b.see(seen)
 }
 
-// back goes back to a page that shows a text. chromedp knows nothing of its elements: it must be the
-// last step of a test.
+// back navigates back, and waits for the text seen. It must be the last step of a test, because
+// chromedp cannot find the elements of the restored page.
 func (b *browser) back(seen string) {
 	b.t.Helper()
 	get(b, chromedp.Evaluate[bool](`(history.back(), true)`))
@@ -163,7 +163,7 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill writes into fields of a form by their names, and sends it.
+// fill fills in a form, submits it, and waits for the text seen. fields holds pairs of name and value.
 func (b *browser) fill(seen string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// planted would change the title of a page if it ran, and so would plantedName, which is a name without
-// a slash.
+// planted and plantedName would change the page's title if the browser ran them. plantedName has no
+// slash, so it fits into one segment of a key.
 const (
 	planted     = `<script>document.title="broken"</script>`
 	plantedName = `<img src=x onerror=document.title="broken">`
@@ -39,7 +39,7 @@ func TestConsole(t *testing.T) {
 	k.change(t, apps+"/web", `{"spec":{"replicas":5}}`)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"green"}}`)
 	k.change(t, in+"/secrets/password", `{"stringData":{"p":"hunter3"}}`)
-	// kube-apiserver would stumble over it where it looks.
+	// Put the invalid objects under resources that kube-apiserver does not read.
 	put(t, store.Endpoint(), "/registry/example.com/widgets/shop/"+planted, planted)
 	put(t, store.Endpoint(), "/registry/example.com/"+plantedName+"/"+plantedName+"/a", planted)
 
@@ -52,7 +52,7 @@ func TestConsole(t *testing.T) {
 	get(b, chromedp.Evaluate[bool](`(window.news = 0, new MutationObserver(() => news++).observe(document.getElementById("health"), {childList: true, subtree: true}), true)`))
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*="L56 "]`))) // five points
 	require.Zero(t, get(b, chromedp.Evaluate[int](`news`)))
-	// The keyboard gets past the links that all pages have, and sees where it is.
+	// A keyboard user can skip the navigation links, and sees the focus.
 	const active = `document.activeElement.textContent + " " + getComputedStyle(document.activeElement).outlineStyle`
 	b.do(chromedp.KeyEvent("\t"))
 	require.Equal(t, "Skip to the content solid", get(b, chromedp.Evaluate[string](active)))
@@ -76,7 +76,7 @@ func TestConsole(t *testing.T) {
 	b.click("example.com/", "widgets/")
 	b.click("widgets/", "shop/")
 	b.click("shop/", "<script>")
-	b.click(strings.TrimSuffix(planted, "script>"), "script>") // It has a slash.
+	b.click(strings.TrimSuffix(planted, "script>"), "script>") // The slash in the name splits it into two folders.
 	b.click("script>", planted)
 	b.look("planted")
 
@@ -139,7 +139,7 @@ func TestConsole(t *testing.T) {
 	b.fill("Nothing matches.", "q", "hunter3")
 	b.fill("password", "q", "", "kind", "secret", "namespace", "shop")
 
-	// The cluster as it was.
+	// The cluster at an earlier revision.
 	b.click("Keys", "configmaps/")
 	b.fill("This is the state at", "at", first)
 	b.look("then")

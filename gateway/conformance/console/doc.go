@@ -3,9 +3,9 @@
 //
 //	make console
 //
-// TestSickCluster mounts a small file system, which takes root.
+// TestSickCluster mounts a small file system, which requires root.
 //
-// It needs Chromium and axe-core (install.sh), and a kube-apiserver in the cache
-// (benchmarks/peers/build.sh), and is skipped without them. With -pictures=FOLDER it takes pictures of
-// all pages: light and dark, wide and narrow.
+// The tests need Chromium and axe-core (install.sh), and a kube-apiserver in the cache
+// (benchmarks/peers/build.sh), and are skipped without them. With -pictures=FOLDER they take
+// screenshots of all pages: light and dark, wide and narrow.
 package console

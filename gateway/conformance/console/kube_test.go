@@ -95,7 +95,7 @@ func startKube(t *testing.T, binary, store string) *kube {
 	k := &kube{url: "https://127.0.0.1:" + u.Port()}
 	wait(t, "kube-apiserver is ready", func() bool {
 		if k.client == nil {
-			// It makes its certificate itself.
+			// kube-apiserver generates its own certificate.
 			authority, err := os.ReadFile(filepath.Join(dir, "apiserver.crt"))
 			roots := x509.NewCertPool()
 			if err != nil || !roots.AppendCertsFromPEM(authority) {
@@ -133,7 +133,7 @@ func (k *kube) try(t *testing.T, method, path, kind, body string) (code int, ans
 	return a.StatusCode, string(text)
 }
 
-// do returns the revision of the object that is answered.
+// do sends a request, and returns the resource version of the object in the response.
 func (k *kube) do(t *testing.T, method, path, kind, body string) string {
 	t.Helper()
 	code, answer := k.try(t, method, path, kind, body)
@@ -145,7 +145,7 @@ func (k *kube) do(t *testing.T, method, path, kind, body string) string {
 	return object.Metadata.ResourceVersion
 }
 
-// create makes an object of JSON.
+// create creates an object from JSON.
 func (k *kube) create(t *testing.T, path, object string) string {
 	t.Helper()
 	return k.do(t, http.MethodPost, path+"?fieldManager=alice", "application/json", object)

@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestSickCluster looks at the overview while one member's certificate ends, the second's disk fills, and
-// the third dies.
+// TestSickCluster checks the overview while the first member's certificate is about to expire, the second
+// member's disk fills up, and the third member dies.
 func TestSickCluster(t *testing.T) {
 	chromium, small := findChromium(t), t.TempDir()
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=512m"); err != nil {
@@ -30,7 +30,7 @@ func TestSickCluster(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, binary.Close()) })
 	ca, err := certs.New(t.TempDir(), "ca")
 	require.NoError(t, err)
-	require.NoError(t, ca.Issue("server", "server", "127.0.0.1")) // for a day
+	require.NoError(t, ca.Issue("server", "server", "127.0.0.1")) // valid for a day
 	urls, err := server.FreeURLs(4)
 	require.NoError(t, err)
 
@@ -54,7 +54,7 @@ func TestSickCluster(t *testing.T) {
 
 	b := open(t, chromium, urls[3])
 	b.see("m1: The certificate for clients expires in 23 hours.")
-	// The page follows without being loaded again.
+	// The page must update without a reload.
 	leave := func(name string, bytes int64) {
 		var fs syscall.Statfs_t
 		require.NoError(t, syscall.Statfs(small, &fs))

@@ -1,5 +1,4 @@
-// Package etcdctl holds a session with the real etcdctl, as an operator has it,
-// in testdata/session.txt: the commands and what they print. It runs against
-// the server that package server resolves, so that PEBBLEDASH_CONFORMANCE_TARGET=etcd
-// shows that etcd prints the same.
+// Package etcdctl runs an operator's session with the real etcdctl. testdata/session.txt has the
+// commands and their output. The session runs against the server that package server resolves, so
+// PEBBLEDASH_CONFORMANCE_TARGET=etcd shows that etcd gives the same output.
 package etcdctl

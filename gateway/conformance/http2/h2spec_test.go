@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// serve runs a server with gRPC's own test service, and returns where.
+// serve runs a server with gRPC's test service, and returns its address.
 func serve(t *testing.T) *net.TCPAddr {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -35,11 +35,11 @@ func serve(t *testing.T) *net.TCPAddr {
 	return l.Addr().(*net.TCPAddr)
 }
 
-// allowed lists cases that expect the connection to end. gRPC's C core needs it to continue, because it
-// resets calls that it gives up before sending them.
+// allowed lists the h2spec cases that may fail. They expect the server to close the connection, but
+// gRPC's C core needs it to stay open, because it resets cancelled calls that it has not sent yet.
 var allowed = []string{"idle: Sends a RST_STREAM frame", "Sends a RST_STREAM frame on a idle stream"}
 
-// TestH2Spec runs h2spec, whole and strictly.
+// TestH2Spec runs all of h2spec in strict mode.
 func TestH2Spec(t *testing.T) {
 	address := serve(t)
 	c := &config.Config{

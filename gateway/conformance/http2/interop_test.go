@@ -13,8 +13,8 @@ import (
 	testgrpc "google.golang.org/grpc/interop/grpc_testing"
 )
 
-// TestInterop runs the cases of gRPC's interoperability tests that need no accounts
-// elsewhere. One that fails ends the process with a line that says why.
+// TestInterop runs the cases of gRPC's interoperability tests that need no external credentials. A
+// failing case logs the reason and exits the process.
 func TestInterop(t *testing.T) {
 	conn, err := grpc.NewClient("passthrough:///"+serve(t).String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)

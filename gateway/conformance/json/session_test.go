@@ -31,23 +31,24 @@ const patience = 30 * time.Second
 // TestSessions runs the scripts of testdata, each with a server of its own. The
 // commands:
 //
-//	server     starts another server, which is asked from then on; each line of the
-//	           input is a flag. With tls it serves TLS and wants certificates.
-//	post       sends requests to a path, a line of the input the body of each. A line
-//	           "> Name: value" is a header of those that follow. get, put and options
-//	           are alike. show=Name prints that header of the answers as well.
+//	server     starts another server, which gets all later requests; each line of the
+//	           input is a flag. With tls it serves TLS and requires certificates.
+//	post       sends requests to a path, one for each line of the input. A line
+//	           "> Name: value" sets a header for the later ones. get, put and options
+//	           work the same. show=Name prints that header of the answers as well.
 //	big        posts a put whose value is bytes=n long.
-//	open       begins a request whose answer goes on, named as=x; the input is its
-//	           body. With ws it is over a WebSocket.
+//	open       begins a streaming request, named as=x; the input is its
+//	           body. With ws it uses a WebSocket.
 //	send       sends each line of the input over the WebSocket x.
-//	read       prints lines=n of what comes to x.
-//	close      leaves x.
+//	read       prints the next lines=n responses of x.
+//	close      closes x.
 //	start      begins a post, named as=x, that is not answered at once.
 //	finish     prints the answer to x.
-//	abandon    leaves x, which was not answered.
+//	abandon    cancels x before it is answered.
 //
-// JSON is printed without spaces. Output that differs from run to run is printed as its kind in angle
-// brackets; the last lease that was seen is <lease>, also in a request, and so is the last token.
+// JSON is printed without spaces. Output that differs from run to run is replaced by its kind in
+// angle brackets. <lease> and <token> stand for the last lease and token seen, in both output and
+// requests.
 func TestSessions(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
@@ -74,7 +75,7 @@ type session struct {
 	tls     *tls.Config
 	streams map[string]stream
 	pending map[string]*pending
-	// lease and token are the last that were seen.
+	// lease and token are the last lease ID and token seen in a response.
 	lease, token string
 }
 
@@ -84,7 +85,7 @@ type pending struct {
 	leave  context.CancelFunc
 }
 
-// stream is an answer that goes on.
+// stream is a streaming response or a WebSocket.
 type stream interface {
 	send(line string) error
 	line() (string, error)
@@ -162,7 +163,7 @@ func (s *session) run(t *testing.T, d *datadriven.TestData) string {
 			t.Fatalf("%s: no answer", d.Pos)
 		}
 	case "open":
-		// It outlives the command.
+		// The stream outlives this command, so it uses the test's context.
 		st, err := s.open(t.Context(), path, d.HasArg("ws"), s.fill(d.Input))
 		require.NoError(t, err, d.Pos)
 		s.streams[as] = st
@@ -236,7 +237,7 @@ func (s *session) ask(ctx context.Context, method, path string, header http.Head
 	resp, err := s.client.Do(req)
 	if err != nil {
 		if header == nil && len(body) > 1<<20 {
-			return "cut off\n" // which depends on how fast the body was
+			return "cut off\n" // The server may close the connection before the body is sent.
 		}
 		return err.Error() + "\n"
 	}
@@ -262,7 +263,7 @@ func (s *session) ask(ctx context.Context, method, path string, header http.Head
 	return out.String() + "\n"
 }
 
-// open begins a request, or a WebSocket, to which each line of body is sent.
+// open starts a streaming request. With ws it opens a WebSocket, and sends each line of body as a message.
 func (s *session) open(ctx context.Context, path string, ws bool, body string) (stream, error) {
 	if ws {
 		dialer := websocket.Dialer{TLSClientConfig: s.tls, HandshakeTimeout: patience}
@@ -316,7 +317,7 @@ func (w *webSocket) line() (string, error) {
 	return string(m), err
 }
 
-// fill puts the last lease where a script has <lease>, and the token for <token>.
+// fill replaces <lease> and <token> with the last lease ID and token seen.
 func (s *session) fill(line string) string {
 	return strings.NewReplacer("<lease>", s.lease, "<token>", s.token).Replace(line)
 }
@@ -334,7 +335,7 @@ var masks = []struct {
 	with string
 }{
 	{regexp.MustCompile(`"(cluster_id|member_id|raft_term|raftTerm|raftIndex|raftAppliedIndex|dbSize|dbSizeInUse|leader|hash|ID)":("?)\d+"?`), `"$1":<number>`},
-	{regexp.MustCompile("proto:[ \u00a0]"), "proto: "}, // protobuf's errors have one or the other
+	{regexp.MustCompile("proto:[ \u00a0]"), "proto: "}, // protobuf's errors use either kind of space
 	{regexp.MustCompile(`127\.0\.0\.1:\d+`), "<address>"},
 	{regexp.MustCompile(`\(\d+ vs\. \d+\)`), "(<n> vs. <n>)"},
 	{regexp.MustCompile(`"TTL":"[1-5]\d","grantedTTL":"60"`), `"TTL":"<less>","grantedTTL":"60"`},
@@ -342,7 +343,7 @@ var masks = []struct {
 
 func (s *session) mask(line string) string {
 	if strings.Contains(line, `"compact_revision"`) {
-		// etcd leaves it out, and Pebbledash on purpose does not.
+		// etcd omits the header's revision here, while Pebbledash sends it on purpose.
 		line = headerRevision.ReplaceAllString(line, "")
 	}
 	var compact bytes.Buffer

@@ -1,4 +1,4 @@
-// Package kubeadm starts a member with the arguments that kubeadm writes into the
-// static pod of etcd, taken from kubeadm's source, and asks it what the pod's probes
-// ask. It has tests only.
+// Package kubeadm starts a member with the arguments that kubeadm writes into etcd's static pod,
+// and runs the pod's probes against it. It reads the arguments from kubeadm's source. It has only
+// tests.
 package kubeadm

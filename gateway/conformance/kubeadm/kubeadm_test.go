@@ -90,7 +90,7 @@ func readManifest(t *testing.T) manifest {
 			case strings.HasSuffix(f.Sel.Name, "Probe"):
 				m.probes = append(m.probes, literal(n.Args[1]))
 			case f.Sel.Name == "SetArgValues" && literal(n.Args[1]) == "initial-cluster-state":
-				// For a member that joins.
+				// kubeadm sets this flag only for a joining member.
 			case f.Sel.Name == "SetArgValues" && len(m.args) > 0 && m.args[len(m.args)-1].name != literal(n.Args[1]):
 				m.args = append(m.args, argument{name: literal(n.Args[1])})
 			}
@@ -204,7 +204,7 @@ func TestStaticPod(t *testing.T) {
 		}
 	}()
 
-	// The startup probe comes first, again and again.
+	// Repeat the startup probe until it succeeds, as the kubelet does.
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for probe(ctx, metrics+m.probes[2]) != nil {

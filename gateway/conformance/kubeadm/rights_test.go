@@ -19,7 +19,7 @@ import (
 
 const (
 	manifests = "../../../manifests/kubeadm/"
-	// imageUser runs a pod that names no user.
+	// imageUser is the image's default user, for pods without runAsUser.
 	imageUser = 65532
 )
 
@@ -42,15 +42,15 @@ func readPatch(t *testing.T) []byte {
 	return regexp.MustCompile(`(?ms)^    \[$.*?^    \]$`).Find(text)
 }
 
-// kubeadm's keys and data directory are root's alone.
+// The pod must run as root, because only root can read kubeadm's keys and data directory.
 func TestPodRunsAsRoot(t *testing.T) {
 	_, user := readPod(t, manifests+"etcd.yaml")
 	require.Zero(t, user)
 	require.Contains(t, string(readPatch(t)), `"/spec/securityContext/runAsUser", "value": 0}`)
 }
 
-// TestWithKubeadm has kubeadm write certificates, data directory and the patched pod, and runs the
-// pod's command as the pod's user.
+// TestWithKubeadm lets kubeadm write the certificates, the data directory and the patched pod. It
+// then runs the pod's command as the pod's user.
 func TestWithKubeadm(t *testing.T) {
 	if _, err := exec.LookPath("kubeadm"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs kubeadm in PATH, and root")
@@ -67,7 +67,7 @@ func TestWithKubeadm(t *testing.T) {
 	require.NoError(t, os.Chmod(filepath.Dir(root), 0o755))
 	run("install", binary.Path, root+"/pebbledash")
 	require.NoError(t, os.WriteFile(root+"/etcd0+json.json", readPatch(t), 0o600))
-	const address = "192.0.2.1" // kubeadm refuses a loopback address. It only writes this one into files.
+	const address = "192.0.2.1" // kubeadm refuses a loopback address. This one only appears in files.
 	require.NoError(t, os.WriteFile(root+"/config", []byte(`apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: `+address+`}

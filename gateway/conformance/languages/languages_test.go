@@ -15,7 +15,7 @@ func TestClients(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, binary.Close()) }()
 	for name, c := range map[string]struct {
-		// there succeeds if the client is installed.
+		// there is a command that succeeds if the client is installed.
 		there, run []string
 	}{
 		"javascript": {[]string{"node", "--input-type=module", "-e", "import 'etcd3'"}, []string{"node", "client.js"}},
@@ -28,7 +28,7 @@ func TestClients(t *testing.T) {
 			for _, transport := range []string{"pebbledash", "grpc-go"} {
 				s, err := server.Start(t.Context(), server.Config{
 					Binary: binary.Path, DataDir: filepath.Join(t.TempDir(), "data"),
-					Env: []string{"ETCD_GRPC_TRANSPORT=" + transport}, // which etcd does not know
+					Env: []string{"ETCD_GRPC_TRANSPORT=" + transport}, // etcd ignores this variable
 				})
 				require.NoError(t, err)
 				out, err := exec.CommandContext(t.Context(), c.run[0], append(c.run[1:], s.Endpoint())...).CombinedOutput()

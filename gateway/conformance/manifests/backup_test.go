@@ -14,7 +14,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// followHelp has the program parse the flags of "backup follow", and returns its help.
+// followHelp runs "backup follow --help" with flags, which fails if they do not parse. It returns the help.
 func followHelp(t *testing.T, flags ...string) (string, error) {
 	t.Helper()
 	program, err := server.Resolve(t.Context())

@@ -27,8 +27,8 @@ func checkContainerfile(t *testing.T, content string) error {
 	}
 	build, last := stages[0], stages[1]
 
-	// The program is built with a Go that go.mod takes, on the Debian whose C library
-	// the image has.
+	// The build stage must use the Go version of go.mod, and the same Debian release as the final
+	// image, whose C library the program links to.
 	toolchain := regexp.MustCompile(`/golang:(\d+\.\d+)\.\d+-bookworm$`).FindStringSubmatch(build.BaseName)
 	wanted := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read(t, "../../../go.mod"))
 	if toolchain == nil || toolchain[1] != wanted[1] {

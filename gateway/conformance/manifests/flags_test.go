@@ -41,7 +41,7 @@ func parseFlags(args []string) error {
 	return complete(o, flags)
 }
 
-// lines are those of a file that are not empty and no comments.
+// lines returns the lines of a file that are neither empty nor comments.
 func lines(content string) []string {
 	var all []string
 	for line := range strings.Lines(content) {
@@ -69,15 +69,14 @@ func checkEnv(_ *testing.T, content string) error {
 	if len(warnings) > 0 {
 		return errors.New(strings.Join(warnings, ", "))
 	}
-	// All members are named alike.
+	// Every member must have the same --initial-cluster.
 	if got := flags.Lookup("initial-cluster").Value.String(); got != "m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380" {
 		return fmt.Errorf("the cluster is %s", got)
 	}
 	return complete(o, flags)
 }
 
-// checkServerFlags has kube-apiserver parse its flags. It says its version then, and
-// ends.
+// checkServerFlags lets kube-apiserver parse the flags. With --version it exits after parsing.
 func checkServerFlags(t *testing.T, content string) error {
 	t.Helper()
 	script := read(t, "../../../benchmarks/peers/build.sh")
@@ -118,8 +117,7 @@ func serverFlagsByName(t *testing.T, args []string) error {
 	return checkOverrides(args)
 }
 
-// checkOverrides checks the syntax of the overrides against kube-apiserver's documentation, and that a
-// group's sockets use their ports.
+// checkOverrides checks the syntax of --etcd-servers-overrides against kube-apiserver's documentation.
 func checkOverrides(args []string) error {
 	for _, arg := range args {
 		list, ok := strings.CutPrefix(arg, "--etcd-servers-overrides=")

@@ -47,7 +47,7 @@ var memberHost = regexp.MustCompile(`pebbledash-(\d)\.pebbledash\.pebbledash\.sv
 // resolve replaces the members' host names by their addresses.
 func (n *node) resolve(text string) string { return memberHost.ReplaceAllString(text, n.network+"1$1") }
 
-// issue makes the Secrets of the certificates.
+// issue creates a Secret directory for each certificate.
 func (n *node) issue(all *objects) {
 	for _, c := range all.certificates {
 		issuer := c.Spec.IssuerRef.Name
@@ -97,7 +97,7 @@ func (n *node) start(all *objects) (stop func()) {
 	var running []*exec.Cmd
 	stop = sync.OnceFunc(func() {
 		for _, cmd := range running {
-			_ = cmd.Process.Signal(syscall.SIGKILL) // The test's end may have killed it.
+			_ = cmd.Process.Signal(syscall.SIGKILL) // The test's context may already have killed it.
 			_ = cmd.Wait()
 		}
 	})
@@ -131,8 +131,8 @@ func (n *node) start(all *objects) (stop func()) {
 	return stop
 }
 
-// TestChartRuns starts what the chart renders: three members that are followed, lose their volumes,
-// are restored, and restart with restore.at still set.
+// TestChartRuns runs the pods that the chart renders: three members and a backup follower. The
+// members lose their volumes, are restored, and then restart with restore.at still set.
 func TestChartRuns(t *testing.T) {
 	const values = "backup: {repository: 's3://bucket', follow: {enabled: true, extraArgs: [--interval=100ms]}}\n"
 	first := render(t, "pebbledash", values)

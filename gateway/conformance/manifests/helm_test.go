@@ -60,7 +60,7 @@ func argsOf(c corev1.Container, pod string) []string {
 	return args
 }
 
-// With its defaults the chart makes the pods of manifests/statefulset.
+// With its defaults the chart renders the same pods as manifests/statefulset.
 func TestChartEqualsStatefulSet(t *testing.T) {
 	plain, err := decode(read(t, root+"/statefulset/pebbledash.yaml"))
 	require.NoError(t, err)

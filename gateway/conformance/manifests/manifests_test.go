@@ -12,7 +12,7 @@ import (
 
 const root = "../../../manifests"
 
-// kind is a kind of file, with what is wrong with one of it.
+// kind is a kind of manifest file, with its check and the mutations that the check must detect.
 type kind struct {
 	// match is a pattern of names below manifests/.
 	match string
@@ -64,7 +64,7 @@ var kinds = []kind{
 	{"Containerfile", checkContainerfile, []string{"FROM gcr", "FORM gcr", "golang:1.26", "golang:1.25", "--from=build /src", "--from=built /src", "USER 65532:65532", "USER 0:0", "debian12", "debian13", "ENTRYPOINT [", "ENTRYPOINTS [", "--data-dir=", "--datadir=", `CMD ["`, `CMD ["--listen-client-urls=http://0.0.0.0:2379", "`}},
 }
 
-// unchecked are files that no such check is for.
+// unchecked lists the file extensions that have no check here, with the reasons.
 var unchecked = map[string]string{
 	".md": "for reading; the pages with commands are run by gateway/conformance/operations",
 	".sh": "TestClusterScript runs it",
@@ -97,7 +97,7 @@ func TestManifests(t *testing.T) {
 	}
 	require.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if path == root+"/packages" {
-			return filepath.SkipDir // it is a module with tests of its own
+			return filepath.SkipDir // a separate module with its own tests
 		}
 		if path == chart {
 			return filepath.SkipDir // see helm_test.go
@@ -109,7 +109,7 @@ func TestManifests(t *testing.T) {
 	}))
 }
 
-// TestMutations breaks files, a word at a time.
+// TestMutations changes one word of a file at a time, and expects the file's check to fail.
 func TestMutations(t *testing.T) {
 	for _, k := range kinds {
 		for i := 0; i < len(k.mutations); i += 2 {

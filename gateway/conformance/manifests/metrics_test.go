@@ -23,9 +23,8 @@ func newLabels(names ...string) labels {
 	return set
 }
 
-// foreign are the metrics of other programs, and those of ours that appear only after some event, so that
-// gateway/conformance/metrics does not list them. The latter are in seldom, and TestSeldomMetrics triggers
-// them.
+// foreign are the metrics of other programs. seldom, below, holds our metrics that appear only after some
+// event, so that gateway/conformance/metrics does not list them. TestSeldomMetrics triggers those.
 var foreign = map[string]labels{
 	"up":                                   {},
 	"node_filesystem_avail_bytes":          newLabels("device", "fstype", "mountpoint"), // node_exporter's
@@ -41,8 +40,8 @@ var seldom = map[string]labels{
 	"etcd_network_peer_sent_failures_total":          newLabels("To"),
 }
 
-// knownMetrics reads the metrics that gateway/conformance/metrics has found: the table of ours, and etcd's
-// without the omitted ones.
+// knownMetrics returns the metrics that gateway/conformance/metrics has recorded: Pebbledash's own, and
+// those of etcd that Pebbledash exports.
 func knownMetrics(t *testing.T) map[string]labels {
 	t.Helper()
 	known := map[string]labels{}

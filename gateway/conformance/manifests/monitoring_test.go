@@ -18,7 +18,7 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 )
 
-// metaLabels are those of Prometheus' discovery that relabelling reads.
+// metaLabels are the labels of Prometheus' service discovery that relabelling may use.
 var metaLabels = []string{
 	"__meta_kubernetes_pod_label_app_kubernetes_io_name", "__meta_kubernetes_pod_container_port_name", "__meta_kubernetes_pod_name",
 }
@@ -133,7 +133,7 @@ type panel struct {
 	} `json:"targets"`
 }
 
-// rows are those that the dashboard has.
+// rows are the expected rows of the dashboard.
 var rows = []string{"Overview", "Groups", "Revision line", "Watch cache", "Limiter", "Pebble", "gRPC"}
 
 var (

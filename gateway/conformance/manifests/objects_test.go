@@ -39,8 +39,7 @@ type podOf struct {
 	service string
 }
 
-// decode reads a file's documents into the types that their kinds name; what these have
-// no field for is an error.
+// decode decodes each document of a file into the type that its kind names. Unknown fields are errors.
 func decode(content string) (*objects, error) {
 	all := &objects{issuers: map[string]*certmanager.Issuer{}}
 	for i, document := range regexp.MustCompile(`(?m)^---$`).Split(content, -1) {
@@ -130,7 +129,7 @@ func checkObjects(t *testing.T, content string) error {
 
 var variable = regexp.MustCompile(`\$\(([A-Z_]+)\)`)
 
-// checkPod checks what a pod's parts say of one another, and its flags.
+// checkPod checks that a pod's probes, ports, volumes and flags are consistent.
 func checkPod(t *testing.T, pod podOf) error {
 	t.Helper()
 	c := pod.spec.Containers[0]
@@ -208,7 +207,7 @@ func portNames(c corev1.Container) map[string]int32 {
 	return ports
 }
 
-// checkServices looks whether services find the pod, and the StatefulSet its service.
+// checkServices checks that the services select the pod and its ports, and that a StatefulSet's service exists.
 func checkServices(pod podOf, services []*corev1.Service) error {
 	ports, found := portNames(pod.spec.Containers[0]), pod.service == ""
 	for _, s := range services {
@@ -230,8 +229,8 @@ func checkServices(pod podOf, services []*corev1.Service) error {
 	return nil
 }
 
-// checkCertificates looks whether the certificates have issuers, are the secrets that
-// the pods mount, and name the pods.
+// checkCertificates checks that each certificate has an issuer, is stored in a Secret of the same
+// name, and is valid for the pods' host names.
 func checkCertificates(all *objects) error {
 	secrets := map[string]bool{}
 	for _, c := range all.certificates {
@@ -256,7 +255,7 @@ func checkCertificates(all *objects) error {
 	return nil
 }
 
-// TestStatefulSetSecrets looks whether the pods mount what cert-manager makes.
+// TestStatefulSetSecrets checks that cert-manager creates every Secret that the pods mount.
 func TestStatefulSetSecrets(t *testing.T) {
 	pods, err := decode(read(t, root+"/statefulset/pebbledash.yaml"))
 	if err != nil {

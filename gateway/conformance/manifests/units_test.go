@@ -30,7 +30,7 @@ func checkUnit(t *testing.T, content string) error {
 		t.Log("there is no systemd-analyze")
 		return nil
 	}
-	// It looks for the program too.
+	// systemd-analyze also checks that the program exists, so substitute one that does.
 	program := regexp.MustCompile(`(?m)^ExecStart=\S+`)
 	file := filepath.Join(t.TempDir(), "pebbledash@m1.service")
 	require.NoError(t, os.WriteFile(file, program.ReplaceAll([]byte(content), []byte("ExecStart=/bin/true")), 0o600))
@@ -43,7 +43,7 @@ func checkUnit(t *testing.T, content string) error {
 	return nil
 }
 
-// known are the sections and keys that the unit has.
+// known lists the allowed sections and keys of a unit.
 var known = map[string]string{
 	"[Unit]": "Description Documentation Wants After",
 	"[Service]": "Type ExecStart EnvironmentFile User Group StateDirectory StateDirectoryMode UMask TimeoutStartSec TimeoutStopSec " +

@@ -1,11 +1,10 @@
-// Package metrics looks at a member's /metrics and traces from outside. It has only
-// tests.
+// Package metrics checks a member's /metrics and traces from outside. It has only tests.
 //
-//	metrics_test.go   starts members, gives them something to count, reads /metrics
-//	etcd_test.go      etcd's metrics: which are there, as they are in etcd
-//	mixin_test.go     those that etcd-mixin's alerts and dashboards read
+//	metrics_test.go   starts members, sends requests, reads /metrics
+//	etcd_test.go      compares names, types, labels and buckets with etcd's
+//	mixin_test.go     the metrics that etcd-mixin's alerts and dashboards read
 //	lint_test.go      the names, as promtool checks them
-//	page_test.go      docs/metrics.md lists what there is
+//	page_test.go      docs/metrics.md lists every metric
 //	traces_test.go    spans arrive at an OpenTelemetry collector
 //
 //	go test ./gateway/conformance/metrics -count=1

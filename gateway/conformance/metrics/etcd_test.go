@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// leftOut are the metrics of etcd that are not here, and why.
+// leftOut lists the metrics of etcd that Pebbledash does not export, with the reasons.
 var leftOut = map[string]string{
 	"etcd_debugging_disk_backend_commit_rebalance_duration_seconds": "bbolt's: there is no B+ tree",
 	"etcd_debugging_disk_backend_commit_spill_duration_seconds":     "bbolt's: there is no B+ tree",
@@ -66,7 +66,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 		b.WriteString("# What /metrics of etcd 3.7.4 has: one member, and three. go test ./gateway/conformance/metrics -rewrite\n")
 		theirs := describe(append(busy(t, etcd, 3), busy(t, etcd, 1)...))
 		for _, name := range slices.Sorted(maps.Keys(theirs)) {
-			if !strings.HasPrefix(name, "go_") { // They follow Go's version.
+			if !strings.HasPrefix(name, "go_") { // These depend on the Go version.
 				fmt.Fprintf(&b, "%s %s\n", name, theirs[name])
 			}
 		}
@@ -120,7 +120,7 @@ var rare = map[string]string{
 	"etcd_network_disconnected_peers_total": "counter {Local,Remote}",
 }
 
-// describe writes down type, labels and buckets of everything in scrapes.
+// describe returns the type, labels and buckets of every metric in scrapes, by name.
 func describe(scrapes []scrape) map[string]string {
 	labels, buckets, types := map[string]map[string]bool{}, map[string]string{}, map[string]string{}
 	for _, s := range scrapes {

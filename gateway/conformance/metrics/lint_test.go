@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// lintKnown are the names that promtool does not like and that are etcd's.
+// lintKnown lists the names that promtool rejects, but that must match etcd's.
 var lintKnown = map[string]bool{
 	"etcd_debugging_lease_ttl_total":                                true,
 	"etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": true,
@@ -27,7 +27,7 @@ var lintKnown = map[string]bool{
 	"etcd_server_snapshot_apply_in_progress_total":                  true,
 }
 
-// testLint is promtool check metrics.
+// testLint runs the checks of "promtool check metrics".
 func testLint(t *testing.T, scrapes []scrape) {
 	t.Helper()
 	met := map[string]bool{}

@@ -51,7 +51,7 @@ func busy(t *testing.T, binary *server.Binary, n int, args ...string) []scrape {
 	for _, m := range members {
 		c := client(t, m)
 		_, err := c.Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
-		require.NoError(t, err) // so that the member has applied everything
+		require.NoError(t, err) // The read waits until the member has applied everything.
 		scrapes = append(scrapes, read(t, m))
 	}
 	return scrapes

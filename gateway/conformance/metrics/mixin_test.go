@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// testMixin finds every metric that etcd-mixin's alerts and dashboards read, with
-// the labels that they read of it.
+// testMixin checks that every metric used by etcd-mixin's alerts and dashboards exists, with the
+// labels that they use.
 func testMixin(t *testing.T, one scrape, three []scrape) {
 	t.Helper()
 	alerts, names := 0, 0

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestReleasedMetrics compares with the versions that were released: their metrics are there, with
-// their types, labels and buckets.
+// TestReleasedMetrics checks that every metric of a released version still exists, with the same
+// type, labels and buckets.
 func TestReleasedMetrics(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the released versions where they are not cached")
@@ -22,7 +22,7 @@ func TestReleasedMetrics(t *testing.T) {
 		was := describe(append(busy(t, old, 3), busy(t, old, 1)...))
 		require.Greater(t, len(was), 150)
 		for name, want := range was {
-			if !strings.HasPrefix(name, "go_") { // They follow Go's version.
+			if !strings.HasPrefix(name, "go_") { // These depend on the Go version.
 				require.Equal(t, want, is[name], name)
 			}
 		}

@@ -27,9 +27,9 @@ type collector struct {
 	collectorpb.UnimplementedTraceServiceServer
 	addr string
 
-	mu    sync.Mutex // guards the fields below; nothing is taken after it
+	mu    sync.Mutex // guards the fields below; no other lock is taken while it is held
 	spans []*tracepb.Span
-	// of has the attributes of the sender.
+	// of holds the sender's resource attributes.
 	of map[string]string
 }
 
@@ -59,8 +59,7 @@ func (c *collector) Export(_ context.Context, r *collectorpb.ExportTraceServiceR
 	return &collectorpb.ExportTraceServiceResponse{}, nil
 }
 
-// call returns the span of a method, once it has come, and those within it in the
-// order of their beginnings.
+// call waits for the span of a method, and returns it with its children, sorted by start time.
 func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, children []*tracepb.Span) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -149,8 +148,8 @@ func TestTracingConfigFile(t *testing.T) {
 		"nobody wants these to be traced")
 }
 
-// TestDistributedTracing is about etcd's flags, and what a client sees of etcd's
-// tracing too: PEBBLEDASH_CONFORMANCE_TARGET=etcd runs it against etcd.
+// TestDistributedTracing checks etcd's tracing flags and the spans that both servers produce.
+// PEBBLEDASH_CONFORMANCE_TARGET=etcd runs it against etcd.
 func TestDistributedTracing(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
@@ -184,8 +183,7 @@ func attributes(s *tracepb.Span) []string {
 	return all
 }
 
-// TestTracesOfCluster traces a write that comes to a member that is not the
-// sequencer, and a linearizable read there.
+// TestTracesOfCluster traces a write and a linearizable read on a member that is not the sequencer.
 func TestTracesOfCluster(t *testing.T) {
 	binary, to := resolve(t), newCollector(t)
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Env: []string{atOnce}, Args: []string{

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// value returns the sum of a metric over everything that has the labels.
+// value returns the sum of a metric over all series that have the labels.
 func value(s scrape, name string, labels map[string]string) (sum float64, found bool) {
 	for _, m := range s.families[name].GetMetric() {
 		has := map[string]string{}
@@ -32,7 +32,7 @@ func number(m *dto.Metric) float64 {
 	return m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
 }
 
-// testValues checks some values that follow from the requests of use.
+// testValues checks the values that result from the requests of the function use.
 func testValues(t *testing.T, one scrape, three []scrape) {
 	t.Helper()
 	require := require.New(t)
@@ -46,7 +46,8 @@ func testValues(t *testing.T, one scrape, three []scrape) {
 		require.True(found, "%s %v", name, by)
 		return int64(v)
 	}
-	// Four puts, and a transaction of two; one key deleted, two with their lease.
+	// use makes four puts and a transaction with two more. It deletes one key directly, and two by
+	// revoking their lease.
 	require.EqualValues(6, get(one, "etcd_mvcc_put_total"))
 	require.EqualValues(3, get(one, "etcd_mvcc_delete_total"))
 	require.EqualValues(1, get(one, "etcd_mvcc_txn_total"))
@@ -63,7 +64,7 @@ func testValues(t *testing.T, one scrape, three []scrape) {
 	require.Greater(get(one, "os_fd_limit"), get(one, "os_fd_used"))
 	require.EqualValues(1, get(one, "etcd_cluster_version", "cluster_version", "3.7"))
 
-	// The transaction begins with a key of pods.
+	// The transaction counts under pods, the resource of its first key.
 	for _, want := range []struct {
 		method, resource string
 		n                int64
@@ -117,6 +118,6 @@ func testValues(t *testing.T, one scrape, three []scrape) {
 	require.EqualValues(1, sequencers)
 	require.Equal(get(three[0], "pebbledash_group_term", "group", "core"), epochs)
 
-	// Whatever keys clients choose, there are no more series.
+	// The number of series is bounded, regardless of the keys that clients use.
 	require.LessOrEqual(len(one.families["pebbledash_gateway_requests_total"].GetMetric()), 5*4)
 }

@@ -3,8 +3,8 @@
 // tests only.
 //
 // A page's bash blocks form one script, which runs from top to bottom and stops at the first failure.
-// Blocks in other languages are not run. A comment that begins with "run" is part of the script too; it
-// holds checks that would bore a reader.
+// Blocks in other languages are not run. An HTML comment that begins with "run" is part of the script
+// too; it holds checks that readers need not see.
 //
 // The pages' machines m1, m2 and m3 are all this machine. Addresses and folders are replaced (see
 // [machines]), ssh runs its command locally, and systemctl starts the command of the unit in

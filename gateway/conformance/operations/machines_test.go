@@ -54,7 +54,7 @@ type machines struct {
 // unit is a process that was started.
 type unit struct {
 	cmd *exec.Cmd
-	// ready is closed when it has said so, exited when it is gone.
+	// ready is closed when the process sends READY=1, and exited when it exits.
 	ready, exited chan struct{}
 }
 
@@ -101,7 +101,7 @@ func newMachines(t *testing.T, program string, certificates bool) *machines {
 	for _, name := range []string{"systemctl", "writer"} {
 		m.command(t, name, `exec curl -s --fail-with-body --unix-socket `+socket+` --data-binary "$*" http://here/`+name)
 	}
-	// A login shell's options are not those of the page.
+	// A real ssh would not pass on the page's variables, so unset them.
 	m.command(t, "ssh", `shift; unset ${!AWS_*} ${!PEBBLEDASH_*}; AWS_EC2_METADATA_DISABLED=true exec bash -c "$*"`)
 	return m
 }
@@ -155,7 +155,8 @@ func (m *machines) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(w, said)
 }
 
-// systemctl knows start, restart and stop, of units pebbledash@NAME, and daemon-reload.
+// systemctl implements start, restart, stop, enable and disable for the units pebbledash@NAME and
+// followerUnit. daemon-reload does nothing.
 func (m *machines) systemctl(ctx context.Context, words []string) error {
 	wait := !slices.Contains(words, "--no-block")
 	words = slices.DeleteFunc(words, func(w string) bool { return strings.HasPrefix(w, "--") })
@@ -211,7 +212,7 @@ func (m *machines) unitLines(key, instance string) ([]string, error) {
 	return values, nil
 }
 
-// environment is that of a unit.
+// environment returns the environment variables of a unit.
 func (m *machines) environment(instance string) ([]string, error) {
 	files, err := m.unitLines("EnvironmentFile", instance)
 	if err != nil {
@@ -232,7 +233,7 @@ func (m *machines) environment(instance string) ([]string, error) {
 	return env, nil
 }
 
-// start starts a unit, and waits until it has notified if wait is set.
+// start starts a unit. If wait is set, it waits until the unit reports that it is ready.
 func (m *machines) start(ctx context.Context, instance string, wait bool) error {
 	commands, err := m.unitLines("ExecStart", instance)
 	if err != nil {
@@ -315,7 +316,7 @@ func (m *machines) launch(instance string, cmd *exec.Cmd, env []string) (*unit, 
 	return u, nil
 }
 
-// stop ends a unit as systemd does. One that has ended by itself must have ended well.
+// stop stops a unit as systemd does. It fails if the process exits with an error, or has already done so.
 func (m *machines) stop(ctx context.Context, instance string) error {
 	m.mu.Lock()
 	u := m.units[instance]
@@ -340,7 +341,7 @@ func (m *machines) stop(ctx context.Context, instance string) error {
 	return nil
 }
 
-// stopAll ends what still runs.
+// stopAll stops all writers and kills all units.
 func (m *machines) stopAll(t *testing.T) {
 	t.Helper()
 	m.mu.Lock()

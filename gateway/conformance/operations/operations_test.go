@@ -16,11 +16,11 @@ import (
 
 const (
 	pages = "../../../docs/operations"
-	// pagePatience bounds a page.
+	// pagePatience is the timeout for running one page.
 	pagePatience = 2 * time.Minute
 )
 
-// TestPages runs every page there is.
+// TestPages runs the commands of every page.
 func TestPages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
@@ -37,7 +37,7 @@ func TestPages(t *testing.T) {
 	for _, file := range append(files, filepath.Join(systemd, "README.md")) {
 		name := strings.TrimSuffix(filepath.Base(file), ".md")
 		if name == "README" && filepath.Dir(file) == pages {
-			continue // begins the others
+			continue // runs before each of the other pages
 		}
 		if name == "waits" {
 			continue // has no commands
@@ -45,13 +45,12 @@ func TestPages(t *testing.T) {
 		if name == "README" {
 			name = "systemd"
 		}
-		// A member that is stopped, and not killed, leaves no write open.
+		// A rolling restart stops members gracefully, so no write may have an unknown outcome.
 		t.Run(name, func(t *testing.T) { runPage(t, binary.Path, file, name == "rolling-restart") })
 	}
 }
 
-// TestRollingRestartOfEtcd runs that page with etcd, which may leave the outcome of a few
-// writes open.
+// TestRollingRestartOfEtcd runs rolling-restart.md with etcd, which may leave the outcome of a few writes unknown.
 func TestRollingRestartOfEtcd(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
@@ -61,11 +60,11 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
 }
 
-// runPage runs a page on machines of its own, whose units start program. If known is set, no write may
-// have an unknown outcome.
+// runPage runs a page on new machines, whose units start program. If known is set, no write may have
+// an unknown outcome.
 func runPage(t *testing.T, program, file string, known bool) {
 	t.Helper()
-	// The page about systemd makes its certificates.
+	// The systemd page creates its own certificates.
 	m := newMachines(t, program, filepath.Dir(file) != systemd)
 	m.allKnown = known
 	if filepath.Base(file) == "backup.md" {

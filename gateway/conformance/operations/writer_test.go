@@ -20,23 +20,22 @@ import (
 )
 
 const (
-	// writers write at the same time.
+	// writers is the number of concurrent writers.
 	writers = 4
 	// callTimeout is half of kube-apiserver's request timeout.
 	callTimeout = 30 * time.Second
 )
 
-// restarts is how often a page ends the leader's process at most.
+// restarts is the maximum number of times that a page stops the leader.
 const restarts = 3
 
-// writer puts keys, one after the other, through client/v3 with all endpoints, and
-// reads each back. A call that fails is never repeated here.
+// writer puts keys one at a time through client/v3 with all endpoints, and reads each back. It
+// never retries a failed call.
 //
-// A read must not fail. A write that is under way when the leader's process is killed may,
-// with an error that leaves open whether it was done, which the library must not repeat:
-// etcd 3.7.4 says "request timed out, possibly due to previous leader failure" to some,
-// after seven seconds, sometimes also if it is only stopped; Pebbledash says "leader
-// changed", at once.
+// A read must not fail. A write may fail with an unknown outcome if the leader is killed while it
+// is in flight, because the client library must not retry it. etcd 3.7.4 returns "request timed
+// out, possibly due to previous leader failure" after seven seconds, sometimes even after a
+// graceful stop. Pebbledash returns "leader changed" at once.
 type writer struct {
 	client *clientv3.Client
 	cancel context.CancelFunc
@@ -44,7 +43,7 @@ type writer struct {
 
 	mu    sync.Mutex
 	calls int
-	// unknown are writes with an unknown outcome, and failed are the errors that are not allowed.
+	// unknown holds the errors of writes with an unknown outcome, and failed holds all other errors.
 	unknown []string
 	failed  []string
 	slow    time.Duration

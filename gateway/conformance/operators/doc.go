@@ -1,3 +1,3 @@
-// Package operators asks the operators' API with kubectl and over HTTP, as people and
-// programs do. kubectl must be there.
+// Package operators tests the operators' API with kubectl and over HTTP. The tests that need
+// kubectl are skipped without it.
 package operators

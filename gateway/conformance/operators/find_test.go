@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// The console, the command and the API find the same.
+// The console, the command and the API return the same search results.
 func TestFind(t *testing.T) {
 	c, port := startConsole(t)
 	base := "http://127.0.0.1:" + port
@@ -88,7 +88,8 @@ func linked(t *testing.T, page, to string) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// History and Live take objects, resources, namespaces and prefixes, and know which do not exist.
+// The pages History and Live accept objects, resources, namespaces and prefixes, and report those
+// that do not exist.
 func TestConsoleScopes(t *testing.T) {
 	c, port := startConsole(t)
 	base := "http://127.0.0.1:" + port + "/console/"

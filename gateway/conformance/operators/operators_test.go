@@ -30,7 +30,7 @@ var target *server.Binary
 
 func TestMain(m *testing.M) { os.Exit(server.RunTests(m, &target)) }
 
-// group is where the API's resources are.
+// group is the URL path of the API's resources.
 const group = "/apis/pebbledash.github.io/v1alpha1/"
 
 // start starts a member with the API, and returns a client of it and the API's URL.
@@ -72,7 +72,7 @@ func kubectl(t *testing.T, api string, args ...string) string {
 	return string(out)
 }
 
-// rows are a table of kubectl, by the first column; columns are separated by one blank.
+// rows parses a table of kubectl. It maps the first column to the other columns, joined by single blanks.
 func rows(table string) map[string]string {
 	all := map[string]string{}
 	for _, line := range strings.Split(strings.TrimSpace(table), "\n") {
@@ -162,7 +162,7 @@ func TestWatch(t *testing.T) {
 	require.Equal(t, "DELETED", kind)
 }
 
-// ask asks with a header or two, and returns the status and the body.
+// ask sends a GET request, which change may modify, and returns the status and the body.
 func ask(t *testing.T, client *http.Client, url string, change func(*http.Request)) (code int, body string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -231,7 +231,7 @@ func TestUsers(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, code)
 }
 
-// With --client-cert-auth every caller needs a certificate of the authorities.
+// With --client-cert-auth every caller needs a certificate from a trusted CA.
 func TestCertificates(t *testing.T) {
 	ours, err := certs.New(t.TempDir(), "ca")
 	require.NoError(t, err)

@@ -54,11 +54,11 @@ func startThree(t *testing.T, change func(*server.Config)) (last *server.Server,
 	}
 }
 
-// The overview of one member shows what only another member knows.
+// The overview of one member includes problems that only another member can detect.
 func TestOverviewOfAllMembers(t *testing.T) {
 	ca, err := certs.New(t.TempDir(), "ca")
 	require.NoError(t, err)
-	require.NoError(t, ca.Issue("peer", "peer", "127.0.0.1")) // for a day
+	require.NoError(t, ca.Issue("peer", "peer", "127.0.0.1")) // valid for a day
 	last, await := startThree(t, func(cfg *server.Config) {
 		cfg.Args = []string{"--peer-cert-file=" + ca.Path("peer.crt"), "--peer-key-file=" + ca.Path("peer.key")}
 	})

@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// settings is a config map as kube-apiserver stores it, if it were to store JSON.
+// settings returns a config map as kube-apiserver would store it in JSON.
 func settings(namespace, name, colour string) string {
 	return fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":%q,"namespace":%q,"labels":{"is":%q}},"data":{"colour":%q}}`,
 		name, namespace, colour, colour)
@@ -37,8 +37,8 @@ func versionsOf(t *testing.T, page string) (all []string, next string) {
 	return all, list.Metadata.Continue
 }
 
-// The versions of objects can be listed in pages, selected and read, and the command reads the
-// same there as from a member.
+// Object versions can be listed in pages, selected and read. The history command gives the same
+// output through this API as directly from a member.
 func TestObjectVersions(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "red"))   // 2
@@ -99,14 +99,14 @@ func TestObjectVersions(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, code, "%s: %s", missing, body)
 	}
 
-	// A store without users answers everybody, but not for a kube-apiserver that it does not know.
+	// A store without users serves anonymous callers, but refuses the proxy headers of an unknown kube-apiserver.
 	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
 	// It also refuses a web page that reaches it under a foreign host name.
 	code, body = ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Host = "example.com" })
 	require.Equal(t, http.StatusForbidden, code, body)
 
-	// The command asks a server as kubectl does, or a member.
+	// The command gives the same output with a kubeconfig as with a member's endpoint.
 	config := t.TempDir() + "/config"
 	require.NoError(t, os.WriteFile(config, []byte(`{"apiVersion":"v1","kind":"Config","current-context":"c",
 		"clusters":[{"name":"c","cluster":{"server":"`+api+`"}}],"contexts":[{"name":"c","context":{"cluster":"c","namespace":"one"}}]}`), 0o600))
@@ -125,7 +125,7 @@ func TestObjectVersions(t *testing.T) {
 		want := run(t, target.Path, "find", "--endpoints="+c.Endpoints()[0], "--limit=1", query)
 		require.Equal(t, want, run(t, target.Path, "find", "--kubeconfig="+config, "--limit=1", query))
 	}
-	// As a plugin of kubectl's it does so by itself.
+	// As a kubectl plugin, the command uses the kubeconfig by default.
 	plugin := t.TempDir() + "/kubectl-pebbledash"
 	require.NoError(t, os.Symlink(target.Path, plugin))
 	t.Setenv("KUBECONFIG", config)

@@ -101,7 +101,8 @@ func TestContinueTokenNamesNothingHidden(t *testing.T) {
 	require.Equal(t, "/registry/secrets/shop/a", string(token.Key))
 }
 
-// The member keeps the token of a password, and a JSON Web Token permits nothing once a role has changed.
+// The member caches the token for a password, but a JSON Web Token becomes invalid when a role changes.
+// Password logins must keep working.
 func TestPasswordOutlivesItsToken(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "key")
@@ -132,7 +133,7 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 	}
 }
 
-// The configurations that ship without TLS keep web pages out, also by DNS rebinding.
+// The shipped configurations without TLS refuse requests from web pages, including by DNS rebinding.
 func TestShippedConfigurationsRefuseWebPages(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"Makefile", "manifests/packages/files/pebbledash.env"} {
@@ -185,7 +186,7 @@ func TestWatchWithoutResourceVersion(t *testing.T) {
 	require.NotContains(t, body, "BOOKMARK")
 }
 
-// A watch stops showing a resource when the permission goes, and ends when its user goes.
+// A watch stops showing a resource when the permission is revoked, and ends when its user is deleted.
 func TestWatchFollowsRights(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// auditFlag lets a certificate that is no caller's of the table send audit events.
+// auditFlag allows audit events from a common name that no caller in the table has.
 const auditFlag = "--audit-webhook-allowed-cn=kube-apiserver"
 
 func TestOnlyKubeAPIServerSendsAuditEvents(t *testing.T) {

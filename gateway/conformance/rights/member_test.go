@@ -34,7 +34,7 @@ type member struct {
 	*server.Server
 	// root is a client with all rights.
 	root *clientv3.Client
-	// plain and secure are the operators' URLs. secure is served only if there is a ca.
+	// plain and secure are the operators' URLs. secure is served only if ca is set.
 	plain, secure, metrics string
 	ca                     *certs.Authority
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// after returns a program that runs a shell command, and then the binary. Its test must not be
-// parallel yet: a process that forks while the file is written keeps it from being run.
+// after returns a script that runs a shell command, and then the binary. Call it before t.Parallel:
+// if another test forks while the file is open for writing, running it fails with ETXTBSY.
 func after(t *testing.T, command string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")
@@ -61,7 +61,7 @@ func TestFilesArePrivate(t *testing.T) {
 		return all
 	}
 	data, made := t.TempDir(), t.TempDir()
-	require.NoError(t, os.Chmod(data, 0o755)) // as the kubelet makes it
+	require.NoError(t, os.Chmod(data, 0o755)) // the mode that the kubelet uses
 	m := start(t, nil, server.Config{Binary: program, DataDir: data})
 	m.put(t, "k", "v")
 	run(t, program, "backup", "create", "--repository="+made+"/backups", "--endpoints="+m.Endpoint())
@@ -71,7 +71,8 @@ func TestFilesArePrivate(t *testing.T) {
 	assert.Empty(t, shared(data))
 	assert.Empty(t, shared(made))
 
-	// Released versions leave such modes. The operator's own file is not ours to change.
+	// Released versions leave world-readable files, and a start must restrict them. It must not
+	// touch the operator's own file.
 	require.NoError(t, os.WriteFile(data+"/notes", nil, 0o600))
 	eachFile(t, data, func(path string, mode fs.FileMode) { require.NoError(t, os.Chmod(path, mode|0o044)) })
 	require.NoError(t, m.Restart(t.Context()))
@@ -105,7 +106,7 @@ func TestStoredTextIsEscaped(t *testing.T) {
 	assert.Contains(t, run(t, target.Path, "dump", m.DataDir()), text, "a pipe gets the exact bytes")
 }
 
-// systemd does not restart a member that ends with 64.
+// The exit code must be 64, for which systemd does not restart the member.
 func TestSecureURLWithoutCertificate(t *testing.T) {
 	t.Parallel()
 	urls, err := server.FreeURLs(3)
@@ -117,7 +118,8 @@ func TestSecureURLWithoutCertificate(t *testing.T) {
 	require.Contains(t, string(out), "--cert-file and --key-file are required to listen on "+https(urls[0]))
 }
 
-// Strangers open more connections than the member has files. Probes, clients and an older watch go on.
+// Unauthenticated clients open more connections than the member's file limit allows. Probes, clients
+// and an existing watch must keep working.
 func TestIdleStrangers(t *testing.T) {
 	const files = 256
 	program := after(t, "ulimit -n "+strconv.Itoa(files))

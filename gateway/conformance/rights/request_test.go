@@ -48,14 +48,16 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 	return strconv.Itoa(resp.StatusCode), all.String()
 }
 
-// counting is on a page of the console that asks to be loaded again.
+// counting is the text of a console page that is not ready yet, and must be reloaded.
 const counting = "is being counted"
 
-// denial matches etcd's refusals. Not all have a code of their own, and a watch has them in an answer.
+// denial matches the texts of etcd's permission errors. Some have no specific code, and a watch
+// reports them inside a response.
 var denial = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
 
-// call makes a gRPC call: a method, and behind a blank its request in protobuf's text format. It
-// returns "denied", "-" if the connection is refused, or else "passes", even if the call then fails.
+// call makes a gRPC call. request is the method, a blank, and the message in protobuf's text format.
+// The result is "denied", "-" if the connection is refused, or else "passes", even if the call fails
+// for another reason.
 func (m *member) call(t *testing.T, as *tls.Config, request string) (result, body string) {
 	t.Helper()
 	name, text, _ := strings.Cut(request, " ")
@@ -77,7 +79,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 	require.NoError(t, stream.SendMsg(in))
 	answers := 1
 	if name == "etcdserverpb.Watch/Watch" || method.Name() == "Versions" {
-		answers++ // The first is a header.
+		answers++ // The first response is only a header.
 	}
 	for ; answers > 0 && err == nil; answers-- {
 		out := dynamicpb.NewMessage(method.Output())
@@ -88,7 +90,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 		}
 	}
 	if method.Name() == "Snapshot" {
-		return "passes", "" // The values may be in any of its messages.
+		return "passes", "" // Ignore the body: the values may be in any message.
 	}
 	return "passes", body
 }

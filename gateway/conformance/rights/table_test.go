@@ -95,8 +95,8 @@ func (m *member) ask(t *testing.T, listener string, c caller, request string) (r
 	return fetch(t, c.tls, m.secure+request)
 }
 
-// shown names the objects whose value an answer has, and in parentheses those that it only names. A
-// name that was in the request does not count.
+// shown lists the objects whose value appears in a response and, in parentheses, those of which
+// only the name appears. A name that was in the request does not count.
 func shown(request, body string) string {
 	var all strings.Builder
 	for _, o := range objects {
@@ -109,7 +109,7 @@ func shown(request, body string) string {
 	return all.String()
 }
 
-// routes returns patterns of the routes that the member says it has, by listener.
+// routes returns patterns for the routes that the member advertises, by listener.
 func (m *member) routes(t *testing.T) map[string][]*regexp.Regexp {
 	t.Helper()
 	all := map[string][]*regexp.Regexp{}

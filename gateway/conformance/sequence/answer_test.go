@@ -57,7 +57,7 @@ func normalTxn(req *pb.TxnRequest, r *pb.TxnResponse) {
 		branch = req.Success
 	}
 	if len(branch) != len(r.Responses) {
-		return // It will not be equal.
+		return // The comparison will fail anyway.
 	}
 	for i, op := range r.Responses {
 		switch op := op.Response.(type) {
@@ -99,8 +99,8 @@ func normalRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 
 // targetOf returns the comparison for a sort target, or nil for the key.
 //
-// NB: an answer with keys only that is sorted by value has no values: it is
-// sorted by etcd before they go, so all are equal here.
+// NB: a keys-only response that is sorted by value has no values, because etcd removes them after
+// sorting. So all its elements compare equal here.
 func targetOf(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	switch t {
 	case pb.RangeRequest_VERSION:

@@ -1,60 +1,51 @@
-// Package sequence sends the same random requests, one after another, to etcd
-// and to Pebbledash, by the client protocol itself, and compares every answer and
-// every event. It has only tests.
+// Package sequence sends the same sequence of random requests to etcd and to Pebbledash over gRPC,
+// and compares every response and every event. It has only tests.
 //
-//	main_test.go     which programs, how many requests, from which seed
-//	plan_test.go     makes the requests
-//	step_test.go     what a request is, and how it is sent
-//	answer_test.go   which differences between answers are deliberate
+//	main_test.go     the programs, the number of requests, and the seed
+//	plan_test.go     generates the requests
+//	step_test.go     one request, and how it is sent
+//	answer_test.go   removes the deliberate differences from responses
 //	system_test.go   one program, as one member or as three
-//	watch_test.go    the streams of watches of a system, and what they got
-//	runner_test.go   sends, compares, and says what differed
-//	lost_test.go     watches that only etcd ends, on purpose
-//	shrink_test.go   leaves out what a difference does not need
+//	watch_test.go    a system's watch streams, and their responses
+//	runner_test.go   sends the requests, and reports the first difference
+//	lost_test.go     provokes watches that only etcd cancels
+//	shrink_test.go   shortens a sequence that shows a difference
 //
-// Run it by
+// Run it with one of:
 //
 //	make sequence                                                  10,000 requests
 //	make sequence OPS=500 SEED=7
 //	go test ./gateway/conformance/sequence -ops 500 -seed 7
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./gateway/conformance/sequence
 //
-// The last one compares etcd with etcd, one member with three: what fails then
-// is a mistake of the test.
+// The last command compares one member of etcd with three, so any failure is a bug in the test.
 //
-// The requests are those of storage/sim's generator (puts, deletions,
-// transactions with others inside, ranges in all forms and at old revisions,
-// compactions, leases), over keys of all groups and at the borders between
-// them, and besides: Kubernetes' transactions, RangeStream, serializable reads,
-// a lease's TTL and keys, HashKV, refused requests, and watches of all
-// kinds, opened and cancelled at any time. Requests to three members go to a
-// random one.
+// The requests come from storage/sim's generator: puts, deletions, nested transactions, ranges in
+// all forms and at old revisions, compactions and leases. Their keys cover all groups and the
+// borders between them. The test adds Kubernetes' transactions, RangeStream, serializable reads, a
+// lease's TTL and keys, HashKV, invalid requests, and watches of all kinds, which are opened and
+// cancelled at any time. In a cluster, each request goes to a random member.
 //
 // Every response must be equal, including the header's revision, and so must the code and text of every
 // error. The exceptions:
 //
 //  1. Ids of members and of the cluster, and raft terms.
-//  2. etcd 3.7 leaves the lease out of an answer with keys only, unless that is
-//     sorted by value; Pebbledash, like etcd's documentation, does not.
-//  3. A limit on a range that names a sort target but no order: etcd applies it
-//     to the order of the keys, before it sorts. Such requests have no limit.
-//  4. etcd's sort keeps equal elements in no order where there are more than
-//     twelve. Such answers are compared with equal elements in the order of
-//     keys, and have no limit.
-//  5. RangeStream with a sort target and no order is not sent: etcd sorts each
-//     chunk for itself.
+//  2. etcd 3.7 omits the lease from a keys-only response, unless it is sorted by value. Pebbledash
+//     includes it, as etcd's documentation says.
+//  3. If a range has a sort target but no order, etcd applies the limit in key order, before it
+//     sorts. The test sends such requests without a limit.
+//  4. etcd's sort is not stable for more than twelve elements. The test sends such requests without
+//     a limit, and sorts equal elements by key before comparing.
+//  5. RangeStream with a sort target and no order is not sent, because etcd sorts each chunk separately.
 //  6. HashKV at a compaction's own revision: etcd returns its earlier hash.
 //  7. The seconds that a lease has left, and the order of leases and of a
 //     lease's keys. No lease expires.
-//  8. Pebbledash refuses a transaction in which a nested one puts a key and a
-//     later one deletes it; etcd refuses the opposite order only. Such ones are
-//     not sent.
-//  9. The header of the answer that a compaction has ended a watch: etcd's is
-//     empty.
-//  10. A member may lag in its local answers (serializable reads,
-//     leases, hashes, the beginning of a watch). So it is asked for a
-//     linearizable read before.
-//  11. A watch that starts in the past: etcd looks for its events ten times a
-//     second, and ends it if a compaction passes its start before. Pebbledash
-//     has them by then. It is not compared from there on.
+//  8. Pebbledash refuses a transaction in which a nested one puts a key and a later one deletes it;
+//     etcd refuses only the opposite order. Such transactions are not sent.
+//  9. The header of the response that cancels a watch because of a compaction. etcd's is empty.
+//  10. A member may lag in its local responses (serializable reads, leases, hashes, the start of a
+//     watch). So the test sends it a linearizable read first.
+//  11. etcd reads the past events of a new watch only ten times a second, and cancels the watch if
+//     a compaction passes its start first. Pebbledash has delivered the events by then. The test
+//     stops comparing such a watch.
 package sequence

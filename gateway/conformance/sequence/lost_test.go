@@ -29,7 +29,7 @@ func TestLostWatches(t *testing.T) {
 	ask := func(op evaluate.Op) step { return step{req: request(op), op: op} }
 	put := func(key string) step { return ask(&evaluate.Put{Key: []byte(key), Value: []byte("v")}) }
 
-	// While a watch on the stream has not begun, no progress says that the others were read.
+	// A watch in the future suppresses progress on the stream, so the other watches never count as synced.
 	run(put("quiet"), watch(0, 1_000_000))
 	number := 0
 	for ; r.tally.lost == 0; number++ {

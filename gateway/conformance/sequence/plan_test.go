@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// families are keys that go together: those of a group with its borders first,
-// then core's.
+// families are sets of related keys: one for each resource group and its borders, and the last for core.
 var families = [][]string{
 	{
 		"/registry/event", "/registry/events", "/registry/events/", "/registry/events/default/a",
@@ -31,14 +30,14 @@ var families = [][]string{
 }
 
 const (
-	// lanes is how many streams a system's watches are on, and maxWatches how
-	// many there are at a time.
+	// lanes is the number of watch streams per system, and maxWatches the number of watches that
+	// may be open at once.
 	lanes, maxWatches = 6, 16
-	// bigValue bounds the few values that are not short.
+	// bigValue is the maximum length of the occasional large value.
 	bigValue = 48 << 10
 
-	// A burst is burstPuts puts of burstValue bytes, which do not fit into one watch response. The servers
-	// accept requests of requestBytes, and add half a MiB to that.
+	// A burst is burstPuts puts of burstValue bytes each. Together they exceed the size of one watch
+	// response, which is limited to requestBytes plus 512 KiB.
 	burstPuts, burstValue = 16, 64 << 10
 	requestBytes          = 256 << 10
 )
@@ -190,12 +189,12 @@ func (p *planner) ask(op evaluate.Op) step {
 	case *pb.TxnRequest:
 		serialize(r, all)
 	}
-	// The model fails where the servers do, so its error does not matter.
+	// The error does not matter: the servers fail in the same way.
 	_, _ = p.model.Do(op)
 	return s
 }
 
-// serialize makes the reads of a transaction serializable.
+// serialize sets Serializable on the top-level reads of a transaction.
 func serialize(t *pb.TxnRequest, all bool) {
 	for _, ops := range [][]*pb.RequestOp{t.Success, t.Failure} {
 		for _, op := range ops {
@@ -213,7 +212,7 @@ func (p *planner) arrange(op evaluate.Op) {
 		if op.SortTarget == evaluate.SortByKey {
 			return
 		}
-		// A transaction may have put some before it reads.
+		// Leave room for keys that a transaction puts before it reads.
 		const most = sortedExactly - 8
 		res, err := p.model.Do(&evaluate.Range{Key: op.Key, End: op.End, CountOnly: true, Revision: op.Revision})
 		if op.SortOrder == evaluate.SortNone || err == nil && res.Count > most {
@@ -228,7 +227,7 @@ func (p *planner) arrange(op evaluate.Op) {
 	}
 }
 
-// kubernetes makes one of the transactions of kube-apiserver.
+// kubernetes returns one of the transactions that kube-apiserver sends.
 func (p *planner) kubernetes() evaluate.Op {
 	key := p.gen.Key()
 	var mod int64
@@ -252,7 +251,7 @@ func (p *planner) kubernetes() evaluate.Op {
 	return t
 }
 
-// rangeStream makes a RangeStream, now and then one that is refused.
+// rangeStream returns a RangeStream step, which is occasionally invalid.
 func (p *planner) rangeStream() step {
 	op := p.gen.Range(p.model)
 	op.SortTarget = evaluate.SortByKey
@@ -327,7 +326,7 @@ func (p *planner) burst() {
 	p.queue = append(p.queue, p.opens(r))
 }
 
-// watch opens or cancels one.
+// watch returns a step that opens or cancels a watch.
 func (p *planner) watch() step {
 	if len(p.open) > 0 && (len(p.open) >= maxWatches || p.oneIn(3)) {
 		i := p.rng.IntN(len(p.open))
@@ -338,7 +337,7 @@ func (p *planner) watch() step {
 	r := &pb.WatchCreateRequest{PrevKv: p.oneIn(2), Fragment: p.oneIn(3), ProgressNotify: p.oneIn(4)}
 	r.Key, r.RangeEnd = p.gen.Span()
 	switch p.rng.IntN(7) {
-	case 0, 1: // From now on.
+	case 0, 1: // Start at the next revision.
 	case 2:
 		r.StartRevision = p.model.Revision() + p.rng.Int64N(4)
 	case 3:
@@ -353,14 +352,14 @@ func (p *planner) watch() step {
 	return p.opens(r)
 }
 
-// opens numbers a watch.
+// opens assigns a number, a lane and an ID to a new watch, and returns its step.
 func (p *planner) opens(r *pb.WatchCreateRequest) step {
 	w := openWatch{number: p.created, lane: p.rng.IntN(lanes)}
 	p.created++
 	switch p.rng.IntN(8) {
 	case 0: // The server chooses an id.
 	case 1:
-		r.WatchId = 1000 + p.rng.Int64N(int64(p.created)) // Perhaps one that is in use.
+		r.WatchId = 1000 + p.rng.Int64N(int64(p.created)) // The ID may be in use.
 	default:
 		r.WatchId = 1000 + int64(w.number)
 	}

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// checkEvery is after how many steps the watches are compared, besides
-	// before each compaction.
+	// checkEvery is the number of steps between two comparisons of the watches. They are also
+	// compared before each compaction.
 	checkEvery = 100
-	// traceSteps is how many steps a difference shows.
+	// traceSteps is the number of preceding steps that a difference prints.
 	traceSteps = 20
 )
 
@@ -31,7 +31,7 @@ type runner struct {
 	systems []*system
 	// model gives the number of events that a watch must get. The reference gives their contents.
 	model *sim.Model
-	// compactions has every revision that was compacted.
+	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
 	watches     map[int]*watched
 
@@ -47,8 +47,8 @@ type watched struct {
 	next int64
 	// over is set if the watch began below the compacted revision.
 	over bool
-	// lost is set if an etcd ended the watch because a compaction came before it had read the events. The
-	// systems then differ for this watch.
+	// lost is set if etcd cancelled the watch because a compaction came before it had read the events.
+	// The systems are then not compared for this watch.
 	lost bool
 }
 
@@ -101,7 +101,7 @@ func (r *runner) close() {
 	r.systems = nil
 }
 
-// each does something with every system at once.
+// each calls do for every system concurrently.
 func (r *runner) each(do func(i int, s *system) error) error {
 	errs := make([]error, len(r.systems))
 	var all sync.WaitGroup
@@ -222,7 +222,7 @@ func (r *runner) follow(st step, a answer) error {
 	case *pb.WatchCancelRequest:
 		delete(r.watches, st.watch)
 	}
-	if st.op == nil || st.stream { // A RangeStream may be refused.
+	if st.op == nil || st.stream { // The model does not know which RangeStreams are refused.
 		return nil
 	}
 	res, err := r.model.Do(st.op)
@@ -357,7 +357,7 @@ func (s *system) collect(
 				quiet = quiet && !w.over && !w.lost && w.req.StartRevision <= head
 			}
 		}
-		// Asked before the events are there: it must not overtake them.
+		// Request progress before the events have arrived, to check that it does not overtake them.
 		ask := quiet && len(mine) > 0
 		if ask {
 			if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
@@ -417,8 +417,8 @@ func (r *runner) count(notes, fragments int) {
 	r.tally.fragments += fragments
 }
 
-// awaitProgress asks until a stream knows of a revision. A member that is behind
-// may tell of an earlier one first.
+// awaitProgress requests progress until the stream reports head. A lagging member may report an
+// earlier revision first.
 func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 	for {
 		l.mu.Lock()
@@ -442,7 +442,7 @@ func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 	}
 }
 
-// checkNotes checks that no note of progress was ahead of the events.
+// checkNotes checks that no progress notification was ahead of the events.
 func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvccpb.Event) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -453,7 +453,7 @@ func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvc
 		for number, had := range n.had {
 			w := mine[number]
 			if w == nil || w.over || w.lost {
-				continue // It is cancelled, or ends.
+				continue // The watch was cancelled, or is about to be.
 			}
 			in := l.byNumber[number]
 			must := in.dropped

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// shrink looks for a short part of steps that ends with the last of them and
-// still makes a difference, and describes it. Each try is one of fresh servers.
+// shrink searches for a shorter subsequence of steps that still shows a difference, and describes
+// it. Each try starts new servers.
 func shrink(t *testing.T, reference, other kind, steps []step, patience time.Duration) string {
 	t.Helper()
 	clk := clock.Real{}
@@ -24,7 +24,7 @@ func shrink(t *testing.T, reference, other kind, steps []step, patience time.Dur
 		}
 		defer r.close()
 		if d, err = r.run(t.Context(), steps); err != nil {
-			return nil // Another failure.
+			return nil // a different failure
 		}
 		return d
 	}

@@ -19,17 +19,16 @@ import (
 
 // A step is one request of a sequence.
 type step struct {
-	// member is which of three is asked.
+	// member is the index of the member that receives the request.
 	member int
 	// req is a request of one of the types in send, or a WatchCreateRequest or
 	// WatchCancelRequest.
 	req proto.Message
-	// op is the same for the model; nil if it changes nothing.
+	// op is the request for the model, or nil if the model does not need it.
 	op evaluate.Op
 	// stream sends a RangeRequest as RangeStream.
 	stream bool
-	// watch is the number of the watch that is created or cancelled, and lane
-	// which of a system's streams it is on.
+	// watch is the number of the watch to create or cancel, and lane the index of its stream.
 	watch, lane int
 }
 
@@ -183,7 +182,7 @@ func keepAlive(ctx context.Context, lease pb.LeaseClient, r *pb.LeaseKeepAliveRe
 	return a
 }
 
-// request writes an op in etcd's protocol.
+// request translates an op into etcd's protocol.
 func request(op evaluate.Op) proto.Message {
 	switch op := op.(type) {
 	case *evaluate.Compact:

@@ -17,8 +17,7 @@ import (
 )
 
 const (
-	// requestTimeout bounds a request, and every wait for something that a
-	// server owes. Reaching it ends the sequence.
+	// requestTimeout limits a request, and every other wait for a server. The sequence fails if it expires.
 	requestTimeout = 30 * time.Second
 	// pause is the interval of polling.
 	pause = 2 * time.Millisecond
@@ -103,7 +102,7 @@ func (s *system) logs() string {
 	return b.String()
 }
 
-// asked is the member that a step is for. A stream stays with its member.
+// asked returns the index of the member that receives a step. Each watch stream is tied to one member.
 func (s *system) asked(st step) int {
 	switch st.req.(type) {
 	case *pb.WatchCreateRequest, *pb.WatchCancelRequest:
@@ -113,7 +112,7 @@ func (s *system) asked(st step) int {
 	}
 }
 
-// settle waits until a member has everything up to a revision, and knows it.
+// settle waits until a member's serializable reads have reached a revision.
 func (s *system) settle(ctx context.Context, member int, revision int64, force bool) error {
 	if s.settled[member] >= revision && !force {
 		return nil

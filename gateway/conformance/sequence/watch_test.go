@@ -15,7 +15,7 @@ import (
 type lane struct {
 	stream       grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
 	cancelStream context.CancelFunc
-	// control gets the answers to creations and cancellations.
+	// control receives the responses to create and cancel requests.
 	control chan *pb.WatchResponse
 	done    chan struct{}
 
@@ -25,11 +25,11 @@ type lane struct {
 	err      error
 	byID     map[int64]*inbox
 	byNumber map[int]*inbox
-	// nextID is the least that a server may choose for a watch.
+	// nextID is the lowest ID that the server may assign to the next watch.
 	nextID int64
 	// progress is the last revision that was reported for the whole stream.
 	progress int64
-	// told are the notes of progress since the last checkpoint.
+	// told holds the progress notifications since the last checkpoint.
 	told      []note
 	fragments int
 }
@@ -46,13 +46,13 @@ type inbox struct {
 	number int
 	id     int64
 	events []*mvccpb.Event
-	// dropped is how many events there were before those, and last the revision
-	// of the last event.
+	// dropped is the number of earlier events that were compared and discarded. last is the
+	// revision of the last event.
 	dropped int
 	last    int64
 	// synced is set once the server has sent the watch an event or progress.
 	synced bool
-	// ended is the response that says that a compaction has ended the watch.
+	// ended is the response that cancelled the watch because of a compaction.
 	ended *pb.WatchResponse
 	// partial is set while a response is incomplete.
 	partial bool
@@ -168,8 +168,8 @@ func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
 
 // create opens a watch under a number.
 func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
-	// Events may follow the response at once, so the inbox must exist before, under the future id. A
-	// server that chooses the id counts upwards.
+	// Events may follow the response at once, so register the inbox first, under the expected ID.
+	// The server assigns IDs in ascending order.
 	l.mu.Lock()
 	w := &inbox{number: number, id: r.WatchId}
 	if w.id == 0 && !empty(r) {
@@ -201,7 +201,7 @@ func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest)
 	return a
 }
 
-// cancel ends the watch of a number. The answer is nil if there is none.
+// cancel cancels the watch with the given number. It fails if there is none.
 func (l *lane) cancel(ctx context.Context, number int) answer {
 	l.mu.Lock()
 	w := l.byNumber[number]
@@ -219,7 +219,7 @@ func (l *lane) cancel(ctx context.Context, number int) answer {
 	return a
 }
 
-// inbox is that of a watch which was opened.
+// inbox returns a copy of the inbox of an open watch.
 func (l *lane) inbox(number int) inbox {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// authority signs certificates for 127.0.0.1, for both sides.
+// authority signs client and server certificates for 127.0.0.1.
 type authority struct {
 	cert   *x509.Certificate
 	key    *ecdsa.PrivateKey
@@ -77,7 +77,7 @@ type folder string
 
 func (f folder) path(name string) string { return filepath.Join(string(f), name) }
 
-// write replaces a file at once.
+// write replaces a file atomically.
 func (f folder) write(t *testing.T, name string, blocks ...*pem.Block) {
 	t.Helper()
 	var content []byte

@@ -1,4 +1,4 @@
-// Package serving tests from outside how a member serves: TLS whose certificates and
-// authorities change under load, certificates that the member makes, and the pages
-// for operators. It needs a program (see package server), and curl for some of it.
+// Package serving tests a member's listeners from outside: TLS with certificates and CAs that
+// change under load, self-signed certificates, and the pages for operators. It needs a server
+// binary (see package server).
 package serving

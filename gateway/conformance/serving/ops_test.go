@@ -97,7 +97,7 @@ func TestPages(t *testing.T) {
 	require.Regexp(t, `^`+etcds+`ok\n$`, body, "on a client's port as etcd has it")
 }
 
-// Profiles are served if they are asked for.
+// Profiles are not served without --enable-pprof.
 func TestNoProfiles(t *testing.T) {
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)

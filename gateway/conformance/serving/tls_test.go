@@ -29,8 +29,8 @@ const (
 	loaders  = 4
 )
 
-// secure returns URLs for TLS, and the flags of a member that asks for certificates
-// on all of them, and has them in f.
+// secure returns the configuration of a member that requires client certificates on all its URLs
+// and reads its own from f. ops is its metrics URL.
 func secure(t *testing.T, f folder) (cfg server.Config, ops string) {
 	t.Helper()
 	urls, err := server.FreeURLs(3)
@@ -58,7 +58,7 @@ func connect(t *testing.T, endpoint string, config *tls.Config) *clientv3.Client
 	return c
 }
 
-// put connects, puts a key and goes.
+// put opens a new connection, puts a key, and disconnects.
 func put(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
 	c := connect(t, endpoint, config)
@@ -83,7 +83,7 @@ func shown(t *testing.T, endpoint string, config *tls.Config) (string, error) {
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].Subject.CommonName, nil
 }
 
-// refused waits until a server rejects the client, and gives a reason.
+// refused waits until a server rejects the client with an error that contains why.
 func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
 	t.Helper()
 	var err error
@@ -93,8 +93,8 @@ func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
 	}, patience, pause, "%s does not say %q", endpoint, why)
 }
 
-// refusal returns the error with which a server rejects a client. A server that accepts the client waits
-// for its request.
+// refusal returns the error with which a server rejects a client. If the server accepts the client, the
+// read fails after a second.
 func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
 	u, err := url.Parse(endpoint)
@@ -113,8 +113,8 @@ func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	return err
 }
 
-// load runs several clients without a pause, each on a lasting connection and on new ones. A watch must
-// see all their writes.
+// load runs several clients continuously, each on one long-lived connection and on new ones. A watch
+// must see all their writes.
 type load struct {
 	t        *testing.T
 	endpoint string
@@ -171,7 +171,7 @@ func (l *load) put(key string) {
 	}
 }
 
-// during waits for some requests before and after a change.
+// during calls change while the load runs, and waits for some requests before and after it.
 func (l *load) during(change func()) {
 	l.t.Helper()
 	for range 2 {

@@ -1,16 +1,15 @@
 //go:build ignore
 
-// Command hollow-nodes runs many of kubemark's hollow kubelets in one process, where
-// kubemark has a process for each: a hundred of them take 0.5 GiB instead of 8.
+// Command hollow-nodes runs many of kubemark's hollow kubelets in one process instead of one
+// process each. A hundred of them then take 0.5 GiB instead of 8.
 //
 //	hollow-nodes -nodes FILE [-first-port N] [-stagger 50ms] [kubemark's flags...]
 //
-// A line of FILE is a node's name and the path of its kubeconfig. Each node is a
-// `kubemark --morph=kubelet` of its own, upstream's code from its flags on; nodes listen
-// on ports from -first-port on, of all addresses, so this belongs into a network
-// namespace.
+// Each line of FILE has a node's name and the path of its kubeconfig. Each node runs upstream's
+// `kubemark --morph=kubelet` unchanged. Nodes listen on all addresses, on consecutive ports from
+// -first-port, so run this in a network namespace.
 //
-// NB: the build tag keeps this out of the module around it, which has nothing of
+// NB: the build tag excludes this file from the enclosing module, which does not depend on
 // Kubernetes. ../../build.sh builds the file in the wrapper module.
 package main
 
@@ -32,14 +31,13 @@ import (
 	"k8s.io/kubernetes/cmd/kubemark/app"
 )
 
-// defaultRegistry is where every kubelet registers collectors of its own under the same
-// names, and panics if it is not the first. Kubernetes has no other way to replace it.
+// defaultRegistry is the registry in which every kubelet registers collectors under the same names,
+// so a second kubelet would panic. Kubernetes offers no other way to replace it.
 //
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry
 
-// firstOnly keeps the first of collectors with the same names: the metrics of hollow
-// kubelets are nobody's concern.
+// firstOnly ignores a collector whose name is already registered. Nothing reads the metrics of hollow kubelets.
 type firstOnly struct{ metrics.KubeRegistry }
 
 func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {
@@ -48,7 +46,7 @@ func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {
 	}
 }
 
-// firstRegisterer does the same for Prometheus' own default.
+// firstRegisterer is like firstOnly for Prometheus' default registerer.
 type firstRegisterer struct{ prometheus.Registerer }
 
 func (r firstRegisterer) MustRegister(cs ...prometheus.Collector) {

@@ -1,5 +1,5 @@
-// Package recorder writes down which functions a program enters. The test puts it into a copy
-// of the program, in which each function begins with a call of Enter.
+// Package recorder records the functions that a program enters. The test builds it into a copy of
+// the program, in which each function begins with a call of Enter.
 package recorder
 
 import (
