@@ -448,7 +448,9 @@ func (m *scriptMember) Publish(events []*mvccpb.Event, revision int64) {
 }
 
 // PublishBulk implements Sink.
-func (m *scriptMember) PublishBulk([]*mvccpb.Event, []mvcc.Span, int64) { panic("no script has a bulk delete") }
+func (m *scriptMember) PublishBulk([]*mvccpb.Event, []mvcc.Span, int64) {
+	panic("no script has a bulk delete")
+}
 
 // Restored implements Sink.
 func (m *scriptMember) Restored(revision int64) {
