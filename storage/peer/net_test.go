@@ -117,6 +117,8 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 	cfg := peer.Config{
 		ClusterID: cluster, MemberID: id, Handler: h, Listeners: []net.Listener{l}, Registerer: reg,
 		Logger: slog.New(slog.DiscardHandler),
+		// A busy machine can exceed the default, and snapshots are not dialed again.
+		DialTimeout: patience / 2,
 	}
 	for _, f := range change {
 		f(&cfg)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -236,7 +237,8 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.Equal(t, uint16(5), receive(t, got))
 	_, err := a.Call(t.Context(), 3, 1, nil)
 	require.NoError(t, err)
-	_, err = a.Call(t.Context(), 2, 1, make([]byte, 2<<20))
+	// The writer may still take a few messages from the queue, so use a call that fits only in an empty one.
+	_, err = a.Call(t.Context(), 2, 1, make([]byte, peer.MaxPayloadBytes))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
 	// A call that is still in the queue when its caller gives up fails with ErrNotSent.
@@ -284,7 +286,7 @@ func TestSilentConnectionIsGivenUp(t *testing.T) {
 		return a.gathered(t, "etcd_network_active_peers") == 0
 	})
 	require.ErrorIs(t, receive(t, result), peer.ErrUnknown)
-	require.InDelta(t, 1, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
+	eventually(t, func() bool { return a.gathered(t, "etcd_network_disconnected_peers_total") == 1 })
 	require.ErrorIs(t, receive(t, w.ended), context.Canceled)
 }
 
@@ -293,8 +295,11 @@ func TestIdleConnectionLives(t *testing.T) {
 	c := clock.NewManual(time.Unix(1, 0))
 	a, b := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c }), start(t, 2, &handler{})
 	connect(t, a, b)
+	isPing := func(stack string) bool { return strings.Contains(stack, "peer.(*link).watch in goroutine") }
 	for n := range 20 {
 		eventually(t, func() bool { return a.gathered(t, "etcd_network_peer_round_trip_time_seconds") > float64(n) })
+		// A tick starts no ping until the goroutine of the previous ping has finished.
+		eventually(t, func() bool { return !slices.ContainsFunc(goroutines(), isPing) })
 		c.Advance(time.Second)
 	}
 	require.Zero(t, a.gathered(t, "etcd_network_disconnected_peers_total"))
@@ -450,6 +455,7 @@ func TestServeFailsWithItsListener(t *testing.T) {
 func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 	s := newSequence()
 	var reading atomic.Int32
+	called := make(chan struct{}, 5)
 	b := start(t, 2, &handler{
 		raft: func(from uint64, group uint16, p []byte) {
 			if reading.Add(1) > 1 {
@@ -461,6 +467,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 			reading.Add(-1)
 		},
 		call: func(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
+			called <- struct{}{}
 			<-ctx.Done()
 			return nil, ctx.Err()
 		},
@@ -487,8 +494,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 			_, err := a.Call(context.Background(), 2, 1, nil)
 			answered <- err
 		}()
-		eventually(t, func() bool { return a.gathered(t, "pebbledash_peer_calls") == 1 })
-		eventually(t, func() bool { return a.gathered(t, "pebbledash_peer_queued_records") == 0 })
+		receive(t, called)
 	}
 	require.Empty(t, s.bad)
 }
