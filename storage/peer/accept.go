@@ -28,7 +28,7 @@ const (
 
 func (t *Transport) newServer() *grpc.Server {
 	s := grpc.NewServer(
-		grpc.Creds(&doorkeeper{t}),
+		grpc.Creds(&serverCredentials{t}),
 		grpc.ForceServerCodecV2(codec{}),
 		experimental.BufferPool(&t.buffers),
 		grpc.MaxRecvMsgSize(maxMessageBytes),
@@ -86,11 +86,11 @@ func (t *Transport) newServer() *grpc.Server {
 	return s
 }
 
-// doorkeeper implements gRPC's TransportCredentials. It completes TLS handshakes, and lets handlers
+// serverCredentials implements gRPC's TransportCredentials. It completes TLS handshakes, and lets handlers
 // find the connection under a stream.
-type doorkeeper struct{ t *Transport }
+type serverCredentials struct{ t *Transport }
 
-var _ credentials.TransportCredentials = (*doorkeeper)(nil)
+var _ credentials.TransportCredentials = (*serverCredentials)(nil)
 
 // acceptedConn is the AuthInfo of an accepted connection.
 type acceptedConn struct {
@@ -102,7 +102,7 @@ type acceptedConn struct {
 func (acceptedConn) AuthType() string { return "peer" }
 
 // ServerHandshake completes the TLS handshake, if there is one. gRPC has set a deadline.
-func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (d *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	inner := c
 	if l, ok := c.(*limitedConn); ok {
 		inner = l.Conn
@@ -125,18 +125,18 @@ func (d *doorkeeper) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo
 }
 
 // ClientHandshake always fails.
-func (*doorkeeper) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (*serverCredentials) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return nil, nil, errors.New("peer: these credentials support only server handshakes")
 }
 
 // Info implements credentials.TransportCredentials.
-func (*doorkeeper) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
+func (*serverCredentials) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
-// Clone returns the doorkeeper itself.
-func (d *doorkeeper) Clone() credentials.TransportCredentials { return d }
+// Clone returns the serverCredentials itself.
+func (d *serverCredentials) Clone() credentials.TransportCredentials { return d }
 
 // OverrideServerName does nothing. It applies only to clients.
-func (*doorkeeper) OverrideServerName(string) error { return nil }
+func (*serverCredentials) OverrideServerName(string) error { return nil }
 
 // rawConn returns the connection under a stream.
 func rawConn(ctx context.Context) net.Conn {

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// told returns a channel that receives the finished calls of CallAsync.
-func told(c *peer.Config) chan *peer.AsyncCall {
+// collectAnswers returns a channel that receives the finished calls of CallAsync.
+func collectAnswers(c *peer.Config) chan *peer.AsyncCall {
 	answers := make(chan *peer.AsyncCall, 10_000)
 	c.Answered = func(calls []*peer.AsyncCall) {
 		for _, l := range calls {
@@ -22,8 +22,8 @@ func told(c *peer.Config) chan *peer.AsyncCall {
 	return answers
 }
 
-// laters returns n asynchronous calls. Each payload is the call's index.
-func laters(n int) []*peer.AsyncCall {
+// asyncCalls returns n asynchronous calls. Each payload is the call's index.
+func asyncCalls(n int) []*peer.AsyncCall {
 	calls := make([]*peer.AsyncCall, n)
 	for i := range calls {
 		calls[i] = &peer.AsyncCall{Caller: i, Method: byte(i), Payload: fmt.Append(nil, i)}
@@ -62,10 +62,10 @@ func TestBatchedCalls(t *testing.T) {
 			now.Send()
 		}
 	})
-	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
+	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	connect(t, from, to)
 	const n = 1000
-	from.CallAsync(to.id, laters(n))
+	from.CallAsync(to.id, asyncCalls(n))
 	remote, served := 0, 0
 	for range n {
 		l := receive(t, answers)
@@ -98,10 +98,10 @@ func TestCallsThatAreNotSent(t *testing.T) {
 	w := newWaiting()
 	to := start(t, 2, &handler{call: w.call})
 	from := start(t, 1, &handler{}, func(c *peer.Config) {
-		answers = told(c)
+		answers = collectAnswers(c)
 		c.MaxCalls = 3
 	})
-	from.CallAsync(77, laters(2))
+	from.CallAsync(77, asyncCalls(2))
 	for range 2 {
 		_, err := receive(t, answers).Outcome()
 		require.ErrorIs(t, err, peer.ErrNotSent)
@@ -112,7 +112,7 @@ func TestCallsThatAreNotSent(t *testing.T) {
 	_, err := receive(t, answers).Outcome()
 	require.ErrorIs(t, err, peer.ErrNotSent)
 
-	from.CallAsync(to.id, laters(5))
+	from.CallAsync(to.id, asyncCalls(5))
 	for range 2 {
 		_, err := receive(t, answers).Outcome()
 		require.ErrorIs(t, err, peer.ErrBusy)
@@ -140,9 +140,9 @@ func TestLaterCallersGiveUp(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
 	to := start(t, 2, &handler{}, passOn(came))
-	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
+	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	connect(t, from, to)
-	calls := laters(3)
+	calls := asyncCalls(3)
 	calls[0].GiveUp() // No effect before the call is sent.
 	from.CallAsync(to.id, calls)
 	var incoming [3]*peer.Incoming
@@ -173,11 +173,11 @@ func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
 	b := start(t, 2, &handler{}, passOn(came))
-	a := start(t, 1, &handler{}, func(c *peer.Config) { answers = told(c) })
+	a := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")
-	a.CallAsync(2, laters(10))
+	a.CallAsync(2, asyncCalls(10))
 	var incoming []*peer.Incoming
 	for range 10 {
 		incoming = append(incoming, receive(t, came))

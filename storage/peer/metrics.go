@@ -99,26 +99,26 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 		Help: "Accepted connections that were closed because there were too many.",
 	}, func() float64 { return float64(t.entrance.Refused() + t.entrance.Dropped()) })
 	if reg != nil {
-		reg.MustRegister(newFullness(t))
+		reg.MustRegister(newQueueCollector(t))
 	}
 	return m
 }
 
-// fullness collects the lengths of the queues at scrape time.
-type fullness struct {
+// queueCollector collects the lengths of the queues at scrape time.
+type queueCollector struct {
 	t *Transport
 	// mu serializes Collect. The locks of the call tables may be taken while it is held.
 	mu                    sync.Mutex
 	bytes, records, calls *prometheus.GaugeVec
 }
 
-func newFullness(t *Transport) *fullness {
+func newQueueCollector(t *Transport) *queueCollector {
 	gauge := func(name, help string) *prometheus.GaugeVec {
 		return prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Namespace: "pebbledash", Subsystem: "peer", Name: name, Help: help,
 		}, []string{"To"})
 	}
-	return &fullness{
+	return &queueCollector{
 		t:       t,
 		bytes:   gauge("queued_bytes", "Bytes that wait to be sent to a member."),
 		records: gauge("queued_records", "Messages and calls that wait to be sent to a member."),
@@ -127,14 +127,14 @@ func newFullness(t *Transport) *fullness {
 }
 
 // Describe implements prometheus.Collector.
-func (f *fullness) Describe(ch chan<- *prometheus.Desc) {
+func (f *queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	f.bytes.Describe(ch)
 	f.records.Describe(ch)
 	f.calls.Describe(ch)
 }
 
 // Collect implements prometheus.Collector.
-func (f *fullness) Collect(ch chan<- prometheus.Metric) {
+func (f *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.bytes.Reset()

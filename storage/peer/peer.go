@@ -143,7 +143,7 @@ func (p *peer) run() {
 			}
 			return
 		case s != nil:
-			p.converse(s)
+			p.runSession(s)
 			if p.ctx.Err() != nil {
 				return
 			}
@@ -284,8 +284,8 @@ func (p *peer) newSession(url string, l line, st stream) *outbound {
 	}
 }
 
-// converse runs the connection s until it breaks.
-func (p *peer) converse(s *outbound) {
+// runSession runs the connection s until it breaks.
+func (p *peer) runSession(s *outbound) {
 	defer s.link.close()
 	var ends sync.WaitGroup
 	defer ends.Wait()

@@ -363,7 +363,7 @@ func (c *Change) check() error {
 }
 
 func (f *Files) write(changes []Change, sync bool) error {
-	if !sync && !slices.ContainsFunc(changes, isMore) {
+	if !sync && !slices.ContainsFunc(changes, needsRecord) {
 		f.truncate(changes) // The next record includes the truncation.
 		return nil
 	}
@@ -408,8 +408,8 @@ func (f *Files) write(changes []Change, sync bool) error {
 	return f.removeNeedless()
 }
 
-// isMore reports whether a change does more than truncate a log.
-func isMore(c Change) bool { return c.Restart != nil || len(c.Entries) > 0 || c.HardState != nil }
+// needsRecord reports whether a change does more than truncate a log.
+func needsRecord(c Change) bool { return c.Restart != nil || len(c.Entries) > 0 || c.HardState != nil }
 
 // truncate applies truncations in memory.
 func (f *Files) truncate(changes []Change) {

@@ -65,11 +65,11 @@ func (f *Files) load() error {
 	if f.cfg.ReadOnly || len(f.segments) == 0 {
 		return nil
 	}
-	return f.goOn(last, end)
+	return f.openForAppend(last, end)
 }
 
-// goOn opens the newest segment for appending. Its last record is at the offsets [last, end).
-func (f *Files) goOn(last, end int64) error {
+// openForAppend opens the newest segment for appending. Its last record is at the offsets [last, end).
+func (f *Files) openForAppend(last, end int64) error {
 	s := f.segments[len(f.segments)-1]
 	var err error
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
@@ -181,7 +181,7 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 	r := recordReader{in: bufio.NewReaderSize(file, readBytes), id: s.id}
 	for {
 		items, err := r.read()
-		if errors.Is(err, errNotWhole) {
+		if errors.Is(err, errBadRecord) {
 			break
 		}
 		if err != nil {
@@ -216,7 +216,7 @@ func hasRecord(file io.ReaderAt, s *segment, offset int64) (bool, error) {
 			at += i
 			rest := io.NewSectionReader(file, offset+int64(at), math.MaxInt64-offset-int64(at))
 			r := recordReader{in: bufio.NewReaderSize(rest, readBytes), id: s.id}
-			if _, err := r.read(); !errors.Is(err, errNotWhole) {
+			if _, err := r.read(); !errors.Is(err, errBadRecord) {
 				return err == nil, err
 			}
 		}

@@ -34,8 +34,8 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errNotWhole means that a record is incomplete or invalid.
-var errNotWhole = errors.New("raftlog: the record is incomplete or invalid")
+// errBadRecord means that a record is incomplete or invalid.
+var errBadRecord = errors.New("raftlog: the record is incomplete or invalid")
 
 // recordWriter writes records to a segment. Errors are sticky, and recordWriter.end returns them.
 type recordWriter struct {
@@ -133,7 +133,7 @@ type item struct {
 	entry place
 }
 
-// recordReader reads records from a segment. It returns errNotWhole for an incomplete one.
+// recordReader reads records from a segment. It returns errBadRecord for an incomplete one.
 type recordReader struct {
 	in io.Reader // buffered
 	id uint64
@@ -152,7 +152,7 @@ func (r *recordReader) read() ([]item, error) {
 		return nil, err
 	}
 	if id != r.id {
-		return nil, errNotWhole
+		return nil, errBadRecord
 	}
 	for {
 		offset := r.offset
@@ -168,7 +168,7 @@ func (r *recordReader) read() ([]item, error) {
 				return nil, err
 			}
 			if binary.BigEndian.Uint32(b) != sum {
-				return nil, errNotWhole
+				return nil, errBadRecord
 			}
 			return r.items, nil
 		}
@@ -204,7 +204,7 @@ func (r *recordReader) item(it *item) error {
 	case itemEntry:
 		err = r.entry(it)
 	default:
-		err = errNotWhole
+		err = errBadRecord
 	}
 	return err
 }
@@ -230,7 +230,7 @@ func (r *recordReader) entry(it *item) error {
 		left -= int64(len(b))
 	}
 	if sum != want {
-		return errNotWhole
+		return errBadRecord
 	}
 	return nil
 }
@@ -274,7 +274,7 @@ func (r *recordReader) bytes(n int) ([]byte, error) {
 	got, err := io.ReadFull(r.in, b)
 	r.offset += int64(got)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		err = errNotWhole
+		err = errBadRecord
 	}
 	if err != nil {
 		return nil, err
