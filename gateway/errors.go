@@ -87,9 +87,9 @@ var translations = [...]translation{
 	{member.ErrUnhealthy, rpctypes.ErrGRPCUnhealthy},
 	{member.ErrDiverged, status.Error(codes.Aborted, member.ErrDiverged.Error())},
 	{member.ErrTooManyBackups, status.Error(codes.ResourceExhausted, member.ErrTooManyBackups.Error())},
-	{member.ErrNoTimes, status.Error(codes.FailedPrecondition, member.ErrNoTimes.Error())},
+	{member.ErrNoTimestamps, status.Error(codes.FailedPrecondition, member.ErrNoTimestamps.Error())},
 	{member.ErrForgotten, status.Error(codes.Aborted, member.ErrForgotten.Error())},
-	{member.ErrMoments, status.Error(codes.InvalidArgument, member.ErrMoments.Error())},
+	{member.ErrFromAfterTo, status.Error(codes.InvalidArgument, member.ErrFromAfterTo.Error())},
 	// As in etcd, gRPC itself translates these two.
 	{context.Canceled, context.Canceled},
 	{context.DeadlineExceeded, context.DeadlineExceeded},

@@ -154,7 +154,7 @@ func asStatus(err error) error {
 	switch {
 	case errors.As(err, &known):
 		return err
-	case errors.Is(err, member.ErrNoTimes), errors.Is(err, member.ErrMoments), errors.Is(err, mvcc.ErrFutureRevision):
+	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision):
 		return apierrors.NewBadRequest(err.Error())
 	default:
 		return apierrors.NewInternalError(err)

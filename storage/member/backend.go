@@ -47,8 +47,8 @@ type replica struct {
 	store *mvcc.Store
 	// laggards are the other replicas for which this replica, as the leader, retains log entries.
 	laggards laggards
-	// taking counts the snapshots being received.
-	taking atomic.Int64
+	// receiving counts the snapshots being received.
+	receiving atomic.Int64
 	// acknowledged is the index in the last response to an append.
 	acknowledged atomic.Uint64
 }
@@ -165,7 +165,7 @@ func (be *backend) hasAllReplicas() bool {
 // isRestoring reports whether a snapshot is being received or applied.
 func (be *backend) isRestoring() bool {
 	for _, r := range be.replicas {
-		if r.taking.Load() > 0 || r.Restoring() > 0 {
+		if r.receiving.Load() > 0 || r.Restoring() > 0 {
 			return true
 		}
 	}

@@ -168,7 +168,7 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 	again := fromPlan(t, r, plan, 0)
 	sameStore(t, m, again)
 	require.Equal(t, m.Bytes(), again.Bytes())
-	goesOn(t, m, again)
+	requireUsable(t, m, again)
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
 

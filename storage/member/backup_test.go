@@ -94,14 +94,14 @@ func fromPlan(t *testing.T, r *backup.Repository, plan *backup.Plan, bump int64)
 	})
 	require.NoError(t, err)
 	require.Equal(t, plan.Revision+bump, res.Revision)
-	sound(t, data, routes)
+	requireConsistent(t, data, routes)
 	m := start(t, data, routes)
 	require.Equal(t, res.Revision, m.Revision())
 	return m
 }
 
-// sound checks that the rows of a state are consistent.
-func sound(t *testing.T, fs engine.FS, routes *route.Table) {
+// requireConsistent checks that the rows of a state are consistent.
+func requireConsistent(t *testing.T, fs engine.FS, routes *route.Table) {
 	t.Helper()
 	db, err := engine.OpenReadOnly(engine.ReadConfig{Dir: "data/state", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})
 	require.NoError(t, err)
@@ -147,7 +147,7 @@ func TestBackup(t *testing.T) {
 			_, rows, err = again.Records("other")
 			require.NoError(t, err)
 			require.Empty(t, rows, "other tables of the old cluster must not be restored")
-			goesOn(t, m, again)
+			requireUsable(t, m, again)
 			third := fromBackup(t, backUp(t, again, fs), fs, 0)
 			sameStore(t, again, third)
 			for _, m := range []*member.Member{m, again, third} {

@@ -117,7 +117,7 @@ func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 		known = known || later
 	}
 	if !known {
-		return 0, ErrNoTimes
+		return 0, ErrNoTimestamps
 	}
 	return rev, nil
 }
@@ -210,7 +210,7 @@ func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	}
 	later := at.After(h.SinceTime)
 	rev, err := kh.revisionAt(Moment{Time: at}, 0, h.Revision)
-	if errors.Is(err, ErrNoTimes) && !later {
+	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
 	// Many revisions share a timestamp, so SinceTime may be later than the true time.

@@ -62,10 +62,10 @@ type PastVersion struct {
 }
 
 var (
-	// ErrNoTimes means that a time cannot be resolved to a revision, because no revision has a timestamp.
-	ErrNoTimes = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
-	// ErrMoments means that From is after To.
-	ErrMoments = errors.New("pebbledash: the start of the interval is after its end")
+	// ErrNoTimestamps means that a time cannot be resolved to a revision, because no revision has a timestamp.
+	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
+	// ErrFromAfterTo means that From is after To.
+	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
 	// ErrForgotten means that requested versions were dropped while they were being read.
 	ErrForgotten = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
@@ -97,7 +97,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 			h.To, err = kh.revisionAt(r.To, head, head)
 		}
 		if err == nil && h.From > h.To {
-			err = ErrMoments
+			err = ErrFromAfterTo
 		}
 		if err != nil {
 			return err
@@ -204,7 +204,7 @@ func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name st
 				return append(bytes.Clone(key), 0)
 			}
 			paths[string(path)] = true
-			return behind(path)
+			return prefixEnd(path)
 		})
 		if err != nil {
 			return nil, err
@@ -224,7 +224,7 @@ func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name st
 	spans := []mvcc.Span{mvcc.SpanOf([]byte(prefix.Join("namespaces/"+name)), nil)}
 	for path := range paths {
 		of := []byte(path + name + "/")
-		spans = append(spans, mvcc.Span{Key: of, End: behind(of)})
+		spans = append(spans, mvcc.Span{Key: of, End: prefixEnd(of)})
 	}
 	spans = slices.DeleteFunc(spans, func(s mvcc.Span) bool { return !registry.Contains(s.Key) })
 	for i := range spans {
@@ -236,8 +236,8 @@ func (kh *keyHistory) namespace(ctx context.Context, registry mvcc.Span, name st
 	return spans, nil
 }
 
-// behind returns the first key that sorts after all keys with the prefix path. path must end with a slash.
-func behind(path []byte) []byte {
+// prefixEnd returns the first key that sorts after all keys with the prefix path. path must end with a slash.
+func prefixEnd(path []byte) []byte {
 	end := bytes.Clone(path)
 	end[len(end)-1]++
 	return end

@@ -141,7 +141,7 @@ func TestVersions(t *testing.T) {
 	n := c.nodes[0]
 	for r, want := range map[*member.VersionsRequest]error{
 		{Key: []byte("a"), From: member.Moment{Revision: last + 1}}:                                    mvcc.ErrFutureRevision,
-		{Key: []byte("a"), From: member.Moment{Revision: last}, To: member.Moment{Revision: last - 1}}: member.ErrMoments,
+		{Key: []byte("a"), From: member.Moment{Revision: last}, To: member.Moment{Revision: last - 1}}: member.ErrFromAfterTo,
 	} {
 		_, _, err := n.versions(r)
 		require.ErrorIs(t, err, want)

@@ -28,9 +28,9 @@ const (
 )
 
 var (
-	errLedByAnother = errors.New("member: the group's term ended during the snapshot")
-	errHeldTooMuch  = errors.New("member: the log entries after the snapshot are no longer retained")
-	errNoRoom       = errors.New("member: not enough disk space for the snapshot")
+	errTermEnded   = errors.New("member: the group's term ended during the snapshot")
+	errLogReleased = errors.New("member: the log entries after the snapshot are no longer retained")
+	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
 )
 
 // laggards are the replicas to which this member, as the group's leader, sends snapshots.

@@ -7,10 +7,10 @@ const (
 	MirrorOn    = "on"
 )
 
-// lookAtMirror loads MirrorTable from this member's replica of core. It runs before the write to the table is
+// loadMirroring loads MirrorTable from this member's replica of core. It runs before the write to the table is
 // acknowledged, so the sequencer evaluates every later request with the new value. A Mirror request waits for the
 // requests that were already in flight.
-func (m *Member) lookAtMirror() error {
+func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
 		return err

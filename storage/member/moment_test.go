@@ -30,7 +30,7 @@ func TestMoments(t *testing.T) {
 	require.NoError(t, err, "a new store has no revision that could have a time")
 	require.EqualValues(t, 1, first)
 	_, err = m.history.revisionAt(Moment{Time: at(0)}, 0, 2)
-	require.ErrorIs(t, err, ErrNoTimes)
+	require.ErrorIs(t, err, ErrNoTimestamps)
 	index := [2]uint64{}
 	write := func(g int, revision int64, second int) {
 		batch := m.backend.replicas[g].store.NewBatch()

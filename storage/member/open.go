@@ -65,7 +65,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.leases.load(m.backend.core.store); err != nil {
 		return err
 	}
-	if err := m.lookAtMirror(); err != nil {
+	if err := m.loadMirroring(); err != nil {
 		return err
 	}
 	if err := m.formats.load(); err != nil {

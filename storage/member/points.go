@@ -82,7 +82,7 @@ func (rp *readPath) askPoints() {
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)))
 	if err != nil {
-		return revline.Point{}, asQuestion(err)
+		return revline.Point{}, asRetryable(err)
 	}
 	return decodePoint(reply, len(rp.backend.replicas))
 }

@@ -37,7 +37,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		switch {
 		case err == nil && news:
 			log.Info("sent a snapshot after earlier failures")
-		case errors.Is(err, errLedByAnother):
+		case errors.Is(err, errTermEnded):
 			return
 		case err != nil:
 			if news {
@@ -65,7 +65,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 	}
 	applied := export.Applied()
 	// The snapshot may be newer than the one that raft has requested.
-	msg.Snapshot = &raftpb.Snapshot{Data: r.roomFor(), Metadata: &raftpb.SnapshotMetadata{
+	msg.Snapshot = &raftpb.Snapshot{Data: r.encodedSnapshotSize(), Metadata: &raftpb.SnapshotMetadata{
 		ConfState: conf, Index: &applied.Index, Term: &applied.Term,
 	}}
 	payload, err := proto.Marshal(msg)
@@ -118,16 +118,16 @@ func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d
 func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	switch {
 	case r.Status().Term != l.term:
-		return errLedByAnother
+		return errTermEnded
 	case !r.laggards.isKept(l):
-		return errHeldTooMuch
+		return errLogReleased
 	}
 	return nil
 }
 
-// roomFor encodes a low estimate of a snapshot's size. The estimate is sent in the snapshot's Data field, which
-// raft ignores.
-func (r *replica) roomFor() []byte {
+// encodedSnapshotSize encodes a low estimate of a snapshot's size. The estimate is sent in the snapshot's Data
+// field, which raft ignores.
+func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
 		return nil // The receiver then skips the check.
@@ -171,8 +171,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	if err := rt.checkRoom(msg.GetSnapshot()); err != nil {
 		return err
 	}
-	r.taking.Add(1)
-	defer r.taking.Add(-1)
+	r.receiving.Add(1)
+	defer r.receiving.Add(-1)
 	rt.cfg.Logger.Info("receiving a snapshot", "group", r.name, "from", FormatID(from),
 		"index", msg.GetSnapshot().GetMetadata().GetIndex())
 	in, err := rt.receiveRows(r, next)

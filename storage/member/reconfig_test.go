@@ -13,20 +13,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// hasty is a clock that moves only when the test advances it. Its timers are real.
-type hasty struct {
+// steppedClock is a clock that moves only when the test advances it. Its timers are real.
+type steppedClock struct {
 	clock.Real
 	by *atomic.Int64
 }
 
-func (h hasty) Now() time.Time                  { return time.Unix(1e9, h.by.Load()) }
-func (h hasty) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
+func (h steppedClock) Now() time.Time                  { return time.Unix(1e9, h.by.Load()) }
+func (h steppedClock) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
 
 // TestAddWhileOneIsDown checks etcd 3.7's rule for additions: the voters that have been connected for five
 // seconds must be a quorum of the enlarged cluster. A single member may always add one.
 func TestAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
-		clk := hasty{by: new(atomic.Int64)}
+		clk := steppedClock{by: new(atomic.Int64)}
 		c := newCluster(t, size, func(cfg *member.Config) {
 			cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 		})

@@ -62,7 +62,7 @@ func (rs *records) applied(tables []string) []string {
 func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.applied(tables)
 	if slices.Contains(tables, MirrorTable) {
-		if err := m.lookAtMirror(); err != nil {
+		if err := m.loadMirroring(); err != nil {
 			m.fail(err)
 			return
 		}

@@ -91,7 +91,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
 		return Restored{}, err
 	}
-	remove, err := leftovers(cfg.FS, cfg.Dir)
+	remove, err := prepareCleanup(cfg.FS, cfg.Dir)
 	if err != nil {
 		return Restored{}, err
 	}
@@ -126,9 +126,9 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	return res, nil
 }
 
-// leftovers returns an error if dir is not empty. Otherwise it returns a function that removes everything that the
-// restore creates there.
-func leftovers(fsys engine.FS, dir string) (remove func() error, err error) {
+// prepareCleanup returns an error if dir is not empty. Otherwise it returns a function that removes everything that
+// the restore creates there.
+func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error) {
 	names, err := fsys.List(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

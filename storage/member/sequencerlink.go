@@ -85,7 +85,7 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	defer cancel()
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
-		return asQuestion(err)
+		return asRetryable(err)
 	})
 	if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
 		err = sl.cause(ctx)
@@ -93,8 +93,8 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asQuestion makes the error of an idempotent call retryable if its outcome is unknown.
-func asQuestion(err error) error {
+// asRetryable makes the error of an idempotent call retryable if its outcome is unknown.
+func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer
 	}

@@ -54,7 +54,7 @@ func (s *silentHost) Close() error {
 
 // A vanished host, which refuses no connection, does not count for the quorum checks of membership changes.
 func TestVanishedHostIsNotConnected(t *testing.T) {
-	clk := hasty{by: new(atomic.Int64)}
+	clk := steppedClock{by: new(atomic.Int64)}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		l := cfg.PeerListeners[0]
 		t.Cleanup(func() { _ = l.Close() })

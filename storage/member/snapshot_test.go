@@ -146,8 +146,8 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	}
 }
 
-// goesOn checks that the member again, which was restored from m, accepts further requests.
-func goesOn(t *testing.T, m, again *member.Member) {
+// requireUsable checks that the member again, which was restored from m, accepts further requests.
+func requireUsable(t *testing.T, m, again *member.Member) {
 	t.Helper()
 	for _, id := range []int64{1 << 40, 1 << 41} {
 		do(t, again, &evaluate.LeaseGrant{ID: id, TTL: 60})
@@ -189,7 +189,7 @@ func TestSnapshot(t *testing.T) {
 				t.Helper()
 				again := restored(t, path, routes)
 				sameStore(t, m, again)
-				goesOn(t, m, again)
+				requireUsable(t, m, again)
 				sameStore(t, again, restored(t, save(t, again), nil))
 				require.NoError(t, again.Close())
 			})

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// errGivenUp means that a database failure has terminated the task's goroutine.
-var errGivenUp = errors.New("member: the database has failed")
+// errDatabaseFailed means that a database failure has terminated the task's goroutine.
+var errDatabaseFailed = errors.New("member: the database has failed")
 
 // task is a call on its own goroutine. It protects the caller from a failed database or a hanging disk, which may
 // terminate the calling goroutine or block it forever.
@@ -17,7 +17,7 @@ type task struct {
 }
 
 func startTask(fn func() error) *task {
-	t := &task{done: make(chan struct{}), err: errGivenUp}
+	t := &task{done: make(chan struct{}), err: errDatabaseFailed}
 	go func() {
 		defer close(t.done)
 		t.err = fn()

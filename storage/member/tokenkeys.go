@@ -66,8 +66,8 @@ func (k *tokenKeys) renew(now time.Time) {
 	}
 }
 
-// ofOwn returns this member's keys, the current signing key first.
-func (k *tokenKeys) ofOwn(now time.Time) [][]byte {
+// ownKeys returns this member's keys, the current signing key first.
+func (k *tokenKeys) ownKeys(now time.Time) [][]byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var keys [][]byte
@@ -86,7 +86,7 @@ func (m *Member) TokenKeys(id uint64) [][]byte { return m.tokenKeys.of(id) }
 
 func (k *tokenKeys) of(id uint64) [][]byte {
 	if id == k.id.MemberID {
-		return k.ofOwn(k.now())
+		return k.ownKeys(k.now())
 	}
 	if k.membership.isRemoved(id) {
 		return nil
@@ -140,4 +140,4 @@ func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 }
 
 // serve returns this member's keys, concatenated, in reply to another member's learn.
-func (k *tokenKeys) serve() []byte { return bytes.Join(k.ofOwn(k.now()), nil) }
+func (k *tokenKeys) serve() []byte { return bytes.Join(k.ownKeys(k.now()), nil) }

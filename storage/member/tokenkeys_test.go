@@ -16,7 +16,7 @@ func TestTokenKeysAreRenewed(t *testing.T) {
 	told := map[string]time.Time{}
 	for range 5 * 24 * 6 {
 		k.renew(now)
-		keys := k.ofOwn(now)
+		keys := k.ownKeys(now)
 		require.LessOrEqual(t, len(keys), maxTokenKeys)
 		for _, key := range keys {
 			if last, ok := used[string(key)]; ok {

@@ -64,7 +64,7 @@ func (tr *truncator) loop(ctx context.Context) {
 func (tr *truncator) isLogLong() bool {
 	for _, r := range tr.backend.replicas {
 		first, _ := r.log.FirstIndex()
-		if end := tr.keepFor(r, r.AppliedIndex()) + 1; end > first && end-first >= tr.cfg.SnapshotCount {
+		if end := tr.truncatableUpTo(r, r.AppliedIndex()) + 1; end > first && end-first >= tr.cfg.SnapshotCount {
 			return true
 		}
 	}
@@ -76,7 +76,7 @@ func (tr *truncator) truncate() error {
 	for _, r := range tr.backend.replicas {
 		durable, err := r.store.DurableApplied()
 		if err == nil {
-			if index := tr.keepFor(r, durable.Index); index > 0 {
+			if index := tr.truncatableUpTo(r, durable.Index); index > 0 {
 				err = r.log.Truncate(index)
 			}
 		}
@@ -92,9 +92,9 @@ func (tr *truncator) truncate() error {
 // groups have written since.
 const maxCatchUpBytes = 256 << 20
 
-// keepFor returns the index up to which a log may be truncated, given that the state no longer needs the entries
-// up to index.
-func (tr *truncator) keepFor(rep *replica, index uint64) uint64 {
+// truncatableUpTo returns the index up to which a log may be truncated, given that the state no longer needs the
+// entries up to index.
+func (tr *truncator) truncatableUpTo(rep *replica, index uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return index
 	}
