@@ -215,6 +215,6 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	select {
 	case <-left:
 	case <-within(t).Done():
-		t.Fatal("it waits for itself")
+		t.Fatal("leave deadlocked")
 	}
 }

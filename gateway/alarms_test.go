@@ -39,7 +39,7 @@ func TestCorrupt(t *testing.T) {
 	require.Equal(t, http.StatusOK, code)
 
 	s.compareMembers(t.Context())
-	require.Empty(t, alarmsNow(), "nobody differs")
+	require.Empty(t, alarmsNow(), "an alarm was raised although no member differs")
 	store.different = []uint64{fakeVoter}
 	s.compareMembers(t.Context())
 	s.compareMembers(t.Context()) // The second comparison must not raise another alarm.

@@ -323,7 +323,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	v.Leave() // This starts the waiting call.
 	requireRPC(t, errInternal, <-ended)
 	v = limiter.Arrive("", putOf("k"))
-	require.True(t, v.Inside(), "the seat has not come back")
+	require.True(t, v.Inside(), "the seat was not released")
 	v.Leave()
 }
 
@@ -442,7 +442,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 	require.NoError(t, err)
 	resp, err := r.Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("zz"), KeysOnly: true})
 	require.NoError(t, err)
-	require.Len(t, resp.Kvs, 3, "before, first, z")
+	require.Len(t, resp.Kvs, 3, "only the keys before, first and z may exist")
 }
 
 // With far more calls than seats, every call is answered, even though some are cancelled and the server
@@ -496,7 +496,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 		for range 2 {
 			v := limiter.Arrive("", req)
 			defer v.Leave()
-			require.True(t, v.Inside(), "a seat has not come back")
+			require.True(t, v.Inside(), "a seat was not released")
 		}
 	}
 }

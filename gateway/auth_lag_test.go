@@ -53,7 +53,7 @@ func TestMemberThatLags(t *testing.T) {
 	s, addr := serve(t, Config{}, store)
 	require.False(t, s.users.Current().Enabled())
 	switchOn(t, store)
-	require.False(t, s.users.Current().Enabled(), "the server has noticed the change")
+	require.False(t, s.users.Current().Enabled(), "the server must not have noticed the change yet")
 	conn, ctx, key := dial(t, addr), within(t), []byte("a")
 	kv, leases := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
 	for name, call := range map[string]func() error{

@@ -105,7 +105,7 @@ func TestRevokedWhereItLags(t *testing.T) {
 			require.NoError(t, call(ctx, pb.NewKVClient(conn)))
 			before := done
 			store.revoke(t)
-			require.True(t, s.users.Current().Enabled(), "it has read the table before the change")
+			require.True(t, s.users.Current().Enabled(), "the server must still use the table from before the change")
 			requireRPC(t, rpctypes.ErrGRPCPermissionDenied, call(ctx, pb.NewKVClient(conn)))
 			require.Equal(t, before, done)
 		})

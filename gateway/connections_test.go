@@ -175,8 +175,8 @@ func TestSilentConnections(t *testing.T) {
 	ended := func(c net.Conn) {
 		require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second))) //nolint:forbidigo // A socket's deadline.
 		n, err := io.Copy(io.Discard, c)
-		require.LessOrEqual(t, n, int64(100), "at most gRPC's SETTINGS")
-		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "still open") // A reset counts as closed.
+		require.LessOrEqual(t, n, int64(100), "the server sent more than gRPC's SETTINGS")
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the connection is still open") // A reset counts as closed.
 	}
 	pending := func() bool { return s.mux.Connections().Pending() == 2 }
 	first := open("")
@@ -210,7 +210,7 @@ func TestTooManyConnections(t *testing.T) {
 	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond)
 	_, _, err = get(t, "http://"+addr+"/version", nil)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond, "HTTP connections leave too")
+	require.Eventually(t, func() bool { return s.mux.Connections().Open() == 0 }, 20*time.Second, time.Millisecond, "the closed HTTP connection is still counted")
 }
 
 func TestHandshakeTimeout(t *testing.T) {

@@ -170,7 +170,7 @@ func (w *worker) read(call string, at spot, rev int64, kvs []*mvccpb.KeyValue) e
 	w.mods[at] = 0
 	for _, kv := range kvs {
 		if string(kv.Key) != at.String() || len(kvs) > 1 {
-			return w.wrong("%s of %v has %d keys, as %s", call, at, len(kvs), kv.Key)
+			return w.wrong("%s of %v returned %d keys, including %s", call, at, len(kvs), kv.Key)
 		}
 		c.want.add(kv)
 		c.want.changed, w.mods[at] = kv.ModRevision, kv.ModRevision
@@ -187,7 +187,7 @@ func (w *worker) put(ctx context.Context) error {
 		return err
 	}
 	if p := resp.PrevKv; p != nil && string(p.Key) != at.String() {
-		return w.wrong("a put of %v shows %s", at, p.Key)
+		return w.wrong("a put of %v returned the previous key %s", at, p.Key)
 	}
 	return w.wrote("put", at, resp.Header.Revision, before, value)
 }
@@ -221,7 +221,7 @@ func (w *worker) update(ctx context.Context) error {
 	if err := w.read("failed update", at, resp.Header.Revision, kvs); err != nil || w.mods[at] != mod {
 		return err
 	}
-	return w.wrong("an update of %v at revision %d failed, although nobody has changed it", at, mod)
+	return w.wrong("an update of %v at revision %d failed, although the key is unchanged", at, mod)
 }
 
 // both changes keys of two resources at once.
@@ -266,7 +266,7 @@ func (w *worker) forbidden(ctx context.Context) error {
 		_, err = w.kv().Put(ctx, &pb.PutRequest{Key: key, Value: []byte("mine")})
 	}
 	if err == nil {
-		return w.wrong("%s may use a key of another", w.client)
+		return w.wrong("%s was allowed to access another client's key", w.client)
 	}
 	if status.Code(err) == codes.PermissionDenied {
 		return nil
@@ -454,7 +454,7 @@ func (w *worker) lease(ctx context.Context) error {
 	if alive, err := stream.Recv(); err != nil {
 		return err
 	} else if alive.ID != lease.ID || alive.TTL <= 0 {
-		return w.wrong("lease %d is kept alive as %v", lease.ID, alive)
+		return w.wrong("the keep-alive of lease %d returned %v", lease.ID, alive)
 	}
 	revoked, err := leases.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease.ID})
 	if err != nil {

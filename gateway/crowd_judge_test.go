@@ -192,7 +192,7 @@ func (j *judge) settle() (verdicts []string) {
 			n++
 		}
 		if n < len(w.events) {
-			accuse("a watch of %v from revision %d to %d: nobody else has seen %v", w.at, w.from, w.to, w.events[n])
+			accuse("a watch of %v from revision %d to %d: event %v is not in the history", w.at, w.from, w.to, w.events[n])
 		}
 	}
 	slices.SortStableFunc(j.claims, func(a, b claim) int { return cmp.Compare(a.rev, b.rev) })

@@ -41,8 +41,8 @@ import (
 )
 
 var (
-	crowdFor  = flag.Duration("crowd", 0, "how long TestCrowd takes; 0 is ten seconds, or three with -short")
-	crowdSeed = flag.Uint64("crowd-seed", 0, "the seed of TestCrowd; 0 is a new one. With an odd one there are neither TLS nor users")
+	crowdFor  = flag.Duration("crowd", 0, "duration of TestCrowd; 0 means ten seconds, or three with -short")
+	crowdSeed = flag.Uint64("crowd-seed", 0, "seed of TestCrowd; 0 picks a new seed. An odd seed disables TLS and authentication")
 )
 
 // crowd is a server and clients that act at random. There are far fewer seats than calls. TLS and
@@ -223,7 +223,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 			resp, err := stream.Recv()
 			if err != nil || resp.Canceled {
 				if ctx.Err() == nil {
-					c.complain("the watch of everything: %v, %v", resp, err)
+					c.complain("the watch of all keys failed: %v, %v", resp, err)
 				}
 				return
 			}
@@ -240,7 +240,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 	return func() {
 		resp, err := pb.NewKVClient(root).Put(within(t), putOf(spot{"configmaps", "fill", "last"}.String()))
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return seen.Load() >= resp.Header.Revision }, lastsAtMost, time.Millisecond, "the watch of everything has not ended")
+		require.Eventually(t, func() bool { return seen.Load() >= resp.Header.Revision }, lastsAtMost, time.Millisecond, "the watch of all keys did not receive the last put")
 		c.told(resp.Header.Revision)
 		cancel()
 		<-ended
@@ -262,7 +262,7 @@ func (c *crowd) compact(ctx context.Context, root *line, seen *atomic.Int64) <-c
 			}
 			if rev := seen.Load() - 1000; rev > last {
 				if _, err := pb.NewKVClient(root).Compact(ctx, &pb.CompactionRequest{Revision: rev}); err != nil && ctx.Err() == nil {
-					c.complain("a compaction: %v", err)
+					c.complain("a compaction failed: %v", err)
 				}
 				last = rev
 			}
@@ -287,7 +287,7 @@ func (c *crowd) quiet(stopping *atomic.Bool) (worst time.Duration) {
 		}
 		cancel()
 		if err != nil {
-			c.complain("a put of the quiet client: %v", err)
+			c.complain("a put of the quiet client failed: %v", err)
 			return worst
 		}
 		worst = max(worst, now().Sub(began))

@@ -23,27 +23,27 @@ import (
 // notShown lists the sentinel errors of the storage packages that need no translation, with the reason for
 // each.
 var notShown = map[string]string{
-	"snapshot.ErrDamaged":        "restoring fails with it, without a server",
+	"snapshot.ErrDamaged":        "only a restore returns it, and no server runs then",
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",
-	"evaluate.ErrMultiGroup":     "asks the member to run the request over several groups; it does",
-	"evaluate.ErrDrain":          "asks the group to wait; it does",
+	"evaluate.ErrMultiGroup":     "the member then runs the request over several groups",
+	"evaluate.ErrDrain":          "the group then waits",
 	"evaluate.ErrRecordsChanged": "the caller checks or writes again",
 	"group.ErrNoReplica":         "--force-new-cluster fails with it",
 	"member.ErrNoReports":        "only the console asks for reports",
-	"member.ErrLocked":           "opening fails with it",
+	"member.ErrLocked":           "only opening the member returns it",
 	"mvcc.ErrUnsettled":          "the member counts again",
 	"mvcc.ErrBulkDiffers":        "the member logs it",
 	"mvcc.ErrNoTombstones":       "the member writes them and reads again",
 	"peer.ErrBusy":               "the member looks for the sequencer again",
 	"peer.ErrNotSent":            "the member looks for the sequencer again",
-	"peer.ErrUnknown":            "the member makes it group.ErrLeaderChanged",
-	"peer.ErrClusterMismatch":    "a connection ends with it, before any call",
-	"peer.ErrMemberMismatch":     "a connection ends with it, before any call",
-	"peer.ErrVersionMismatch":    "a connection ends with it, before any call",
-	"peer.ErrProtocol":           "another member's fault, for which there is only its text",
+	"peer.ErrUnknown":            "the member converts it to group.ErrLeaderChanged",
+	"peer.ErrClusterMismatch":    "it ends a connection before any call",
+	"peer.ErrMemberMismatch":     "it ends a connection before any call",
+	"peer.ErrVersionMismatch":    "it ends a connection before any call",
+	"peer.ErrProtocol":           "it is another member's fault, and needs no code",
 	"backup.ErrInUse":            "only commands use repositories, without a server",
 	"auditlog.ErrTooMany":        "Config.Authors returns no error",
-	"codec.ErrMalformed":         "another member's fault, for which there is only its text",
+	"codec.ErrMalformed":         "it is another member's fault, and needs no code",
 	"history.ErrFailed":          "its text needs no code",
 	"history.ErrNextSlot":        "only readers of the history see it",
 }
@@ -77,7 +77,7 @@ func TestEverySentinelHasARow(t *testing.T) {
 	}))
 	require.NotEmpty(t, found)
 	for name := range notShown {
-		require.Contains(t, found, name, "listed as not shown, and does not exist")
+		require.Contains(t, found, name, "notShown lists an error that does not exist")
 	}
 }
 

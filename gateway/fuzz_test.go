@@ -42,7 +42,7 @@ func FuzzRange(f *testing.F) {
 			return
 		}
 		if checkRangeStream(r) == nil && checkRange(r) != nil {
-			t.Fatal("RangeStream takes what Range refuses")
+			t.Fatal("RangeStream accepts a request that Range refuses")
 		}
 		if checkRange(r) != nil {
 			return
@@ -50,7 +50,7 @@ func FuzzRange(f *testing.F) {
 		op := toRange(r)
 		if len(op.Key) == 0 || op.Limit < 0 ||
 			op.SortOrder < 0 || op.SortOrder > evaluate.SortDescend || op.SortTarget < 0 || op.SortTarget > evaluate.SortByValue {
-			t.Fatalf("passed the check: %+v", op)
+			t.Fatalf("an invalid request passed the check: %+v", op)
 		}
 	})
 }
@@ -66,10 +66,10 @@ func FuzzPut(f *testing.F) {
 			return
 		}
 		if (checkPutSize(r, 100) == nil) != (checkSize(r, 100) == nil) {
-			t.Fatal("the quick look disagrees with the measure")
+			t.Fatal("the quick size check disagrees with checkSize")
 		}
 		if op := toPut(r); len(op.Key) == 0 || op.IgnoreValue && len(op.Value) > 0 || op.IgnoreLease && op.Lease != 0 {
-			t.Fatalf("passed the check: %+v", op)
+			t.Fatalf("an invalid request passed the check: %+v", op)
 		}
 	})
 }
@@ -82,7 +82,7 @@ func FuzzDelete(f *testing.F) {
 			return
 		}
 		if op := toDelete(r); len(op.Key) == 0 {
-			t.Fatalf("passed the check: %+v", op)
+			t.Fatalf("an invalid request passed the check: %+v", op)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func FuzzTxn(f *testing.F) {
 			}
 		}
 		if (checkTxnSize(r, 100) == nil) != (checkSize(r, 100) == nil) {
-			t.Fatal("the quick look disagrees with the measure")
+			t.Fatal("the quick size check disagrees with checkSize")
 		}
 		call := toTxn(r)
 		if isReadOnly(r) != readsOnly(&call.txn) {
@@ -174,7 +174,7 @@ func FuzzLeaseGrant(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := new(pb.LeaseGrantRequest)
 		if proto.Unmarshal(data, r) == nil && checkLeaseGrant(r) == nil && r.TTL > maxLeaseTTL {
-			t.Fatal("passed the check")
+			t.Fatal("a TTL above maxLeaseTTL passed the check")
 		}
 	})
 }

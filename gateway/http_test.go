@@ -45,7 +45,7 @@ func TestProbesOfStore(t *testing.T) {
 	_, body = ask(s, http.MethodGet, "/health")
 	require.Contains(t, body, "RAFT NO LEADER")
 	code, _ := ask(s, http.MethodGet, "/debug/pprof/")
-	require.Equal(t, http.StatusNotFound, code, "profiles are served by default")
+	require.Equal(t, http.StatusNotFound, code, "profiles must not be served by default")
 }
 
 // This test covers the states in the table of probes in docs/http.md that are too brief to observe in a

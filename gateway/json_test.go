@@ -126,7 +126,7 @@ func TestWebSocketsAreForAllowedOrigins(t *testing.T) {
 		return err
 	}
 	require.NoError(t, open("http://example.com:80"))
-	require.NoError(t, open("http://example.com"), "as browsers write it")
+	require.NoError(t, open("http://example.com"), "browsers omit the default port")
 	require.ErrorIs(t, open("http://example.net:80"), websocket.ErrBadHandshake)
 }
 

@@ -161,7 +161,7 @@ func TestLongListIsNotRead(t *testing.T) {
 	for late := within(t).Done(); testutil.ToFloat64(s.metrics.stalledStreams) == 0; {
 		select {
 		case <-late:
-			t.Fatal("the store is held")
+			t.Fatal("the stalled call did not release the store")
 		case <-clock.Real{}.After(time.Millisecond):
 			manual.Advance(stallCredit)
 		}

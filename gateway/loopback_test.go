@@ -132,7 +132,7 @@ func TestCallsThatWaitKeepNobodyOut(t *testing.T) {
 			select {
 			case <-came:
 			case <-ctx.Done():
-				t.Fatal("a call does not come through while others wait")
+				t.Fatal("a call did not reach the store while other calls were blocked")
 			}
 		}
 	}

@@ -34,7 +34,7 @@ func TestCheckOverlaps(t *testing.T) {
 		{"put before a range", ops{opPut("A"), opDel("a", "c")}, true},
 		{"put just after a key", ops{opPut("a\x00"), opDel("a", "")}, true},
 		{"an end before the start", ops{opPut("b"), opDel("c", "a")}, true},
-		{"no end: the put that fells etcd", ops{opDel("a", "\x00"), opPut("k")}, false},
+		{"open end: the put that crashes etcd", ops{opDel("a", "\x00"), opPut("k")}, false},
 		{"no end, put before", ops{opDel("b", "\x00"), opPut("a")}, true},
 		{"everything", ops{opDel("\x00", "\x00"), opPut("a")}, false},
 		{"deletes overlap", ops{opDel("a", ""), opDel("a", "z"), opDel("a", "\x00")}, true},

@@ -72,7 +72,7 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 		case err := <-answered[key]:
 			require.NoError(t, err)
 		case <-clock.Real{}.After(3 * time.Second):
-			t.Errorf("%s waits for the slow one", key)
+			t.Errorf("the read of %s is blocked behind the slow read", key)
 		}
 	}
 }

@@ -127,9 +127,9 @@ func TestRequestTooLarge(t *testing.T) {
 	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: ops{opDel(string(make([]byte, 1000)), "")}})
 	requireRPC(t, rpctypes.ErrGRPCRequestTooLarge, err)
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: make([]byte, 1000)})
-	require.NoError(t, err, "the limit is the log's")
+	require.NoError(t, err, "the limit must apply only to writes")
 	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, 600<<10)})
-	require.Equal(t, codes.ResourceExhausted, status.Code(err), "gRPC does not read it")
+	require.Equal(t, codes.ResourceExhausted, status.Code(err), "gRPC must refuse to read the message")
 }
 
 func TestRangeStream(t *testing.T) {
@@ -160,7 +160,7 @@ func TestRangeStream(t *testing.T) {
 
 	chunks, err := receive(req)
 	require.NoError(t, err)
-	require.Len(t, chunks, 1, "nothing found is one chunk too")
+	require.Len(t, chunks, 1, "an empty result must be one chunk")
 	requireHeader(t, chunks[0].Header)
 
 	store.stream = func(_ context.Context, r *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
@@ -242,7 +242,7 @@ func TestPanicBarrier(t *testing.T) {
 	_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
 	require.Contains(t, logged.String(), "evaluation failed")
-	require.Contains(t, logged.String(), "fake_test.go", "a stack")
+	require.Contains(t, logged.String(), "fake_test.go", "the log must include the stack")
 	require.NotContains(t, logged.String(), "secret")
 }
 
@@ -319,7 +319,7 @@ func TestRequireLeader(t *testing.T) {
 		select {
 		case err = <-ended:
 		case <-ctx.Done():
-			t.Fatal("the stream lives on")
+			t.Fatal("the stream did not end without a leader")
 		default:
 		}
 	}
@@ -353,7 +353,7 @@ func TestBadClientVersion(t *testing.T) {
 			return
 		}
 	}
-	t.Fatal("not counted")
+	t.Fatal("etcd_server_client_requests_total is missing")
 }
 
 func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {
@@ -387,7 +387,7 @@ func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCStopped, err)
 	select {
 	case <-stopped:
-		t.Fatal("stopped with a call under way")
+		t.Fatal("Stop returned while a call was running")
 	default:
 	}
 	close(leave)

@@ -101,7 +101,7 @@ func TestLeases(t *testing.T) {
 	require.NoError(t, err)
 	requireHeader(t, grant.Header)
 	require.EqualValues(t, 2, grant.TTL)
-	require.Len(t, ids, 2, "an ID that is taken already is not the client's fault")
+	require.Len(t, ids, 2, "a collision of random IDs must be retried")
 	require.Equal(t, ids[1], grant.ID)
 	require.Positive(t, ids[0])
 	require.Positive(t, ids[1])
@@ -188,7 +188,7 @@ func TestMaintenance(t *testing.T) {
 		require.EqualValues(t, 7, raised.Alarms[0].MemberID)
 	}
 	_, err = client.Alarm(ctx, &pb.AlarmRequest{Action: 9})
-	require.Equal(t, codes.InvalidArgument, status.Code(err), "the action that fells etcd")
+	require.Equal(t, codes.InvalidArgument, status.Code(err), "an unknown action, which crashes etcd, must be refused")
 
 	for range 2 {
 		_, err = client.Defragment(ctx, &pb.DefragmentRequest{})

@@ -113,7 +113,7 @@ func TestSnapshotFails(t *testing.T) {
 			t.Cleanup(s.Close)
 			sink := &snapshotSink{fail: c.fail}
 			require.ErrorContains(t, (&maintenanceServer{Server: s}).Snapshot(&pb.SnapshotRequest{}, sink), c.want)
-			require.Len(t, sink.got, c.sent, "no checksum follows")
+			require.Len(t, sink.got, c.sent, "a failed snapshot must not send a checksum")
 		})
 	}
 }

@@ -74,7 +74,7 @@ func TestWhoDoesNotReadIsNotWaitedFor(t *testing.T) {
 					require.ErrorIs(t, err, errStalled)
 					over = true
 				case <-late:
-					t.Fatal("the store is held")
+					t.Fatal("the stalled call did not release the store")
 				case <-clock.Real{}.After(time.Millisecond):
 					manual.Advance(stallCredit)
 				}

@@ -209,7 +209,7 @@ func TestSpanOfQueue(t *testing.T) {
 		return n
 	}
 	require.Eventually(t, func() bool { return queued() > 0 }, 10*time.Second, time.Millisecond)
-	require.Less(t, queued(), writes, "the first does not wait")
+	require.Less(t, queued(), writes, "the first write must not be queued")
 }
 
 // TestWhoIsTraced sends calls that are sampled, that are not, and that have no trace context.
@@ -241,7 +241,7 @@ func TestWhoIsTraced(t *testing.T) {
 		require.Nil(t, tracing.From(ctx))
 	}
 	call, _ = begin(million, unwantedParent)
-	require.Nil(t, call, "the client does not want it")
+	require.Nil(t, call, "the client's trace context disables sampling")
 	call, _ = begin(million, "")
 	require.NotNil(t, call)
 	call, _ = begin(0, "nonsense")

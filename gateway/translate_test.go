@@ -21,7 +21,7 @@ func TestToRange(t *testing.T) {
 		KeysOnly: true, CountOnly: true, MinModRevision: 1, MaxModRevision: 2, MinCreateRevision: 3, MaxCreateRevision: 4,
 	}))
 	require.Equal(t, evaluate.Range{Key: []byte("k"), Revision: -4},
-		toRange(&pb.RangeRequest{Key: []byte("k"), Limit: -3, Revision: -4}), "a limit below zero is none")
+		toRange(&pb.RangeRequest{Key: []byte("k"), Limit: -3, Revision: -4}), "a negative limit must mean no limit")
 
 	// The enums are translated by their numbers.
 	for number := range pb.RangeRequest_SortTarget_name {
@@ -77,7 +77,7 @@ func TestToCompare(t *testing.T) {
 		{"unknown target and result", &pb.Compare{Target: -1, Result: 9}, evaluate.Compare{}, true},
 		{"unknown result", &pb.Compare{Target: pb.Compare_MOD, Result: 9}, evaluate.Compare{}, true},
 		{
-			"unknown result of a value: that there is one", &pb.Compare{Target: pb.Compare_VALUE, Result: 9},
+			"unknown result of a value: holds if the key exists", &pb.Compare{Target: pb.Compare_VALUE, Result: 9},
 			number(evaluate.CompareVersion, evaluate.CompareGreater, 0), false,
 		},
 	} {
@@ -101,10 +101,10 @@ func TestToTxn(t *testing.T) {
 		success, failure       ops
 		readOnly, serializable bool
 	}{
-		{"nothing, which etcd reads without asking anybody", nil, nil, true, false},
+		{"empty, which etcd treats as serializable", nil, nil, true, false},
 		{"ranges", ops{opRange("a", ""), opRange("b", ""), opRange("c", "")}, ops{opRange("d", "")}, true, false},
 		{"serializable", ops{serializable("a")}, ops{serializable("b"), serializable("c")}, true, true},
-		{"one is not", ops{serializable("a")}, ops{opRange("b", ""), serializable("c")}, true, false},
+		{"one range is not serializable", ops{serializable("a")}, ops{opRange("b", ""), serializable("c")}, true, false},
 		{"put", ops{opRange("a", "")}, ops{opPut("b")}, false, false},
 		{"delete", ops{opDel("a", "")}, ops{opDel("b", ""), opDel("c", "")}, false, false},
 		{"nested ranges", ops{opTxn(ops{opRange("a", "")}, nil)}, nil, true, false},

@@ -166,7 +166,7 @@ func TestRequestSize(t *testing.T) {
 			{Compare: []*pb.Compare{{Key: []byte(key)}}},
 			{Compare: []*pb.Compare{{Key: []byte("k"), TargetUnion: &pb.Compare_Value{Value: []byte(key)}}}},
 		} {
-			require.Equal(t, checkSize(req, limit), checkTxnSize(req, limit), "the quick look disagrees with the measure")
+			require.Equal(t, checkSize(req, limit), checkTxnSize(req, limit), "the quick size check disagrees with checkSize")
 		}
 	}
 }

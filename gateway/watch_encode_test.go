@@ -60,7 +60,7 @@ func randomMessage(rnd *rand.Rand, events int) (*eventsMessage, *pb.WatchRespons
 			encoded = pbencode.WithPrevious(encoded, ev.PrevKv)
 		}
 		if !proto.Equal(ev.Kv, kv) {
-			panic("the copy is another")
+			panic("the copy differs from the original")
 		}
 		m.events = append(m.events, encoded)
 	}
@@ -119,7 +119,7 @@ func TestSendFragments(t *testing.T) {
 			got = append(got, decode(t, sent.(*eventsMessage).WireBuffers()))
 			return nil
 		}))
-		require.Len(t, m.events, len(want.Events), "the message is as it was")
+		require.Len(t, m.events, len(want.Events), "sendFragments must restore the events of the message")
 		parts := cutLikeEtcd(want, limit)
 		require.Len(t, got, len(parts))
 		for i := range parts {

@@ -129,7 +129,7 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 		for testutil.ToFloat64(w.server.metrics.stalledStreams) == before {
 			select {
 			case <-late:
-				t.Fatal("the response is waited for")
+				t.Fatal("the stalled watch was not ended")
 			case <-clock.Real{}.After(time.Millisecond):
 				manual.Advance(stallCredit)
 			}

@@ -172,7 +172,7 @@ func (w *watched) expect(want ...string) {
 	w.Helper()
 	for _, s := range want {
 		r, err := w.stream.Recv()
-		require.NoError(w, err, "instead of %q", s)
+		require.NoError(w, err, "expected the response %q", s)
 		require.Equal(w, s, renderWatch(r))
 		require.EqualValues(w, fakeCluster, r.Header.ClusterId)
 		require.EqualValues(w, fakeMember, r.Header.MemberId)

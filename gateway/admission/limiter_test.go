@@ -360,14 +360,14 @@ func TestRefused(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 8, MaxMutatingInflight: 8, MaxWait: time.Second})
 		release := fill(t, l)
 		began := clock.Real{}.Now()
-		err := serve(t.Context(), l, put("/registry/pods/a"), func() { t.Error("it came in") })
+		err := serve(t.Context(), l, put("/registry/pods/a"), func() { t.Error("the request was admitted") })
 		require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 		require.Equal(t, time.Second, time.Since(began))
 
 		// The client's deadline comes first.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		err = serve(ctx, l, put("/registry/pods/a"), func() { t.Error("it came in") })
+		err = serve(ctx, l, put("/registry/pods/a"), func() { t.Error("the request was admitted") })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 
 		// The queues of a flow hold exactly this many.
@@ -555,7 +555,7 @@ func TestRandom(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(random.IntN(2000))*time.Microsecond)
 				_ = serve(from(ctx, fmt.Sprintf("192.0.2.%d", i%4)), l, put("/registry/pods/a"), func() {
 					if n := inside.Add(1); n > 3 {
-						t.Errorf("%d are inside", n)
+						t.Errorf("%d requests run at once, over the limit of 3", n)
 					}
 					served.Add(1)
 					inside.Add(-1)

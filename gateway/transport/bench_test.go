@@ -45,7 +45,7 @@ func BenchmarkRequests(b *testing.B) {
 			}
 			b.ReportMetric(float64(cpuTime()-began)/float64(conns*calls), "cpu-ns/op")
 			if taken < b.N*size {
-				b.Fatalf("%d bytes have come of %d requests", taken, b.N)
+				b.Fatalf("received only %d bytes in %d requests", taken, b.N)
 			}
 		})
 	}

@@ -39,7 +39,7 @@ func testLastAnswer(t *testing.T, read bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return c.closing.last == id && len(c.calls) == 0 && !c.writing && c.out == nil
-	}, patience, tickly, "the socket does not take the answer")
+	}, patience, tickly, "the answer was not written to the socket")
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -66,7 +66,7 @@ func testLastAnswer(t *testing.T, read bool) {
 			return c.initialWindow == int64(maxWindow-i-1) || c.err != nil
 		}, patience, tickly)
 	}
-	require.Positive(t, c.backlog.bytes(), "the client's side has everything")
+	require.Positive(t, c.backlog.bytes(), "the socket's send queue must not be empty")
 	for range srv.inTicks(srv.cfg.WriteTimeout) / 2 {
 		advance(srv, clk)
 	}
@@ -76,7 +76,7 @@ func testLastAnswer(t *testing.T, read bool) {
 			clk.Advance(srv.tickLength)
 			return len(connsOf(srv)) == 0
 		}, patience, tickly)
-		require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "only its silence has ended it")
+		require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 		<-stopped
 		return
 	}

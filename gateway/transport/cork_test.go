@@ -32,7 +32,7 @@ func corkedStreams(t *testing.T, n int, patience time.Duration) (*proxy, []*serv
 
 func (p *proxy) awaitBytes(s *serverStream) {
 	p.t.Helper()
-	p.until("a message", func() bool { return p.seen(s.call.id).bytes > 0 })
+	p.until("no message arrived", func() bool { return p.seen(s.call.id).bytes > 0 })
 }
 
 // TestCorksMakeOneWrite checks that nothing is written until the last stream is uncorked, and that
@@ -56,7 +56,7 @@ func TestCorksMakeOneWrite(t *testing.T) {
 	frame := len(data(1, 0, make([]byte, messagePrefix+100)))
 	require.Equal(t, 50*frame, socket.out.Len())
 	require.NoError(t, streams[0].SendMsg(blank{size: 100}))
-	require.Equal(t, 51*frame, socket.out.Len(), "a message without a cork waits")
+	require.Equal(t, 51*frame, socket.out.Len(), "a message was held back although no stream is corked")
 }
 
 // TestCorksEnd checks that a stream that never uncorks does not hold back the messages of other streams

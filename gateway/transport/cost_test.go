@@ -17,7 +17,7 @@ import (
 )
 
 // peers makes TestCosts use a grpc-go server, for comparison. No limits are checked then.
-var peers = flag.Bool("peers", false, "let grpc-go serve what TestCosts sends, and hold it to nothing")
+var peers = flag.Bool("peers", false, "run TestCosts against a grpc-go server, without checking limits")
 
 // cost is a kind of abusive client, with the limit on its cost.
 type cost struct {

@@ -76,7 +76,7 @@ func TestFloods(t *testing.T) {
 			r := dialRaw(t, srv, false)
 			taken, err := r.push(patience, 10<<20, func(i int) []byte { return c.next(r, i) })
 			require.Error(t, err)
-			require.False(t, isBlocked(err), "the connection goes on")
+			require.False(t, isBlocked(err), "the server did not close the connection")
 			require.LessOrEqual(t, taken, c.most)
 			requireServed(t, srv)
 		})

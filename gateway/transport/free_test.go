@@ -85,7 +85,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			})
 			r := dialRaw(t, srv, true)
 			end(t, e, connsOf(srv)[0], r)
-			require.Eventually(t, func() bool { return len(freed) > 0 }, patience, tickly, "the connection is locked")
+			require.Eventually(t, func() bool { return len(freed) > 0 }, patience, tickly, "the answer was not freed; the connection may be locked")
 		})
 	}
 }

@@ -83,5 +83,5 @@ func TestTooManyPages(t *testing.T) {
 	p.requireOK(p.ask(1, askRead, 1)...)
 	p.cancel(first)
 	last := get()
-	p.until("the request to be served", func() bool { return p.conn.calls[last] != nil })
+	p.until("the request was not served", func() bool { return p.conn.calls[last] != nil })
 }

@@ -33,7 +33,7 @@ func TestReceiverEndsWithHandler(t *testing.T) {
 	case err := <-left:
 		require.Error(t, err)
 	case <-clock.Real{}.After(3 * time.Second):
-		t.Fatal("it waits for ever")
+		t.Fatal("RecvMsg did not return after the handler returned")
 	}
 }
 
@@ -54,5 +54,5 @@ func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	_, err = r.write(resets)
 	require.NoError(t, err)
 	require.True(t, r.answered(t))
-	require.Empty(t, e.left, "the connection has ended")
+	require.Empty(t, e.left, "the waiting call was ended")
 }

@@ -80,7 +80,7 @@ func TestIdleFramesOverTime(t *testing.T) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return !c.writing && c.out == nil
-		}, patience, tickly, "a client has that time to take what is sent")
+		}, patience, tickly, "the server's output was not written")
 		for range 100 {
 			advance(srv, clk)
 		}

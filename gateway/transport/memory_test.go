@@ -44,7 +44,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	}
 	require.Equal(t, frameHeaders, kind)
 	kind, _, b := r.next()
-	require.Equal(t, frameData, kind, "the server has an error instead: %q", b)
+	require.Equal(t, frameData, kind, "expected a message, but got %q", b)
 	require.Equal(t, message("hello"), b)
 }
 
@@ -163,7 +163,7 @@ func TestResetWhileWritten(t *testing.T) {
 			break
 		}
 	}
-	require.Zero(t, others, "bytes of other answers")
+	require.Zero(t, others, "freed buffers were sent")
 }
 
 // TestPostponedBound checks that calls that wait for the client to read are bounded by their memory.

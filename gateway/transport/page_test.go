@@ -31,7 +31,7 @@ func TestPageComesOnce(t *testing.T) {
 	require.Equal(t, frameData, kind)
 	require.Contains(t, string(page), "gRPC")
 	kind, _, _ = r.next()
-	require.Equal(t, frameData, kind, "the end")
+	require.Equal(t, frameData, kind, "expected the frame that ends the stream")
 	c := connsOf(srv)[0]
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -200,7 +200,7 @@ func (p *proxy) ends(ids ...uint32) map[string]int {
 	p.t.Helper()
 	counts := map[string]int{}
 	for _, id := range ids {
-		p.until("the end of stream "+strconv.Itoa(int(id)), func() bool { return p.seen(id).end != "" })
+		p.until("timed out waiting for the end of stream "+strconv.Itoa(int(id)), func() bool { return p.seen(id).end != "" })
 		counts[p.seen(id).end]++
 	}
 	return counts
@@ -220,7 +220,7 @@ func (p *proxy) until(what string, cond func() bool) {
 // settle waits until the server can do nothing without the client.
 func (p *proxy) settle() {
 	p.t.Helper()
-	p.until("rest", func() bool {
+	p.until("the server did not become idle", func() bool {
 		for _, s := range p.conn.calls {
 			if s.running && s.readyLocked() {
 				return false

@@ -72,7 +72,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 		p.setWindows(1 << 30)
 	}
 	for seconds := 0; len(p.conn.callsNow()) > 0; seconds++ {
-		require.Less(t, seconds, 1000, "calls are left")
+		require.Less(t, seconds, 1000, "some calls never ended")
 		p.pass(1)
 		for id, s := range p.conn.callsNow() {
 			if seconds > 100 && locked(p.conn, func() bool { return s.incoming != nil && s.running }) {
@@ -118,12 +118,12 @@ func requireInvariants(t *testing.T, c *conn, waited map[string]bool) {
 		case s.queued > 0 && s.sendWindow <= 0:
 			waited["to send"] = true
 		case s.queued > 0, s.complete && !s.running:
-			t.Fatalf("stream %d waits for nothing", id)
+			t.Fatalf("stream %d is waiting without a cause", id)
 		}
 	}
 	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.coming, len(c.line)})
 	require.True(t, c.large.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
-	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "the line stands still")
+	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "calls are in line, but nothing is being sent")
 	for i := range c.budgets {
 		b := &c.budgets[i]
 		require.Equal(t, []int{charged[b], waiting[b]}, []int{b.bytes, b.waiting.Len()})

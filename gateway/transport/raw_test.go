@@ -167,7 +167,7 @@ func (s *script) check(t *testing.T) (frames []http2.Frame) {
 		if errors.Is(err, io.EOF) {
 			return frames
 		}
-		require.NoError(t, err, "the server's frame")
+		require.NoError(t, err, "the server sent an invalid frame")
 		frames = append(frames, frame)
 	}
 }

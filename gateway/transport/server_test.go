@@ -54,7 +54,7 @@ func callAll(t *testing.T, c *grpc.ClientConn) {
 		b := anyBytes(anySize())
 		got, err := call(ctx, c, b, options...)
 		if assert.NoError(t, err) {
-			assert.True(t, bytes.Equal(b, got), "%d bytes came back of %d", len(got), len(b))
+			assert.True(t, bytes.Equal(b, got), "the echo differs: got %d bytes, sent %d", len(got), len(b))
 		}
 		if sent != "" {
 			assert.Equal(t, []string{sent}, header[keyEcho])
@@ -132,7 +132,7 @@ func streamAll(t *testing.T, c *grpc.ClientConn) {
 	for _, b := range sent {
 		m := new(wrapperspb.BytesValue)
 		if err := s.RecvMsg(m); err != nil || !bytes.Equal(b, m.Value) {
-			t.Errorf("%v, or other bytes", err)
+			t.Errorf("the echo failed or differs: %v", err)
 			return
 		}
 	}
@@ -176,7 +176,7 @@ func TestGracefulStop(t *testing.T) {
 	exchange("while it stops")
 	select {
 	case <-stopped:
-		t.Fatal("the server did not wait")
+		t.Fatal("GracefulStop returned while a stream was open")
 	default:
 	}
 	require.NoError(t, s.CloseSend())

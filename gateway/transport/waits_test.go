@@ -143,7 +143,7 @@ func TestStalledUploads(t *testing.T) {
 	p.settle()
 	require.Zero(t, p.seen(id).granted, "the upload has not waited")
 	p.pass(2)
-	p.until("its turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
+	p.until("the upload did not get a turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
 	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
 	p.requireOK(id)
 	// An upload that has lost its turn may continue, however slowly.
@@ -163,7 +163,7 @@ func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	for range maxUploads {
 		p.upload(m[:len(m)-1])
 	}
-	p.until("no memory", func() bool { return p.conn.unfinished == maxUnfinished })
+	p.until("the uploads did not use up the memory", func() bool { return p.conn.unfinished == maxUnfinished })
 	for _, m := range [][]byte{order(askWrite, 1, 0), m} {
 		id := p.upload(m)
 		p.send(data(id, flagEndStream, nil))
@@ -196,7 +196,7 @@ func TestReaderWaitsForOrphans(t *testing.T) {
 	p.cancel(ids[1:]...)
 	_, err := p.write(appendReset(nil, ids[0], codeCancel))
 	require.NoError(t, err)
-	p.until("the bound", func() bool { return p.conn.orphans == maxOrphans })
+	p.until("the canceled calls did not reach maxOrphans", func() bool { return p.conn.orphans == maxOrphans })
 	close(gate)
 	p.requireOK(p.ask(1, askWrite, 1)...)
 }
@@ -292,13 +292,13 @@ func TestWindowProbe(t *testing.T) {
 		call(100)
 	}
 	p := &proxy{t: t, conn: connsOf(srv)[0]}
-	p.until("the first probe to be put off", func() bool { return p.conn.probed && p.conn.probedAt == 0 })
+	p.until("the ack of the first probe was not delayed", func() bool { return p.conn.probed && p.conn.probedAt == 0 })
 	p.conn.tick(srv.ticks.Load())
-	p.until("its answer", func() bool { return !p.conn.probed })
+	p.until("the tick did not ack the probe", func() bool { return !p.conn.probed })
 	for range 10 {
 		call(mib)
 	}
-	p.until("wider windows", func() bool { return p.conn.initialWindow > defaultWindow })
+	p.until("the client did not widen its windows", func() bool { return p.conn.initialWindow > defaultWindow })
 }
 
 type discardCodec struct{ encoding.CodecV2 }

@@ -59,7 +59,7 @@ func TestReaderGoesOnReading(t *testing.T) {
 	for range 10 {
 		b, _ := r.call("hello")
 		_, err := r.write(b)
-		require.NoError(t, err, "nobody reads")
+		require.NoError(t, err, "the server has stopped reading")
 	}
 }
 
@@ -75,16 +75,16 @@ func TestWhoReadsNothingIsHeard(t *testing.T) {
 	require.NoError(t, err)
 	<-e.entered
 	_, err = r.write(appendReset(nil, id, codeCancel))
-	require.NoError(t, err, "nobody reads")
+	require.NoError(t, err, "the server has stopped reading")
 	require.ErrorIs(t, <-e.left, context.Canceled)
 	b, _ = r.call(askWait)
 	_, err = r.write(b)
-	require.NoError(t, err, "nobody reads")
+	require.NoError(t, err, "the server has stopped reading")
 	<-e.entered
 	c := connsOf(srv)[0]
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	require.True(t, c.writing, "the client has read")
+	require.True(t, c.writing, "the write must still be blocked")
 }
 
 // TestEndsBeforeItIsTaken checks that a call's context ends when its handler returns, even if the client
@@ -115,7 +115,7 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 		select {
 		case <-done:
 		case <-clock.Real{}.After(10 * time.Second):
-			t.Errorf("%s: nobody reads", path)
+			t.Errorf("%s: the context did not end with the handler", path)
 		}
 	}
 }

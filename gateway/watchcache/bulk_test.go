@@ -71,7 +71,7 @@ func TestBulkOfNobody(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
 	r.deleteAll("x", "a", "b")
-	require.Zero(t, r.store.views.Load(), "there are no watchers")
+	require.Zero(t, r.store.views.Load(), "no view may be pinned without watchers")
 	r.pass()
 	s := r.hub.NewStream()
 	r.add(s, "y", "", 0)
@@ -98,7 +98,7 @@ func TestBulkBesideClose(t *testing.T) {
 	r.deleteAll("x", "a", "b")
 	require.EqualValues(t, 1, r.store.views.Load())
 	r.pass()
-	require.Zero(t, r.store.views.Load(), "nothing is loaded any more")
+	require.Zero(t, r.store.views.Load(), "a closed hub must release the view")
 	go r.hub.run()
 	r.hub.Close()
 	r.put("a=2 b=2")
@@ -122,7 +122,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.Equal(t, []string{"x@3: 3:x=put"}, r.drain(s))
 	<-r.hub.reads
 	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
-	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "they are not kept")
+	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "the events of the large revision must not be kept")
 
 	// A watcher from the past reads from the store. The first revision, which puts the keys, is large too.
 	r.hub.Restored(r.store.Revision())

@@ -39,7 +39,7 @@ func TestHistory(t *testing.T) {
 	require.Equal(t, h.bytes.Load(), total.Load())
 	require.Equal(t, []int64{11, 13, 13}, read(11))
 	require.Equal(t, []int64{13, 13}, read(12))
-	require.Equal(t, []int64{-1}, read(10), "there may have been one that is gone")
+	require.Equal(t, []int64{-1}, read(10), "events at revision 10 may have been dropped")
 	require.Empty(t, read(14))
 
 	// Half of revision 13 is dropped, so reads from 13 must fail.
@@ -63,7 +63,7 @@ func TestHistory(t *testing.T) {
 	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), allEvents: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))
-	require.EqualValues(t, 10, full.start, "10 is gone")
+	require.EqualValues(t, 10, full.start, "prepend must not leave a gap at revision 10")
 	full.prepend(5, 10, changesAt(6, 8, 9))
 	require.EqualValues(t, 6, full.start)
 	require.Equal(t, []int64{8, 9, 11, 12}, revisionsOf(full.events))

@@ -23,7 +23,7 @@ func TestLive(t *testing.T) {
 	require.Empty(t, r.drain(s))
 
 	r.put("a=1")
-	require.Empty(t, r.drain(s), "the hub has not passed")
+	require.Empty(t, r.drain(s), "the hub has not run a pass yet")
 	r.pass()
 	<-s.Wake()
 	require.Equal(t, []string{"a@2: 2:a=1"}, r.drain(s))
@@ -93,7 +93,7 @@ func TestStart(t *testing.T) {
 	}, r.drain(s))
 	r.put("a=5")
 	r.pass()
-	require.Len(t, r.drain(s), 4, "all but the one that begins at 6")
+	require.Len(t, r.drain(s), 4, "all watchers except the one that starts at 6")
 	r.put("a=6")
 	r.pass()
 	require.Len(t, r.drain(s), 5)
@@ -132,7 +132,7 @@ func TestOpenRevisions(t *testing.T) {
 	require.Equal(t, []string{"a@3: 2:a=2 3:a=3"}, r.drain(s))
 	_, revision, err := s.Add(Watch{Key: []byte("b"), Owner: "b"})
 	require.NoError(t, err)
-	require.EqualValues(t, 5, revision, "it begins after what is shown")
+	require.EqualValues(t, 5, revision, "the watch must begin after the shown revision")
 	s.RequestProgress()
 	require.Empty(t, r.drain(s))
 
@@ -468,7 +468,7 @@ func TestCompacted(t *testing.T) {
 	r.store.compacted.Store(4)
 	s := r.hub.NewStream()
 	r.add(s, "a", "", 3)
-	require.Equal(t, []string{"a: compacted 4"}, r.drain(s), "although the window has it")
+	require.Equal(t, []string{"a: compacted 4"}, r.drain(s), "the watch must be refused even though the window has its events")
 	r.add(s, "a", "", 4)
 	require.Equal(t, []string{"a@5: 4:-a 5:a=5"}, r.drain(s))
 	require.EqualValues(t, 1, r.hub.watchers.Load())
@@ -489,7 +489,7 @@ func TestCompacted(t *testing.T) {
 	r.store.compacted.Store(11)
 	require.Equal(t, []string{"a: compacted 11"}, r.drain(slow))
 	slow.RequestProgress()
-	require.Empty(t, r.drain(slow), "nobody is left to be told")
+	require.Empty(t, r.drain(slow), "a stream without watchers must get no progress")
 }
 
 // A failure of the store ends the stream with that error.
@@ -555,7 +555,7 @@ func TestPrevious(t *testing.T) {
 	r.put("a=9", "a=10", "a=11")
 	r.pass()
 	r.store.compacted.Store(10)
-	require.Equal(t, []string{"p@11: 9:a=9 10:a=10 11:a=11(10)"}, r.drain(s), "although the hub knows it")
+	require.Equal(t, []string{"p@11: 9:a=9 10:a=10 11:a=11(10)"}, r.drain(s), "a compacted value must be omitted even if it is cached")
 	r.hub.Restored(11)
 	late := r.hub.NewStream()
 	watch.Start = 10
@@ -582,7 +582,7 @@ func TestPreviousValues(t *testing.T) {
 	for range 11 {
 		note("b")
 	}
-	require.Nil(t, note("a"), "forgotten")
+	require.Nil(t, note("a"), "the key must be forgotten after two generations")
 	require.LessOrEqual(t, len(p.young)+len(p.old), 4)
 }
 
@@ -590,7 +590,7 @@ func TestProgress(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
 	s.RequestProgress()
-	require.Empty(t, r.drain(s), "nobody to be told")
+	require.Empty(t, r.drain(s), "a stream without watchers must get no progress")
 	a := r.add(s, "a", "", 0)
 	s.RequestProgress()
 	s.RequestProgress()

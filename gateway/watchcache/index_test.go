@@ -105,7 +105,7 @@ func TestWindow(t *testing.T) {
 		require.NotEqual(t, "no", from(w.start.Load()+1))
 	}
 	require.True(t, old.seg.evicted.Load())
-	require.NotNil(t, p.next(), "whoever has a place can read on")
+	require.NotNil(t, p.next(), "a reader in an evicted segment must be able to continue")
 	w.reset(2000)
 	require.Equal(t, "no", from(2000))
 	require.Empty(t, from(2001))

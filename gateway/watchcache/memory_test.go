@@ -65,7 +65,7 @@ func TestMemoryWithPrevious(t *testing.T) {
 			for _, e := range d.Events {
 				full, err := hub.WithPrevious(e)
 				require.NoError(t, err)
-				require.Greater(t, len(full), len(store.value), "it has a previous value")
+				require.Greater(t, len(full), len(store.value), "the event lacks its previous value")
 				given++
 			}
 		}

@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	seedFlag  = flag.Uint64("watchcache.seed", 0, "seed of TestRandom; 0 is the usual ones")
+	seedFlag  = flag.Uint64("watchcache.seed", 0, "first seed of TestRandom; 0 picks one")
 	roundFlag = flag.Int("watchcache.rounds", 6, "how many seeds TestRandom runs")
 )
 
@@ -340,11 +340,11 @@ func (c *client) pending(w *watched) *mvccpb.Event {
 func (c *client) check(d *Delivery) error {
 	if d.Watcher == nil {
 		if d.Revision < c.shown {
-			return fmt.Errorf("progress %d goes back behind %d", d.Revision, c.shown)
+			return fmt.Errorf("progress %d is below the shown revision %d", d.Revision, c.shown)
 		}
 		c.shown = d.Revision
 		if len(c.watches) == 0 {
-			return fmt.Errorf("progress for nobody")
+			return fmt.Errorf("progress for a stream without watchers")
 		}
 		for _, w := range c.watches {
 			if err := c.checkProgress(w, d.Revision); err != nil {
@@ -355,7 +355,7 @@ func (c *client) check(d *Delivery) error {
 	}
 	w := c.watches[d.Watcher]
 	if w == nil {
-		return fmt.Errorf("something for a watcher that is gone")
+		return fmt.Errorf("delivery for a removed watcher")
 	}
 	if d.Compacted != 0 {
 		delete(c.watches, d.Watcher)
@@ -367,7 +367,7 @@ func (c *client) check(d *Delivery) error {
 	for _, e := range d.Events {
 		want := c.pending(w)
 		if want == nil {
-			return fmt.Errorf("%v more than there is", e.Plain())
+			return fmt.Errorf("unexpected event %v", e.Plain())
 		}
 		w.at++
 		if err := c.checkEvent(w, e, want); err != nil {
@@ -392,7 +392,7 @@ func (c *client) checkEvent(w *watched, e *Event, want *mvccpb.Event) error {
 	ev, rev := e.Plain(), want.Kv.ModRevision
 	if ev.PrevKv != nil || ev.Type != want.Type || ev.Kv.ModRevision != rev ||
 		string(ev.Kv.Key) != string(want.Kv.Key) || string(ev.Kv.Value) != string(want.Kv.Value) {
-		return fmt.Errorf("given %v, want %v", ev, want)
+		return fmt.Errorf("got %v, want %v", ev, want)
 	}
 	if !w.watch.Previous {
 		return nil

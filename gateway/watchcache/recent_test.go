@@ -66,7 +66,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	store.bytes.Store(0)
 	hub.pass()
 	change(20*mib, false)
-	require.InDelta(t, 20*mib, hub.window.bytes.Load(), slack*mib*2, "the hub has not taken them")
+	require.InDelta(t, 20*mib, hub.window.bytes.Load(), slack*mib*2, "events that the hub has not read must be kept")
 	for hub.pass() {
 	}
 	require.Zero(t, hub.overruns.Load())
