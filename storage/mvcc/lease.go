@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -26,7 +27,9 @@ func splitLease(row []byte) (ttl, remaining int64, err error) {
 	t, n := binary.Uvarint(row)
 	if n > 0 {
 		if r, m := binary.Uvarint(row[n:]); m > 0 {
-			return int64(t), int64(r), nil
+			// Released versions may have stored a TTL of 0 with a checkpoint. The remaining TTL is the best
+			// substitute: with 0, a renewal would end the lease.
+			return int64(cmp.Or(t, r)), int64(r), nil
 		}
 	}
 	return 0, 0, fmt.Errorf("mvcc: bad lease row %x", row)
@@ -36,7 +39,7 @@ func splitLease(row []byte) (ttl, remaining int64, err error) {
 // engine.ErrNotFound.
 func (b *Batch) leaseTTL(id int64) (int64, error) {
 	for i := len(b.out.Leases) - 1; i >= 0; i-- {
-		if c := b.out.Leases[i]; c.ID == id && c.Kind != LeaseCheckpointed {
+		if c := b.out.Leases[i]; c.ID == id && (c.Kind == LeaseGranted || c.Kind == LeaseRevoked) {
 			if c.Kind == LeaseRevoked {
 				return 0, engine.ErrNotFound
 			}

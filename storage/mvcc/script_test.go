@@ -79,7 +79,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	//	                            lease before are those that follow from the
 	//	                            versions before it
 	//	del KEY
-	//	grant ID TTL, revoke ID, checkpoint ID REMAINING
+	//	grant ID TTL, revoke ID, checkpoint ID REMAINING, join ID GROUP, leave ID GROUP
 	//	compact REVISION
 	//	nothing                     an entry without effects
 	//	@REVISION                   first in the line: the revision, if it is not
@@ -352,6 +352,10 @@ func special(effects *mvcc.Effects, args []string) error {
 		effects.LeaseRevoke(n[0])
 	case "checkpoint":
 		effects.LeaseCheckpoint(n[0], n[1])
+	case "join":
+		effects.LeaseJoin(n[0], mvcc.GroupID(n[1]))
+	case "leave":
+		effects.LeaseLeave(n[0], mvcc.GroupID(n[1]))
 	case "compact":
 		effects.Compact(n[0])
 	case "nothing":
