@@ -110,8 +110,11 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done Finished, 
 	if err := refuseNoRoom(noRoom(ctx, m.cfg.To)); err != nil {
 		return done, err
 	}
-	if revision, err := m.authRevision(ctx); err != nil || revision != users.revision {
-		return done, errors.Join(err, ErrStillWritten)
+	switch revision, err := m.authRevision(ctx); {
+	case err != nil:
+		return done, err
+	case revision != users.revision:
+		return done, ErrStillWritten
 	}
 	done.asked = true
 	if done.Revision, err = m.end(ctx, guard, users.rows); err != nil {

@@ -49,7 +49,10 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 		}
 		*field, row = int64(v), row[n:]
 	}
-	if err != nil || len(prefix) < slotPrefixLen {
+	if len(prefix) < slotPrefixLen {
+		err = errors.New("the key is truncated")
+	}
+	if err != nil {
 		return at, u, fmt.Errorf("history: malformed usage row: %x: %w", key, err)
 	}
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil

@@ -269,7 +269,10 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 		},
 		written: r.num(), writtenBytes: r.num(), at: bytes.Clone(r.bytes()),
 	}
-	if err := errors.Join(r.err, d.check()); err != nil || len(r.buf) > 0 {
+	if r.err == nil && len(r.buf) > 0 {
+		r.err = errors.New("trailing bytes")
+	}
+	if err := errors.Join(r.err, d.check()); err != nil {
 		return nil, fmt.Errorf("mvcc: malformed bulk delete row: %x: %x: %w", key, row, err)
 	}
 	return d, nil
