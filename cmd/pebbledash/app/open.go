@@ -198,7 +198,7 @@ func (j *joined) memberConfig(ver string) member.Config {
 		MemTableBytes:   c.MemTableBytes,
 		Version:         ver,
 		TickInterval:    c.HeartbeatInterval,
-		ElectionTicks:   int(c.ElectionTimeout / c.HeartbeatInterval),
+		ElectionTicks:   c.ElectionTicks(),
 		Clock:           env.Clock,
 		Logger:          env.Logger,
 		Registerer:      env.Registry,
