@@ -16,7 +16,10 @@ import (
 // and immediately puts some of them again. All members end up with the same keys, and the log stays small.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
-	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats, cfg.MaxListed = group.BulkFormats, 20 })
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		cfg.Formats, cfg.MaxListed = group.BulkFormats, 20
+	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
 	}
@@ -67,7 +70,7 @@ func TestBulkDeletes(t *testing.T) {
 		require.Empty(t, attached(t, n, int64(i+1)))
 	}
 	for _, n := range c.nodes {
-		require.Positive(t, n.sink.inBulk(), n.name)
+		c.eventually(func() bool { return n.sink.inBulk() > 0 }, n.name+" published no bulk delete")
 	}
 	c.same()
 	rev := c.nodes[0].Revision()
@@ -81,7 +84,10 @@ func TestBulkDeletes(t *testing.T) {
 // TestBulkDeletesWait: the log lists each deleted key until all members read the bulk format.
 func TestBulkDeletesWait(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
-	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats, cfg.MaxListed = reads[cfg.Name], 2 })
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		cfg.Formats, cfg.MaxListed = reads[cfg.Name], 2
+	})
 	some := func() {
 		for i := range 10 {
 			c.nodes[0].put(fmt.Sprintf("/registry/pods/%d", i), "v")
@@ -106,7 +112,7 @@ func TestBulkDeletesWait(t *testing.T) {
 		c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
 	}
 	some()
-	require.Positive(t, c.nodes[0].sink.inBulk())
+	c.eventually(func() bool { return c.nodes[0].sink.inBulk() > 0 }, "no bulk delete was published")
 }
 
 func attached(t *testing.T, n *node, id int64) [][]byte {

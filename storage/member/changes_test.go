@@ -31,8 +31,9 @@ type mortals struct {
 	lost int
 }
 
-// newMortals starts a cluster with the given number of founding members.
-func newMortals(t *testing.T, lost, founders int) *mortals {
+// newMortals starts a cluster with the given number of founding members. The functions in more modify
+// each Config.
+func newMortals(t *testing.T, lost, founders int, more ...func(*member.Config)) *mortals {
 	t.Helper()
 	c := &mortals{dead: map[string]*atomic.Bool{}, lost: lost}
 	c.cluster = newCluster(t, 0, func(cfg *member.Config) {
@@ -41,6 +42,9 @@ func newMortals(t *testing.T, lost, founders int) *mortals {
 		c.dead[cfg.Name] = dead
 		c.mu.Unlock()
 		cfg.MaxLearners = 2
+		for _, change := range more {
+			change(cfg)
+		}
 		cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if dead.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 				return errKilled
@@ -137,7 +141,8 @@ var crashes = map[string]int{"killed": 0, "power lost": 100}
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			c := newMortals(t, lost, 1)
+			// noteChange, on which this test depends, gives up after an election timeout.
+			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)
 			d := c.joined(a, true)

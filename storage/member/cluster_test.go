@@ -110,6 +110,20 @@ func (s *sink) Restored(revision int64) {
 	s.restored++
 }
 
+// upTo returns the last published revision. It may be below the closed revision, which advances first.
+func (s *sink) upTo() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.revision
+}
+
+// restores returns how often Restored was called.
+func (s *sink) restores() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.restored
+}
+
 // from formats the published events at or after a revision.
 func (s *sink) from(revision int64) (out []string) {
 	s.mu.Lock()
@@ -413,7 +427,7 @@ func TestClusterWrites(t *testing.T) {
 	c.same()
 	// All members publish the same events in the same order.
 	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.Closed() >= res.Revision }, "a member lags")
+		c.eventually(func() bool { return n.sink.upTo() >= res.Revision }, "a member did not publish the transaction")
 	}
 	want := c.nodes[0].sink.from(2)
 	require.GreaterOrEqual(t, len(want), 3*3*4+4)
@@ -472,7 +486,7 @@ func TestMembersNow(t *testing.T) {
 // TestClusterLeases grants, attaches, renews and revokes through different
 // members.
 func TestClusterLeases(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
 	a.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
 	for i, key := range groupKeys {
@@ -498,6 +512,7 @@ func TestClusterLeases(t *testing.T) {
 	for _, key := range groupKeys {
 		require.Empty(t, d.get(key))
 	}
+	c.eventually(func() bool { return d.sink.upTo() >= rev }, "the revocation was not published")
 	var deleted []string
 	for _, e := range d.sink.from(rev) {
 		deleted = append(deleted, e[strings.Index(e, "DELETE"):])
@@ -559,7 +574,7 @@ func TestMoveLead(t *testing.T) {
 // TestMemberJoins adds a learner, waits until it has caught up, and promotes it. Then it removes another member
 // and the leader, each of which stops by itself.
 func TestMemberJoins(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	for i := range 20 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "before")
 	}
@@ -685,7 +700,7 @@ func TestMemberUpdate(t *testing.T) {
 
 // TestClusterRestarts stops all members and starts them again, more than once.
 func TestClusterRestarts(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	for i := range 40 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i%7), fmt.Sprint(i))
 	}
@@ -742,6 +757,7 @@ func TestMinority(t *testing.T) {
 // watchers are notified that they have missed events.
 func TestLaggingMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
 		cfg.CatchUpEntries = 5
 		cfg.MemTableBytes = 64 << 10
 	})
@@ -765,7 +781,7 @@ func TestLaggingMember(t *testing.T) {
 	c.open(lags)
 	c.eventually(func() bool { return lags.Closed() >= last }, "the member does not catch up")
 	require.Positive(t, lags.log.count("receiving a snapshot"), "the logs were not truncated")
-	require.Positive(t, lags.sink.restored)
+	c.eventually(func() bool { return lags.sink.restores() > 0 }, "the watchers were not notified of the snapshot")
 	c.same()
 	for i := range 8 {
 		require.Empty(t, lags.get(fmt.Sprintf("%s/%d", groupKeys[i%4], i)))
@@ -777,7 +793,7 @@ func TestLaggingMember(t *testing.T) {
 	require.Len(t, lags.Members(), 3)
 
 	// The member has fully recovered, and can become the sequencer.
-	require.NoError(t, c.leader().MoveLeader(t.Context(), lags.id()))
+	c.eventually(func() bool { return c.leader().MoveLeader(t.Context(), lags.id()) == nil }, "the leadership did not move")
 	rev := lags.put(groupKeys[2], "of the one that lagged")
 	require.Equal(t, "of the one that lagged", c.nodes[0].get(groupKeys[2]))
 	c.eventually(func() bool { return len(lags.sink.from(rev)) == 1 }, "the put was not published")

@@ -50,7 +50,7 @@ func (n *node) damage(key string) {
 
 // TestCompare checks that Compare identifies the member with damaged data.
 func TestCompare(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	for i := range 40 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "value")
 	}

@@ -73,7 +73,7 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 	restored := func(group string) float64 {
 		return metricOf(t, registries["c"], "pebbledash_group_snapshots_restored_total", group)
 	}
-	c.eventually(func() bool { return restored("pods") == 1 }, "pods are not restored")
+	c.eventually(func() bool { return restored("pods") >= 1 }, "pods are not restored")
 	require.Zero(t, restored("core"))
 	crashed := lags.fs.CrashClone(engine.CrashCloneCfg{})
 	close(release)

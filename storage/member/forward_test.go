@@ -44,7 +44,10 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 	for i, op := range ops {
 		p := &group.Proposal{}
 		p.Set(ctx, op, c)
-		require.True(n.c.t, all.Add(p, member.TableVersion{}))
+		// After a stall of the process the sequencer refuses batches for an election timeout (mayBeDeposed).
+		if add := func() bool { return all.Add(p, member.TableVersion{}) }; !add() {
+			n.c.eventually(add, "the batch does not accept the request")
+		}
 		ps[i] = p
 	}
 	c.Add(len(ops))

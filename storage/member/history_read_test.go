@@ -41,6 +41,7 @@ func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all [
 // TestVersions compares the members' history with what was written, after compactions and restarts.
 func TestVersions(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
 		withHistory(cfg)
 		cfg.Formats, cfg.MaxListed = group.BulkFormats, 2 // Larger deletes are bulk deletes.
 	})

@@ -22,7 +22,10 @@ func withHistory(cfg *member.Config) {
 
 // TestHistory reads compacted versions from the data directories, including that of a killed member.
 func TestHistory(t *testing.T) {
-	c := newCluster(t, 3, withHistory)
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		withHistory(cfg)
+	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
 	}

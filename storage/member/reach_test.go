@@ -31,6 +31,6 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))
-	// After the snapshot the member can become the leader.
-	require.NoError(t, other.MoveLeader(t.Context(), l.lags.id()))
+	// The member can become the leader once the transfer has ended, which may be after it has begun to serve.
+	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.lags.id()) == nil }, "the leadership did not move")
 }

@@ -28,6 +28,7 @@ func TestAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
 		clk := steppedClock{by: new(atomic.Int64)}
 		c := newCluster(t, size, func(cfg *member.Config) {
+			steady(cfg)
 			cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 		})
 		leader := c.leader()

@@ -18,6 +18,7 @@ func TestRecords(t *testing.T) {
 	var mu sync.Mutex
 	told := 0
 	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
 		cfg.RecordsChanged = func(table string) {
 			if table == "of-test" {
 				mu.Lock()
@@ -80,7 +81,7 @@ func TestRecords(t *testing.T) {
 
 // TestRecordsAreGuarded: of concurrent writers that have seen the same version, only one succeeds.
 func TestRecordsAreGuarded(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	const each = 20
 	var all sync.WaitGroup
 	errs := make([]error, 6)

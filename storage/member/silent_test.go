@@ -59,6 +59,7 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 		l := cfg.PeerListeners[0]
 		t.Cleanup(func() { _ = l.Close() })
 		cfg.PeerListeners = []net.Listener{newSilentHost(l)}
+		steady(cfg)
 		cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 	})
 	leader := c.leader()

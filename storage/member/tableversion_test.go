@@ -14,7 +14,7 @@ import (
 // TestTableVersion sends every member writes and reads that were checked against an outdated table. The
 // member may not know the newer version yet.
 func TestTableVersion(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newCluster(t, 3, steady)
 	b := member.TableVersion{Table: "of-test"}
 	var err error
 	b.Version, err = c.nodes[0].WriteRecords(t.Context(), b.Table, 0, nil)

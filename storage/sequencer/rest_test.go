@@ -18,7 +18,7 @@ func TestRest(t *testing.T) {
 		r.begin()
 		r.gate.closed.Store(true)
 		busy := r.async(put(keys[3], "busy"))
-		r.until(func() bool { return r.gate.waiting.Load() > 0 })
+		r.await(func() bool { return r.gate.waiting.Load() > 0 })
 		resumed := make(chan func(), 1)
 		go func() {
 			resume, err := r.Rest(context.Background())
@@ -27,14 +27,14 @@ func TestRest(t *testing.T) {
 			}
 			resumed <- resume
 		}()
-		r.settle(func() bool { return r.inRound() })
+		r.await(r.inRound)
 		require.Empty(t, resumed, "Rest returned while a request was in flight")
 		r.gate.open()
 		resume := <-resumed
 		require.NoError(t, (<-busy).err)
 
 		alone, multi := r.async(put(keys[3], "later")), r.async(everywhere("later"))
-		r.settle(func() bool { return r.queued() == 1 })
+		r.await(func() bool { return r.queued() == 1 })
 		require.Empty(t, alone)
 		require.Empty(t, multi)
 		if ends {
@@ -61,7 +61,7 @@ func TestRestGivenUp(t *testing.T) {
 	r.begin()
 	r.gate.closed.Store(true)
 	busy := r.async(put(keys[3], "busy"))
-	r.until(func() bool { return r.gate.waiting.Load() > 0 })
+	r.await(func() bool { return r.gate.waiting.Load() > 0 })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err = r.Rest(ctx)

@@ -324,6 +324,17 @@ func (r *rig) until(done func() bool) {
 	}
 }
 
+// await is like until, but lets no sync pass the gate, however slow the machine is.
+func (r *rig) await(done func() bool) {
+	r.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	for !done() {
+		require.NoError(r.t, ctx.Err(), "timed out waiting for the condition")
+		r.settle(done)
+	}
+}
+
 // settle yields to other goroutines for a while, or until done returns true. It lets no sync pass the gate.
 func (r *rig) settle(done func() bool) {
 	for range 3000 {

@@ -19,7 +19,7 @@ func TestRoundsAreShort(t *testing.T) {
 	before := r.counts.rounds.Load()
 	r.gate.closed.Store(true)
 	busy := r.async(put(keys[3], "busy"))
-	r.until(func() bool { return r.gate.waiting.Load() > 0 })
+	r.await(func() bool { return r.gate.waiting.Load() > 0 })
 	// The first round has one request, and the next could have the other four.
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {

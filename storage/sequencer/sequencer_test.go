@@ -238,11 +238,8 @@ func TestCoreGoesOn(t *testing.T) {
 	multi := r.async(everywhere("x"))
 	r.until(func() bool { return r.applied(0).Revision == 2 })
 	one := r.async(put(keys[0], "y"))
-	evaluated := func() bool { return !r.line.IsSettled(mvcc.OnlyCore, 3) }
-	for i := 0; i < 100 && !evaluated(); i++ {
-		r.settle(evaluated) // without the disk
-	}
-	require.True(t, evaluated(), "core waits for the others")
+	// Core must evaluate the put while the completions of the other groups wait at the gate.
+	r.await(func() bool { return !r.line.IsSettled(mvcc.OnlyCore, 3) })
 	require.True(t, r.line.IsSettled(mvcc.OnlyCore, 2), "core can be read")
 	require.False(t, r.line.IsSettled(mvcc.GroupSet(0).With(r.members[1].ID()), 2))
 	require.EqualValues(t, 1, r.line.Closed())
@@ -397,7 +394,7 @@ func TestQueueIsBounded(t *testing.T) {
 	r.begin()
 	r.gate.closed.Store(true)
 	first := r.async(everywhere("x"))
-	r.until(func() bool { return r.inRound() })
+	r.await(r.inRound)
 	answers := make(chan error, maxQueued)
 	for range maxQueued {
 		c, err := r.enqueue(t.Context(), everywhere("y"))
@@ -421,7 +418,7 @@ func TestRoundIsBounded(t *testing.T) {
 	r.begin()
 	r.gate.closed.Store(true)
 	first := r.async(everywhere("x"))
-	r.until(func() bool { return r.inRound() })
+	r.await(r.inRound)
 	var answers []*call
 	add := func(n, size int) {
 		for range n {
@@ -493,15 +490,14 @@ func TestEndInEachState(t *testing.T) {
 			r.gate.closed.Store(true)
 			// Something is in flight in a group that the transaction touches.
 			busy := r.async(put(keys[3], "busy"))
-			r.until(func() bool { return r.gate.waiting.Load() > 0 })
+			r.await(func() bool { return r.gate.waiting.Load() > 0 })
 			if c.op == nil {
 				c.op = everywhere("x")
 			}
 			multi := r.async(c.op)
-			r.settle(func() bool { return r.inRound() })
-			r.until(func() bool { return r.inRound() })
+			r.await(r.inRound)
 			queued := r.async(everywhere("queued"))
-			r.settle(func() bool { return r.queued() == 1 })
+			r.await(func() bool { return r.queued() == 1 })
 			c.reach(t, r)
 			r.Lead(0)
 			require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
