@@ -45,7 +45,7 @@ type cluster struct {
 	history map[int64]string
 	events  map[int64][]*mvccpb.Event
 	calls   []*call
-	// shown is the greatest revision that any client has been told.
+	// shown is the greatest revision that any client has received.
 	shown int64
 	tally clusterTally
 }
@@ -83,11 +83,11 @@ type node struct {
 	leads  uint64
 }
 
-// call is a request of a client.
+// call is a client request.
 type call struct {
 	n int
 	p *Proposal
-	// read is the answer of a read, at the revision at.
+	// read receives the outcome of a read, and at is the revision that was read.
 	read chan error
 	at   int64
 	// shown is the greatest revision shown to any client when the call began.
@@ -140,7 +140,7 @@ func (n *node) open() {
 // Sole implements Core.
 func (*node) Sole() bool { return false }
 
-// Confirm implements Core: it asks whether this replica's epoch stands.
+// Confirm implements Core: it checks that this replica's epoch is still current.
 func (n *node) Confirm(answer func(error)) {
 	if n.c.roaming {
 		n.c.asked = append(n.c.asked, question{n.group.seq.epoch, answer})
@@ -157,7 +157,7 @@ func (n *node) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	}
 }
 
-// SendSnapshot implements Transport: the state as it is now goes with the message.
+// SendSnapshot implements Transport: it attaches the current state to the message.
 func (n *node) SendSnapshot(_ mvcc.GroupID, m *raftpb.Message) {
 	t := n.c.t
 	export, err := n.store.Export(1000)
@@ -195,7 +195,7 @@ func (in ingest) Floor() int64 { return in.Scrubbed() }
 // Commit implements Rows.
 func (in ingest) Commit() error { return in.Ingest.Commit(context.Background(), in.store) }
 
-// take takes a snapshot's message and rows.
+// take receives a snapshot's message and rows.
 func (n *node) take(p packet) {
 	in, err := mvcc.NewIngest(n.files.state, n.fs, "state", mvcc.CoreGroup)
 	require.NoError(n.c.t, err)
@@ -262,7 +262,7 @@ func (n *node) Fenced(epoch, completed uint64) { n.seq.Fenced(epoch, completed) 
 // isSequencer reports whether a replica evaluates requests.
 func (n *node) isSequencer() bool { return n.group.seq.begun }
 
-// enthrone makes a replica the sequencer, in a cluster where it roams.
+// enthrone makes a replica the sequencer, in a roaming cluster.
 func (c *cluster) enthrone(n *node) {
 	c.epoch++
 	c.tally.Epochs++
@@ -280,7 +280,7 @@ func (c *cluster) answerOne() {
 	}
 }
 
-// close ends a replica; its callers are told that it has stopped.
+// close stops a replica. Its pending requests fail with ErrStopped.
 func (n *node) close() {
 	n.group.failAll()
 	n.files.close(n.c.t)
@@ -321,8 +321,8 @@ func (n *node) hasMail() bool {
 	return len(b.applied)+len(b.calls)+len(b.proposals)+len(b.reads)+len(b.steps) > 0
 }
 
-// deliver takes a message from the network: the oldest or, with faults, any of
-// them, which may be lost, or stay to be delivered again.
+// deliver delivers the oldest message. With faults, it picks a random message instead, and may lose
+// or duplicate it.
 func (c *cluster) deliver(faults bool) {
 	i, stays, lost := 0, false, false
 	if faults {
@@ -350,7 +350,7 @@ func (c *cluster) deliver(faults bool) {
 	}
 }
 
-// step lets one thing happen.
+// step performs one random action.
 func (c *cluster) step(faults bool) {
 	if c.rng.IntN(150) == 0 {
 		c.nodes[c.rng.IntN(len(c.nodes))].tick()
@@ -381,7 +381,7 @@ func (c *cluster) step(faults bool) {
 	can[c.rng.IntN(len(can))]()
 }
 
-// fault breaks or mends something.
+// fault injects or heals a random fault.
 func (c *cluster) fault() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	switch c.rng.IntN(8) {
@@ -396,8 +396,8 @@ func (c *cluster) fault() {
 		}
 	case 3:
 		c.tally.Crashes++
-		// A crash has its own source of randomness, because its use depends on Pebble's background
-		// work.
+		// A crash has its own source of randomness, because the number of values it draws depends
+		// on Pebble's background work.
 		rng := rand.New(rand.NewPCG(c.seed, uint64(c.tally.Crashes)))
 		lost := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * c.rng.IntN(5), RNG: rng})
 		n.close()
@@ -423,8 +423,8 @@ func (c *cluster) fault() {
 	}
 }
 
-// succeed changes a roaming sequencer. The old one may learn of that only from the entries that it
-// applies.
+// succeed replaces or ends a roaming sequencer. The old sequencer may notice only from the entries
+// that it applies.
 func (c *cluster) succeed() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	if c.rng.IntN(3) == 0 {
@@ -443,7 +443,7 @@ func (c *cluster) leader() *node {
 	return c.nodes[i]
 }
 
-// sequencer returns a replica that thinks it is the sequencer, or any.
+// sequencer returns a replica that considers itself the sequencer, or a random replica if there is none.
 func (c *cluster) sequencer() *node {
 	for _, i := range c.rng.Perm(len(c.nodes)) {
 		if c.nodes[i].isSequencer() {
@@ -465,8 +465,7 @@ func (c *cluster) request() {
 	case 0:
 		op = &evaluate.DeleteRange{Key: []byte(key), End: []byte("z"), PrevKV: true}
 	case 1, 2:
-		// Changes one key if another has not been changed since a revision, and
-		// else reads.
+		// Write a key if k0 is unchanged since a recent revision. Otherwise read.
 		op = &evaluate.Txn{
 			Compare: []evaluate.Compare{{
 				Target: evaluate.CompareMod, Result: evaluate.CompareLess, Key: []byte("k0"), Number: c.shown - c.rng.Int64N(4),
@@ -553,8 +552,7 @@ func (c *cluster) answered(k *call) {
 // unknown reports whether a request with that answer may have taken effect.
 func unknown(err error) bool { return errors.Is(err, ErrStopped) || errors.Is(err, ErrLeaderChanged) }
 
-// settle ends all faults and runs until every replica has applied the same, or
-// gives up.
+// settle ends all faults and runs until all replicas have applied the same entries. It fails the test if they never do.
 func (c *cluster) settle() {
 	clear(c.cut)
 	stands := func(n *node) bool { return n.seq.epoch == c.epoch }
@@ -687,7 +685,7 @@ func (c *cluster) effects() map[int]int64 {
 		for _, e := range events {
 			var n int
 			if _, err := fmt.Sscan(string(e.Kv.Value), &n); err != nil || n >= len(c.calls) {
-				continue // a deletion, or a request of a test's own
+				continue // a deletion, or a request that the test sent directly
 			}
 			before, twice := took[n]
 			require.False(c.t, twice, "request %d took effect at revisions %d and %d", n, before, rev)
@@ -742,7 +740,7 @@ func (c *cluster) judgeAnswer(k *call, before, now state) {
 	}
 }
 
-// only is the part of a state between two keys.
+// only returns the keys of s in [from, to).
 func (s state) only(from, to string) state {
 	out := s.clone()
 	maps.DeleteFunc(out, func(k, _ string) bool { return k < from || k >= to })

@@ -34,7 +34,7 @@ func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member 
 	t.Helper()
 	before := r.AppliedIndex()
 	r.ProposeConfChange(from, change, member, []byte(row))
-	for applied := before; applied == before; { // Wait for raft, which accepts no other change before.
+	for applied := before; applied == before; { // Until raft knows that it is applied, it accepts no other change.
 		r.inLoop(t, func() { applied = r.rn.BasicStatus().Applied })
 	}
 }
@@ -99,7 +99,7 @@ func TestConfChange(t *testing.T) {
 	require.Equal(t, map[uint64]string{1: "one", 2: ""}, r.members(t))
 	require.True(t, alone.Equal(r.Replicas()))
 
-	// A second voter that is never heard of: nothing can be confirmed any more.
+	// After adding a voter that never answers, nothing can be confirmed.
 	r.change(t, r.Replicas(), AddVoter, 3, "three")
 	require.False(t, r.Sole())
 	answered := make(chan error, 1)
@@ -178,7 +178,7 @@ func TestConfChangeOutOfPlace(t *testing.T) {
 	require.Equal(t, r.AppliedIndex(), last)
 }
 
-// TestUnreadableConfChange commits changes that this version does not make.
+// TestUnreadableConfChange commits changes that this version cannot read.
 func TestUnreadableConfChange(t *testing.T) {
 	for name, c := range map[string]struct {
 		change raftpb.ConfChangeI
@@ -205,7 +205,7 @@ func TestUnreadableConfChange(t *testing.T) {
 	}
 }
 
-// TestConfGuardIsAsWritten: part of the log's format.
+// TestConfGuardIsAsWritten pins the encoding of confGuard, which is part of the log's format.
 func TestConfGuardIsAsWritten(t *testing.T) {
 	guard := confGuard{0x0102, Replicas{[]uint64{1, 2}, []uint64{3}}.digest()}
 	data := guard.append([]byte("row"))
@@ -227,8 +227,8 @@ func TestReplicasSet(t *testing.T) {
 	require.False(t, r.Equal(r.Without(3)))
 }
 
-// TestStopDuringConfChange stops a replica whose applier waits for its loop: that
-// is no failure.
+// TestStopDuringConfChange stops a replica whose applier waits for its loop. This must not be
+// reported as a fatal error.
 func TestStopDuringConfChange(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	before := r.store.Applied()
@@ -248,6 +248,6 @@ func TestStopDuringConfChange(t *testing.T) {
 	<-r.inbox.wake
 	r.once.Do(func() { close(r.Group.stop) })
 	release()
-	r.stop(t) // which requires that nothing was fatal
+	r.stop(t) // Fails the test if Fatal was called.
 	require.Equal(t, before, r.store.Applied())
 }

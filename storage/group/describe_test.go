@@ -12,14 +12,14 @@ import (
 type Described struct {
 	Kind          Kind
 	Epoch, Number uint64
-	// Pieces counts the pieces before one.
+	// Pieces is the number of earlier pieces, if the entry is a piece.
 	Pieces uint64
 	// Text names the entry: 2.1 is the first entry of epoch 2.
 	Text string
 }
 
-// Describe describes an entry. Of the keys that it changes it names those that are among keys,
-// without the slash with which they begin.
+// Describe describes an entry. The text names each of keys that the entry changes. The keys are
+// given without their leading slash.
 func Describe(re *raftpb.Entry, keys []string) Described {
 	if re.GetType() != raftpb.EntryNormal {
 		cc, _, _, err := decodeConf(re)
@@ -47,7 +47,7 @@ func describe(data []byte, keys []string) Described {
 	name := fmt.Sprintf("%d.%d", e.epoch, e.number)
 	var changed []string
 	for _, key := range keys {
-		// As mvcc.Effects has it: the length comes first.
+		// mvcc.Effects encodes a key with its length first.
 		if bytes.Contains(e.effects, append([]byte{byte(len(key) + 1), '/'}, key...)) {
 			changed = append(changed, key)
 		}

@@ -23,7 +23,7 @@ func (n *node) crash() {
 	n.open()
 }
 
-// writeAll writes all appends that wait, and lets raft know.
+// writeAll writes all queued appends, and notifies raft.
 func (n *node) writeAll() {
 	for len(n.writer.queue) > 0 {
 		n.write()
@@ -31,7 +31,7 @@ func (n *node) writeAll() {
 	n.turn()
 }
 
-// TestTermIsKept: a replica knows its term after a crash, even if it is still the group's first.
+// TestTermIsKept: a replica knows its term after a crash, even if that is still the group's initial term.
 func TestTermIsKept(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -62,8 +62,8 @@ func TestTermIsKept(t *testing.T) {
 	}
 }
 
-// TestVoteIsStoredFirst: a vote goes out only when it is on the disk. So a replica that loses power has
-// voted for nobody, or remembers its vote.
+// TestVoteIsStoredFirst: a vote is sent only after it is durable. So a replica that loses power has voted for nobody,
+// or remembers its vote.
 func TestVoteIsStoredFirst(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -128,14 +128,14 @@ func (a *auditor) audit(m *raftpb.Message, check func(*Log)) {
 	}
 }
 
-// TestAnswersOutliveACrash: all answers go out after their writes, among faults of all kinds.
+// TestAnswersOutliveACrash: under all kinds of faults, raft's answers are sent only after their writes are durable.
 func TestAnswersOutliveACrash(t *testing.T) {
 	votes, acks := 0, 0
 	for seed := range uint64(3) {
 		c := newCluster(t, seed, 3, false)
 		for range 10_000 {
 			for _, n := range c.nodes {
-				if n.group.cfg.Transport == n { // It has just begun.
+				if n.group.cfg.Transport == n { // The replica has just started.
 					n.group.cfg.Transport = &auditor{n, &votes, &acks}
 				}
 			}
@@ -253,8 +253,8 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage: a snapshot's message and its rows agree on the entry and the configuration. If they do
-// not, the replica stops, and uses the rows at its next start.
+// TestSnapshotIsOfItsMessage: a snapshot's message and its rows agree on the entry and the configuration. If they
+// differ, the replica stops, and uses the rows when it restarts.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },
@@ -278,8 +278,8 @@ func TestSnapshotIsOfItsMessage(t *testing.T) {
 	}
 }
 
-// TestLostMemberIsSentLittle: raft learns that a member is gone. Otherwise the leader would send it every
-// entry, as if the ones before had arrived.
+// TestLostMemberIsSentLittle: raft learns that a member is gone. Otherwise the leader would send it every entry, as if
+// the earlier ones had arrived.
 func TestLostMemberIsSentLittle(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -333,7 +333,7 @@ func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	leader, late := c.elect(1), c.nodes[2]
 	three := leader.group.Replicas()
 	for _, id := range []uint64{4, 5} {
-		leader.group.ProposeConfChange(three, AddLearner, id, []byte("row")) // The second one comes late.
+		leader.group.ProposeConfChange(three, AddLearner, id, []byte("row")) // The second change is stale.
 		leader.turn()
 		c.calmBut(nil)
 	}
@@ -349,7 +349,8 @@ func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	}
 }
 
-// TestLastVoterStays: a change that leaves no voter has no effect. Raft would panic, and again at each start.
+// TestLastVoterStays: a change that leaves no voter has no effect. Raft would panic on it, and again after every
+// restart.
 func TestLastVoterStays(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -363,7 +364,7 @@ func TestLastVoterStays(t *testing.T) {
 	r.do(t, put("k", 1))
 }
 
-// TestRemovedLeaderStepsDown: a leader that is no replica any more confirms nothing, not even to itself.
+// TestRemovedLeaderStepsDown: a leader that was removed from the group can no longer confirm its leadership.
 func TestRemovedLeaderStepsDown(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -380,8 +381,8 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	require.ErrorIs(t, <-answer, ErrNotSequencer)
 }
 
-// TestCutOff: a replica that is cut off from a majority does not lead for longer than an election timeout,
-// and does not disturb the others when it is back.
+// TestCutOff: a replica that is cut off from a majority does not lead for longer than an election timeout, and does not
+// disturb the others when it reconnects.
 func TestCutOff(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

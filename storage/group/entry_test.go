@@ -47,7 +47,7 @@ func TestEntry(t *testing.T) {
 	}
 }
 
-// Entries are compressed where that pays, and decode to the same.
+// TestCompress checks that entries are compressed if that saves space, and decode to the original.
 func TestCompress(t *testing.T) {
 	random := make([]byte, 5000)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(random)
@@ -94,7 +94,7 @@ func TestLooksRandom(t *testing.T) {
 		require.True(t, looksRandom(random), "%d bytes", n)
 		numbers := bytes.Clone(random)
 		for i := range numbers {
-			if i%4 >= 2 { // of 16 bits, in 32
+			if i%4 >= 2 { // 16-bit values in 32-bit words
 				numbers[i] = 0
 			}
 		}
@@ -107,7 +107,7 @@ func TestLooksRandom(t *testing.T) {
 }
 
 // TestEntriesKeepTheirMemory: the buffers for building entries are reused, but never those that the
-// log or an observer holds. Those have little spare capacity.
+// log or an observer holds. The held buffers have little spare capacity.
 func TestEntriesKeepTheirMemory(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -157,7 +157,7 @@ func TestEntriesKeepTheirMemory(t *testing.T) {
 	}
 }
 
-// An entry in the log is decoded however long it is. Refusing it would fail every start.
+// TestEntryOfAnyLength checks that decoding has no size limit. Rejecting a logged entry would fail every restart.
 func TestEntryOfAnyLength(t *testing.T) {
 	const repeats, each = 64, 1<<24 - 1 + 1<<16 + 4
 	const length = 1 + 4 + repeats*each

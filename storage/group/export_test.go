@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// NewIdleLogWriter makes a LogWriter whose goroutine does not run: a simulation
-// calls Write in its place.
+// NewIdleLogWriter returns a LogWriter without a goroutine. The simulation calls Write instead.
 func NewIdleLogWriter(logs Logs) *LogWriter { return idleWriter(logs) }
 
 // Waiting returns how many requests wait to be written.
@@ -55,8 +54,8 @@ type Hand struct {
 	ticks chan time.Time
 }
 
-// OpenByHand is Open for a Group that Start is not called for. between is called in the middle of
-// evaluations.
+// OpenByHand is like Open, but returns a Group that the test drives instead of calling Start.
+// between is called in the middle of evaluations.
 func OpenByHand(cfg Config, between func()) (*Hand, error) {
 	g, err := Open(cfg)
 	if err != nil {
@@ -80,7 +79,7 @@ func CheckEntry(data []byte) error {
 	return err
 }
 
-// TickBetween is a tick that comes while the loop is busy.
+// TickBetween queues a tick for the loop to handle during an evaluation.
 func (h *Hand) TickBetween() {
 	select {
 	case h.ticks <- time.Time{}:
@@ -104,7 +103,7 @@ func (h *Hand) HasMail() bool {
 	return len(b.applied)+len(b.calls)+len(b.proposals)+len(b.reads)+len(b.steps) > 0
 }
 
-// Turn is one turn of the loop: it takes everything that has arrived.
+// Turn runs one iteration of the loop, which handles all pending inputs.
 func (h *Hand) Turn() {
 	h.inbox.take(&h.box)
 	h.handle(&h.box)
@@ -112,7 +111,7 @@ func (h *Hand) Turn() {
 	h.handleReady()
 }
 
-// Tick is one turn of the loop for its ticker.
+// Tick runs one iteration of the loop for a tick.
 func (h *Hand) Tick() {
 	h.tick()
 	h.evaluate()
@@ -126,7 +125,7 @@ func (h *Hand) Unapplied() int {
 	return len(h.applier.queue)
 }
 
-// ApplyWaits reports whether the applier waits for the loop in its next task.
+// ApplyWaits reports whether the applier's next task will wait for the loop.
 func (h *Hand) ApplyWaits() bool {
 	h.applier.mu.Lock()
 	defer h.applier.mu.Unlock()
@@ -141,7 +140,7 @@ func (h *Hand) Apply() error {
 	t := h.applier.queue[0]
 	h.applier.queue = slices.Delete(h.applier.queue, 0, 1)
 	h.applier.mu.Unlock()
-	h.applier.applying.Lock() // or the loop would apply beside it
+	h.applier.applying.Lock() // Keeps the loop from applying concurrently.
 	defer h.applier.applying.Unlock()
 	return h.applier.do(t)
 }
@@ -169,8 +168,7 @@ func (h *Hand) Die() {
 	close(h.stopped)
 }
 
-// Propose is the first half of Do: it does not wait. Outcome is the other half, once the
-// request is Answered.
+// Propose is like Do, but does not wait. Call Outcome once Answered returns true.
 func (h *Hand) Propose(ctx context.Context, op evaluate.Op) *Proposal {
 	p := &Proposal{ctx: ctx, Op: op, size: evaluate.Size(op), done: make(chan struct{})}
 	h.DoAsync([]*Proposal{p})

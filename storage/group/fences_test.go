@@ -10,7 +10,7 @@ import (
 
 func fence(epoch uint64) []byte { return (&entry{kind: KindFence, epoch: epoch}).encode() }
 
-// place is a replica's epoch and number.
+// place returns a replica's epoch and number.
 func (n *node) place() [2]uint64 {
 	at := n.store.Applied()
 	return [2]uint64{at.Epoch, at.Number}
@@ -82,7 +82,7 @@ func TestBehindAFence(t *testing.T) {
 		require.Equal(t, "before=1@2 ", contents(t, n.store))
 		require.Equal(t, [2]uint64{c.epoch, 0}, n.place())
 	}
-	// The dropped entry's revision was never shown, and is taken again.
+	// No client saw the dropped entry's revision, so it is reused.
 	p := d.propose(put("k", 1))
 	c.settle()
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
@@ -95,7 +95,7 @@ func TestDeposedUnheard(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
 	d := c.nodes[2]
-	c.cut[21] = true // a hears nothing, and is heard
+	c.cut[21] = true // a can send but not receive
 	c.enthrone(d)
 	c.calm(c.nodes...)
 	require.True(t, d.isSequencer())
@@ -113,12 +113,12 @@ func TestDeposedUnheard(t *testing.T) {
 }
 
 // TestFenceBeginsABatch: a deposed sequencer applies the fence and the next sequencer's entries. It
-// does not mistake those for its own with the same revisions, and does not show them.
+// must not mistake them for its own entries with the same revisions, or expose those revisions.
 func TestFenceBeginsABatch(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
 	d := c.nodes[2]
-	c.cut[21] = true // a hears nothing, and is heard
+	c.cut[21] = true // a can send but not receive
 	c.enthrone(d)
 	c.calm(c.nodes...)
 	p, q := a.propose(put("k", "old")), a.propose(put("k", "old"))
@@ -162,7 +162,7 @@ func TestBegin(t *testing.T) {
 		a.turn()
 		require.False(t, a.isSequencer())
 	}
-	// An older one does not take its place.
+	// An older epoch does not replace the current one.
 	a.group.Fence(c.epoch - 1)
 	a.turn()
 	require.Equal(t, c.epoch, a.group.seq.epoch)
@@ -199,7 +199,7 @@ func TestHold(t *testing.T) {
 	require.False(t, waits.Answered())
 	require.Len(t, a.group.queue, 1)
 
-	// As a transaction over several groups changes it.
+	// Change the group as a multi-group transaction would.
 	a.line.BeginMultiGroup(0b10)
 	rev := a.line.NextMultiGroup()
 	require.EqualValues(t, 3, rev)
@@ -254,7 +254,7 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	c.settle()
 	require.EqualValues(t, 2, p.succeeded(t).Revision, "it is not held any more")
 
-	// One that is ended before it holds.
+	// A hold that is ended before it takes effect.
 	p = a.propose(put("k", 2))
 	held := a.hold(c.epoch)
 	c.enthrone(a)

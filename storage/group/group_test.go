@@ -37,7 +37,7 @@ func TestAnswers(t *testing.T) {
 	require.EqualValues(t, 3, r.do(t, &evaluate.DeleteRange{Key: []byte("zz")}).Revision)
 	require.Equal(t, index, r.AppliedIndex())
 	require.NoError(t, r.confirm())
-	// A failure of evaluation changes nothing and is the caller's alone.
+	// A failure of evaluation changes nothing and affects only its caller.
 	_, err := r.Do(t.Context(), &evaluate.Compact{Revision: 99})
 	require.ErrorIs(t, err, mvcc.ErrFutureRevision)
 	require.Equal(t, index, r.AppliedIndex())
@@ -104,8 +104,8 @@ func TestReplayBeginsBehindTheState(t *testing.T) {
 		r.do(t, put("k", 10+i))
 	}
 	lost := fs
-	// The state's write-ahead log is the raft log: without a flush the last
-	// five are only there.
+	// The state has no write-ahead log of its own. Without a flush, the last five writes are only
+	// in the raft log.
 	r.stop(t)
 	r = startReplica(t, lost)
 	defer r.stop(t)
@@ -114,11 +114,11 @@ func TestReplayBeginsBehindTheState(t *testing.T) {
 	require.Greater(t, r.AppliedIndex(), applied)
 }
 
-// TestLargeMessage: entries that are small in the log only because they are compressed do
-// not all go into one batch, and raft is answered once.
+// TestLargeMessage checks that batches are limited by the uncompressed size of entries, and that
+// raft gets one response per message.
 func TestLargeMessage(t *testing.T) {
 	r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)
-	r.cfg.Formats = func() Formats { return FirstFormats } // and no pieces
+	r.cfg.Formats = func() Formats { return FirstFormats } // This level has no pieces.
 	r.Start()
 	<-r.Ready()
 	for i := range 5 {
@@ -153,7 +153,7 @@ func TestLargeMessage(t *testing.T) {
 	again.files.close(t)
 }
 
-// TestCanceled gives up waiting.
+// TestCanceled checks that a request that is canceled before its evaluation has no effect.
 func TestCanceled(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -165,7 +165,7 @@ func TestCanceled(t *testing.T) {
 	cancel()
 	require.ErrorIs(t, <-errs, context.Canceled)
 
-	// It was not evaluated yet, and never will be.
+	// The canceled request is never evaluated.
 	release()
 	r.do(t, put("next", 1))
 	require.Equal(t, "next=1@2 ", contents(t, r.store))
@@ -175,7 +175,7 @@ func TestCanceled(t *testing.T) {
 	require.Equal(t, "next=2@3 ", contents(t, r.store))
 }
 
-// block holds the loop up until release is called.
+// block blocks the loop until release is called.
 func (r *replica) block(tb testing.TB) (release func()) {
 	tb.Helper()
 	held, free := make(chan struct{}), make(chan struct{})
@@ -187,7 +187,7 @@ func (r *replica) block(tb testing.TB) (release func()) {
 	return sync.OnceFunc(func() { close(free) })
 }
 
-// waitQueued waits until n requests lie in the inbox of a blocked loop.
+// waitQueued waits until n requests are in the inbox of a blocked loop.
 func (r *replica) waitQueued(n int) {
 	for {
 		r.inbox.mu.Lock()
@@ -200,8 +200,7 @@ func (r *replica) waitQueued(n int) {
 	}
 }
 
-// TestBatching has many requests wait while the loop is busy: they share one
-// entry.
+// TestBatching checks that requests that arrive while the loop is busy share one entry.
 func TestBatching(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -225,7 +224,7 @@ func TestBatching(t *testing.T) {
 	require.EqualValues(t, n+1, r.store.Revision())
 }
 
-// TestEntriesAreBounded has more requests wait than an entry takes.
+// TestEntriesAreBounded queues more requests than fit in one entry.
 func TestEntriesAreBounded(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -242,8 +241,8 @@ func TestEntriesAreBounded(t *testing.T) {
 	require.Equal(t, before+2, r.AppliedIndex(), "eight requests, of which four fill an entry")
 }
 
-// TestUnchangedBacklog has more requests wait than one entry takes, all of
-// which change nothing. They are all answered at once: no tick has to pass.
+// TestUnchangedBacklog queues more requests than fit in one entry, none of which changes anything.
+// All must be answered without waiting for a tick.
 func TestUnchangedBacklog(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -259,13 +258,13 @@ func TestUnchangedBacklog(t *testing.T) {
 	wg.Wait()
 }
 
-// TestQueueIsBounded: a request too many is refused at once, wherever those
-// before it wait.
+// TestQueueIsBounded checks that a request beyond maxQueued is refused at once, wherever the
+// earlier requests wait.
 func TestQueueIsBounded(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	for _, begun := range []bool{true, false} {
-		// They wait in the inbox or, if the loop may not evaluate yet, behind it.
+		// The requests wait in the inbox or, if the loop may not evaluate yet, in the loop's queue.
 		release := r.block(t)
 		if !begun {
 			release()
@@ -290,12 +289,12 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// listener is a Listener by its address.
+// listener adapts a function to Listener. It is used through a pointer, because listeners must be comparable.
 type listener func([]*Proposal)
 
 func (l *listener) Finished(ps []*Proposal) { (*l)(ps) }
 
-// TestTellTellsEachItsOwn: proposals of several listeners may be answered together.
+// TestTellTellsEachItsOwn checks that notify calls each listener once, with only that listener's proposals.
 func TestTellTellsEachItsOwn(t *testing.T) {
 	var told [2]int
 	var audiences [2]listener
@@ -392,7 +391,7 @@ func TestAnswersAreVisible(t *testing.T) {
 	readers.Wait()
 }
 
-// TestStopAnswersEverybody stops a replica with requests everywhere in it.
+// TestStopAnswersEverybody stops a replica that has requests at every stage. All must be answered.
 func TestStopAnswersEverybody(t *testing.T) {
 	before := runtime.NumGoroutine()
 	for range 20 {
@@ -436,7 +435,7 @@ func receive(c chan error, n int) []error {
 	return all
 }
 
-// waitForGoroutines waits until there are no more than n.
+// waitForGoroutines waits until at most n goroutines exist.
 func waitForGoroutines(t *testing.T, n int) {
 	t.Helper()
 	for range 20_000 {
@@ -533,8 +532,8 @@ func TestUnreadableEntry(t *testing.T) {
 	}
 }
 
-// TestDrain runs a transaction that reads a revision in flight. It waits until that is applied, and
-// so do the requests after it.
+// TestDrain runs a transaction that reads a revision in flight. The transaction and all later requests wait until that
+// revision is applied.
 func TestDrain(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -592,8 +591,8 @@ func TestPanic(t *testing.T) {
 	require.Equal(t, "a=1@2 c=1@3 ", contents(t, r.store))
 }
 
-// TestObserverSeesRevisionsInOrder checks that events come in revision order,
-// each once, those of one revision together, and before the answer.
+// TestObserverSeesRevisionsInOrder checks that the observer receives each event once, in revision order, and before the
+// caller is answered.
 func TestObserverSeesRevisionsInOrder(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

@@ -30,7 +30,7 @@ func (c *cluster) elect(id uint64) *node {
 	return n
 }
 
-// cutOff cuts a replica off from the others, who elect another leader.
+// cutOff cuts a replica off from the others, and returns the new leader that they elect.
 func (c *cluster) cutOff(n *node) (leader *node) {
 	for _, m := range c.nodes {
 		c.cut[n.id*10+m.id], c.cut[m.id*10+n.id] = true, true
@@ -49,7 +49,7 @@ func (c *cluster) cutOff(n *node) (leader *node) {
 	}
 }
 
-// calm lets everything happen that can without a tick.
+// calm runs the given nodes, without ticks, until they are idle.
 func (c *cluster) calm(nodes ...*node) {
 	for again := true; again; {
 		again = false
@@ -174,13 +174,13 @@ func TestRefusedProposal(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	before := a.propose(put("before", 1))
-	// The log writes it; only then is more evaluated.
+	// The loop evaluates further requests only after this entry is written.
 	a.write()
 	a.turn()
 	require.False(t, before.Answered())
 	require.Equal(t, 1, a.group.eval.InFlight())
 
-	// Nobody hears of it.
+	// The transfer's messages are lost.
 	c.cut[12], c.cut[13] = true, true
 	a.group.rn.TransferLeader(2)
 	refused := a.propose(put("refused", 1))
@@ -191,7 +191,7 @@ func TestRefusedProposal(t *testing.T) {
 	require.False(t, behind.Answered())
 	require.Equal(t, 3, a.inFlight())
 
-	// The attempt is given up after an election timeout.
+	// Raft abandons the transfer after an election timeout.
 	for range 10 {
 		a.tick()
 	}
@@ -219,7 +219,7 @@ func TestLostEntry(t *testing.T) {
 	a.turn()
 	b := c.cutOff(a)
 	require.False(t, lost.Answered())
-	// The new sequencer takes the same revision: nobody has ever seen it.
+	// The new sequencer reuses the revision, which no client has seen.
 	other := b.propose(put("k", "other"))
 	c.calm(c.nodes...)
 	require.EqualValues(t, 3, other.succeeded(t).Revision)
@@ -245,7 +245,7 @@ func TestNewSequencerWaits(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	p := a.propose(put("k", 1))
-	// The others write the entry, and nobody knows that it is committed.
+	// The others write the entry, but no replica learns that it is committed.
 	for len(c.net) > 0 {
 		c.deliver(false)
 	}
@@ -256,7 +256,7 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.cut[12], c.cut[13], c.cut[21], c.cut[31] = true, true, true, true
 	c.net = nil
 
-	// Without the lead of the first, the second stands for election and wins.
+	// The others forget the first replica as their leader. The second campaigns and wins.
 	b := c.nodes[1]
 	for _, n := range c.nodes[1:] {
 		require.NoError(t, n.group.rn.ForgetLeader())
@@ -281,7 +281,7 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.until(func() bool { return b.leads != 0 })
 	require.False(t, b.isSequencer())
 	require.EqualValues(t, 2, b.store.Revision(), "the entries of earlier terms are applied")
-	b.turn() // it is told to fence
+	b.turn() // Propose the fence.
 	q := b.propose(&evaluate.Put{Key: []byte("k"), Value: []byte("2"), PrevKV: true})
 	require.Len(t, b.group.queue, 1, "not evaluated yet")
 	clear(c.cut)
@@ -331,8 +331,7 @@ func TestLostConfirmation(t *testing.T) {
 	require.Greater(t, a.group.reads.number-number, uint64(100))
 }
 
-// TestForgottenConfirmation: a question that raft has forgotten is asked again
-// after an election timeout.
+// TestForgottenConfirmation: a ReadIndex request that raft has dropped is repeated after an election timeout.
 func TestForgottenConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -341,7 +340,7 @@ func TestForgottenConfirmation(t *testing.T) {
 	a.group.Confirm(func(err error) { answer <- err })
 	a.turn()
 	before := a.group.reads.number
-	a.group.reads.number += 5 // as if raft had never got the question
+	a.group.reads.number += 5 // as if raft had never received the request
 	for range 10 {
 		a.tick()
 		c.calm(c.nodes...)
@@ -376,7 +375,7 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 		c.calm(c.nodes...)
 		q.succeeded(t)
 		if !roaming {
-			// Nobody answers its question.
+			// Its ReadIndex request gets no answer.
 			require.False(t, stale.Answered())
 		}
 		clear(c.cut)
@@ -393,7 +392,7 @@ func TestStep(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	epoch := a.seq.epoch
-	// An entry of another epoch, which is never the next.
+	// An entry of another epoch never takes effect.
 	forged := appendHeader(nil, epoch+1, 1)
 	forged = append(forged, mvccPut("forged", 2)...)
 	for _, m := range []*raftpb.Message{
@@ -402,7 +401,7 @@ func TestStep(t *testing.T) {
 		{Type: raftpb.MsgUnreachable.Enum()},
 		{Type: raftpb.MsgSnapStatus.Enum()},
 		{Type: raftpb.MsgCheckQuorum.Enum()},
-		{Type: raftpb.MsgSnap.Enum()}, // those come with rows
+		{Type: raftpb.MsgSnap.Enum()}, // Snapshots arrive through StepSnapshot.
 		{Type: raftpb.MsgStorageAppend.Enum(), Entries: []*raftpb.Entry{{}}},
 		{Type: raftpb.MsgStorageAppendResp.Enum()},
 		{Type: raftpb.MsgStorageApply.Enum()},
@@ -425,7 +424,7 @@ func TestStep(t *testing.T) {
 	p.succeeded(t)
 }
 
-// mvccPut are the effects of a put.
+// mvccPut returns the effects of a put.
 func mvccPut(key string, revision int64) []byte {
 	e := mvcc.NewEffects(nil)
 	e.Revision(revision)
@@ -433,8 +432,8 @@ func mvccPut(key string, revision int64) []byte {
 	return e.Bytes()
 }
 
-// TestOutOfPlace appends entries that are not the next of the group's epoch: every
-// replica drops their effects and goes on.
+// TestOutOfPlace appends entries that are not the next of the group's epoch: every replica drops their effects and
+// continues.
 func TestOutOfPlace(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -470,8 +469,7 @@ func TestOutOfPlace(t *testing.T) {
 	require.EqualValues(t, 3, p.succeeded(t).Revision)
 }
 
-// TestFailedApplyInLoop is the same where the loop applies by itself: later entries are not applied
-// either.
+// TestFailedApplyInLoop fails an entry that the loop applies itself. No later entry may be applied.
 func TestFailedApplyInLoop(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	r.do(t, put("before", 1))
@@ -525,11 +523,11 @@ func TestManyLentEntries(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	a.in(func(g *Group) {
-		g.rn.ReportUnreachable(2) // It is sent one message, and then waited for.
+		g.rn.ReportUnreachable(2) // Raft now sends it one message and waits for the answer.
 		for range entries {
 			require.NoError(t, g.offer(make([]byte, size)))
 		}
-		// The answer comes before raft has handed anything out, as where an evaluation takes long.
+		// The answer arrives before the next Ready, as it can during a long evaluation.
 		g.step(&raftpb.Message{
 			Type: raftpb.MsgHeartbeatResp.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Term: proto.Uint64(g.rn.BasicStatus().GetTerm()),
 		})
@@ -606,8 +604,9 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	require.Equal(t, committed, log.hard.GetCommit())
 }
 
-// TestMarkAtANewLeader: the group's new leader does not know yet that an entry is committed, which the sequencer has
-// applied. Once the following mark is applied, one member of any majority knows it, even after a crash.
+// TestMarkAtANewLeader: the sequencer has applied an entry, but the group's new leader does not know yet that it is
+// committed. Once a later mark is applied, every majority must include a member that knows of the commit, even after a
+// crash.
 func TestMarkAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
@@ -618,7 +617,7 @@ func TestMarkAtANewLeader(t *testing.T) {
 		for len(c.net) > 0 {
 			c.deliver(false)
 		}
-		for len(n.writer.queue) > 0 && (n != b || b.group.role != raft.StateLeader) { // b's disk is slow then.
+		for len(n.writer.queue) > 0 && (n != b || b.group.role != raft.StateLeader) { // b's disk is slow while it leads.
 			n.write()
 		}
 		n.turn()
@@ -634,7 +633,7 @@ func TestMarkAtANewLeader(t *testing.T) {
 	}
 	applied := a.group.AppliedIndex()
 
-	// The others do not hear of that, and elect one of them.
+	// The others do not learn of the commit, and elect a new leader.
 	c.net = nil
 	c.cut[12], c.cut[13], c.cut[21], c.cut[31] = true, true, true, true
 	require.NoError(t, b.group.rn.ForgetLeader())

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLentEntriesOfADeposedLeader: a leader learns of the next one after it has offered a long entry to
-// raft, and before raft has handed it out. Its messages have the whole entry all the same: their
-// receivers, which have not heard of the next leader, take it.
+// TestLentEntriesOfADeposedLeader: a leader learns of the next one after it has offered a long
+// entry to raft, and before raft has handed it out. Its messages must still contain the whole
+// entry, because replicas that do not know the new leader yet will accept them.
 func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -21,14 +21,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// logEntry makes a log entry whose data names it.
+// logEntry returns a log entry whose data identifies it.
 func logEntry(index, term uint64, size int) *raftpb.Entry {
 	data := append(fmt.Appendf(nil, "%d.%d ", index, term), bytes.Repeat([]byte{'x'}, size)...)
 	return &raftpb.Entry{Index: &index, Term: &term, Type: raftpb.EntryNormal.Enum(), Data: data}
 }
 
-// appendMessage makes the message by which raft has entries and a hard state
-// written; a term of 0 leaves the hard state alone.
+// appendMessage returns raft's request to write entries and a hard state. If term is 0, it has no
+// hard state.
 func appendMessage(term, vote, commit uint64, entries ...*raftpb.Entry) *raftpb.Message {
 	m := &raftpb.Message{Type: raftpb.MsgStorageAppend.Enum(), Entries: entries}
 	if term > 0 {
@@ -54,7 +54,7 @@ func openLogs(t *testing.T, fs *engine.MemFS) *logs {
 	return l
 }
 
-// openRows is openLogs for RowLogs.
+// openRows is like openLogs, but uses RowLogs.
 func openRows(t *testing.T, fs *engine.MemFS) *logs {
 	t.Helper()
 	l := &logs{fs: fs, db: openDB(t, fs, "log", func(err error) { t.Error(err) })}
@@ -76,7 +76,7 @@ func (l *logs) close(t *testing.T) {
 	require.NoError(t, l.store.Close())
 }
 
-// write has messages written in one batch.
+// write writes messages in one batch.
 func (l *logs) write(ms ...*raftpb.Message) {
 	var work []appendRequest
 	for _, m := range ms {
@@ -140,8 +140,8 @@ func TestLogBegins(t *testing.T) {
 	l.close(t)
 }
 
-// TestLogOverwritten lets a new leader's entries replace those of the one before, whether they were
-// written before or are written in the same batch.
+// TestLogOverwritten lets a new leader's entries replace the old leader's, both in an earlier batch
+// and in the same batch.
 func TestLogOverwritten(t *testing.T) {
 	for _, oneBatch := range []bool{false, true} {
 		t.Run(fmt.Sprintf("one batch=%t", oneBatch), func(t *testing.T) {
@@ -201,7 +201,7 @@ func testLogTruncated(t *testing.T, l *logs) {
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
 	require.NoError(t, l.log.Truncate(2)) // done already
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
-	require.NoError(t, l.log.Truncate(6)) // more than there is
+	require.NoError(t, l.log.Truncate(6)) // beyond the end of the log
 	require.Equal(t, "(3.2 4.3 5.3]", render(t, l.log))
 
 	// Truncated and future entries are refused.
@@ -241,7 +241,7 @@ func TestLogStarts(t *testing.T) {
 	l.close(t)
 }
 
-// TestDamagedLog opens logs in which something is not as it was written.
+// TestDamagedLog opens logs with various kinds of corruption.
 func TestDamagedLog(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
@@ -292,7 +292,7 @@ func TestDamagedLog(t *testing.T) {
 	}
 }
 
-// TestLogDamagedWhileOpen misses entries that it had when it was opened.
+// TestLogDamagedWhileOpen removes entries from a log after it was opened.
 func TestLogDamagedWhileOpen(t *testing.T) {
 	l := openRows(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -384,9 +384,8 @@ func TestWritesShareASync(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestLogAtRandom appends, overwrites, truncates, reopens and crashes, and
-// compares the log with a slice. Entries are so big that the tail which is kept
-// in memory is short.
+// TestLogAtRandom appends, overwrites, truncates, reopens and crashes, and compares the log with a
+// slice. The entries are large, so only a few stay in memory.
 func TestLogAtRandom(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -468,7 +467,7 @@ func (h *logHistory) message() *raftpb.Message {
 		entries = append(entries, logEntry(from+i, h.term, h.rng.IntN(300<<10)))
 	}
 	if len(entries) == 0 {
-		// Raft does not take entries away without others in their place.
+		// Raft removes entries only by replacing them.
 		entries = append(entries, logEntry(from, h.term, 0))
 	}
 	h.entries = append(h.entries, entries...)
@@ -561,7 +560,7 @@ func TestTailIsBounded(t *testing.T) {
 	for i := uint64(2); i < 40; i++ {
 		l.write(appendMessage(2, 1, i, logEntry(i, 2, 1<<20)))
 		if i < 20 {
-			continue // nothing is applied: all of it is kept
+			continue // Nothing is applied, so all entries are kept.
 		}
 		l.log.setApplied(i)
 		if i > 20 {
@@ -605,7 +604,7 @@ func TestLogRowsAreAsWritten(t *testing.T) {
 	l.close(t)
 }
 
-// heldLogs calls during before each read.
+// heldLogs calls its function before each read.
 type heldLogs struct {
 	closingLogs
 	during func()

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// isolate has a replica and the others hear nothing of each other.
+// isolate cuts all links between a replica and the others.
 func (c *cluster) isolate(n *node) {
 	for _, m := range c.nodes {
 		c.cut[n.id*10+m.id], c.cut[m.id*10+n.id] = true, true

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// scales are wires that record the longest message.
+// scales wraps wires, and records the size of the longest message.
 type scales struct {
 	wires
 	longest atomic.Int64
@@ -51,8 +51,8 @@ func startThree(t *testing.T, w *scales, pieceBytes int) []*replica {
 	return all
 }
 
-// TestPieces deletes many keys at once: no message is long, it happens at one revision,
-// and on every replica.
+// TestPieces deletes many keys in one request. Messages stay short, and every replica applies the
+// deletion at one revision.
 func TestPieces(t *testing.T) {
 	const pieceBytes, keys, keyBytes = 64 << 10, 2000, 2000
 	rng := rand.NewChaCha8([32]byte{})
@@ -63,7 +63,7 @@ func TestPieces(t *testing.T) {
 		txn := &evaluate.Txn{}
 		for range 50 {
 			key := make([]byte, keyBytes)
-			_, _ = rng.Read(key) // It never fails, and nothing makes the keys shorter.
+			_, _ = rng.Read(key) // Read never fails. Random keys do not compress.
 			key[0] = 'k'
 			txn.Success = append(txn.Success, &evaluate.Put{Key: key})
 		}
@@ -125,7 +125,7 @@ func TestTooLarge(t *testing.T) {
 	}
 }
 
-// TestMeanwhile: a leader whose loop is busy answers and is answered.
+// TestMeanwhile checks that a leader exchanges raft messages while its loop is busy.
 func TestMeanwhile(t *testing.T) {
 	w := &scales{}
 	all := startThree(t, w, defaultPieceBytes)

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// remote is a cluster of three whose raft the second replica leads, and in which
-// the first is the sequencer: its proposals are forwarded.
+// remote returns a cluster of three in which replica 2 is the raft leader and replica 1 is the sequencer. The
+// sequencer's proposals are therefore forwarded.
 func remote(t *testing.T) (c *cluster, sequencer, leader *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, true)
@@ -23,7 +23,7 @@ func remote(t *testing.T) (c *cluster, sequencer, leader *node) {
 	return c, sequencer, leader
 }
 
-// forwarded takes the proposals to another replica out of the network.
+// forwarded removes the proposals addressed to a replica from the network, and returns them.
 func (c *cluster) forwarded(to uint64) (ps []packet) {
 	var rest []packet
 	for _, p := range c.net {
@@ -57,8 +57,7 @@ func TestForwarded(t *testing.T) {
 	c.judge()
 }
 
-// TestForwardedIsLost: an entry that does not come is proposed again after a few
-// ticks.
+// TestForwardedIsLost: a lost entry is proposed again after a few ticks.
 func TestForwardedIsLost(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -77,8 +76,7 @@ func TestForwardedIsLost(t *testing.T) {
 	c.judge()
 }
 
-// TestForwardedTwice: an entry that came and was proposed again has an effect
-// once.
+// TestForwardedTwice: an entry that reaches the leader twice takes effect once.
 func TestForwardedTwice(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -100,8 +98,8 @@ func TestForwardedTwice(t *testing.T) {
 	c.judge()
 }
 
-// TestForwardedOutOfOrder: entries that the network has reordered take effect in
-// their order. Those that came too early are dropped and proposed again.
+// TestForwardedOutOfOrder: entries that the network has reordered take effect in their order. Entries that arrive too
+// early are dropped and proposed again.
 func TestForwardedOutOfOrder(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -191,8 +189,8 @@ func TestSequencerUnderAnotherLeader(t *testing.T) {
 	c.judge()
 }
 
-// TestNoLeaderToProposeTo: without a leader of the group a sequencer evaluates on,
-// within its bounds, and proposes when there is one.
+// TestNoLeaderToProposeTo: while the group has no leader, the sequencer keeps evaluating up to its limits. It proposes
+// the entries once there is a leader.
 func TestNoLeaderToProposeTo(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -206,7 +204,7 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 	}
 	require.Equal(t, 2, a.inFlight())
 	require.Empty(t, c.forwarded(2))
-	// The leader's next heartbeat ends that, without a tick here.
+	// The leader's next heartbeat triggers the proposals, without a tick at the sequencer.
 	c.nodes[1].tick()
 	c.calm(c.nodes...)
 	require.EqualValues(t, 2, p.succeeded(t).Revision)

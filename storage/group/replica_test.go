@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// files are one replica's two databases.
+// files holds one replica's logs and state.
 type files struct {
 	logs  closingLogs
 	state *engine.DB
@@ -83,7 +83,7 @@ type seen struct {
 	events []*mvccpb.Event
 	// batches counts the calls of Applied.
 	batches int
-	// leads are the terms of Leads, fences the epochs of Fenced.
+	// leads holds the terms passed to Leads, and fences the epochs passed to Fenced.
 	leads, fences []uint64
 	leases        map[int64]bool
 }
@@ -150,7 +150,7 @@ type testSequencer struct {
 	// applied, if not nil, is called by Applied.
 	applied func(index uint64)
 
-	mu    sync.Mutex // guards the field below; the group's inbox and the line after it
+	mu    sync.Mutex // guards epoch. The locks of the inbox and the line may be taken while it is held
 	epoch uint64
 }
 
@@ -168,7 +168,7 @@ func (c *testSequencer) Leads(term uint64) {
 	c.setEpoch(term)
 }
 
-// setEpoch begins an epoch, or ends the one there is if epoch is 0.
+// setEpoch begins an epoch, or ends the current one if epoch is 0.
 func (c *testSequencer) setEpoch(epoch uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -195,7 +195,7 @@ func (c *testSequencer) Fenced(epoch, completed uint64) {
 	case c.epoch == 0 || epoch < c.epoch:
 	case epoch > c.epoch:
 		c.endLocked()
-	case c.line.Epoch() == epoch: // told by a snapshot once more
+	case c.line.Epoch() == epoch: // a snapshot has reported the fence again
 	case c.line.Begin(epoch):
 		c.group.Begin(epoch)
 	}
@@ -223,7 +223,7 @@ func startReplica(tb testing.TB, fs *engine.MemFS) *replica {
 	return r
 }
 
-// newReplica is startReplica over a file system that may fail, and does not wait.
+// newReplica is like startReplica, but takes a file system that may fail, and does not wait for Ready.
 func newReplica(tb testing.TB, mem *engine.MemFS, fs engine.FS) *replica {
 	tb.Helper()
 	r := makeReplica(tb, mem, fs, 1, []uint64{1}, nil)
@@ -288,7 +288,7 @@ func (r *replica) confirm() error {
 	return <-done
 }
 
-// stop stops the replica in good order, without flushing its state.
+// stop stops the replica cleanly, without flushing its state.
 func (r *replica) stop(tb testing.TB) {
 	tb.Helper()
 	r.Stop()
@@ -312,7 +312,7 @@ func put(key string, value any) *evaluate.Put {
 	return &evaluate.Put{Key: []byte(key), Value: fmt.Append(nil, value)}
 }
 
-// unchanged is a request that has to be evaluated and changes nothing.
+// unchanged returns a request that has to be evaluated and changes nothing.
 func unchanged(key string) *evaluate.Txn {
 	return &evaluate.Txn{
 		Compare: []evaluate.Compare{{Target: evaluate.CompareVersion, Result: evaluate.CompareLess, Key: []byte(key), Number: 0}},

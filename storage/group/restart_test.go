@@ -26,7 +26,7 @@ func logSnapshot(index, term uint64) *raftpb.Snapshot {
 	}}
 }
 
-// snapshotMessage makes the message by which raft has a snapshot restored.
+// snapshotMessage returns raft's request to restore a snapshot.
 func snapshotMessage(index, term uint64, entries ...*raftpb.Entry) *raftpb.Message {
 	m := appendMessage(term, 0, index, entries...)
 	m.Snapshot = logSnapshot(index, term)
@@ -79,7 +79,7 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 					require.Equal(t, []uint64{last.GetTerm(), last.GetCommit()}, []uint64{hard.GetTerm(), hard.GetCommit()})
 					require.Equal(t, c.want, render(t, l.log))
 				}
-				// Nothing is left of the entries before, and it goes on.
+				// The earlier entries are gone, and the log accepts new ones.
 				first, err := l.log.FirstIndex()
 				require.NoError(t, err)
 				_, err = l.log.Term(first - 2)
@@ -95,8 +95,8 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 	}
 }
 
-// TestTruncateBesideARestart: a truncation does not move the beginning of a log
-// that is being restarted, and is not surprised by a state that is ahead.
+// TestTruncateBesideARestart: a truncation does not move the beginning of a log that is being
+// restarted, and tolerates a state that is ahead of the log.
 func TestTruncateBesideARestart(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -124,7 +124,7 @@ func TestTruncateBesideARestart(t *testing.T) {
 	l.close(t)
 }
 
-// TestTruncationsRaceRestarts has both at once, many times over.
+// TestTruncationsRaceRestarts repeatedly runs a truncation concurrently with a restart.
 func TestTruncationsRaceRestarts(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -180,13 +180,13 @@ func TestBeginEmpty(t *testing.T) {
 		require.True(t, raft.IsEmptyHardState(hard))
 		l = l.reopen(t)
 	}
-	// One that has begun elsewhere stays there.
+	// BeginEmpty does not change a log that is already bootstrapped.
 	l.write(appendMessage(2, 1, 0, logEntry(1, 2, 0)))
 	require.NoError(t, l.log.BeginEmpty())
 	require.Equal(t, "(0.0 1.2]", render(t, l.log))
 	l.close(t)
 
-	// A state that has entries is not that of such a log.
+	// A state with applied entries does not match an empty log.
 	l = openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.BeginEmpty())
 	require.ErrorContains(t, l.log.start(1, &raftpb.ConfState{}), "the state is applied up to entry 1, the log has (0, 0]")
@@ -220,8 +220,8 @@ func TestSnapshotSource(t *testing.T) {
 	l.close(t)
 }
 
-// restoredState returns a store that was given rows up to an entry, and then
-// applied those up to another.
+// restoredState returns a store that was restored from a snapshot at index, and has then applied
+// entries up to upTo.
 func restoredState(t *testing.T, index, term, upTo uint64) (*mvcc.Store, func()) {
 	t.Helper()
 	fs := engine.NewMem()
@@ -250,7 +250,7 @@ func applyEmpty(t *testing.T, s *mvcc.Store, index, term uint64) {
 	require.NoError(t, err)
 }
 
-// transfer puts the rows of source in place of those of store.
+// transfer replaces the rows of store with those of source.
 func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.FS) {
 	t.Helper()
 	e, err := source.Export(1000)
@@ -270,14 +270,14 @@ func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.
 	in.Drop()
 }
 
-// TestFinishRestore opens logs that a crash has left behind an ingested state, and others. Only the
-// former are restarted.
+// TestFinishRestore checks that finishRestore restarts a log only if a crash has left it behind an
+// ingested state.
 func TestFinishRestore(t *testing.T) {
 	begin := appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0), logEntry(5, 2, 0), logEntry(6, 2, 0))
 	for _, c := range []struct {
 		name string
-		// index and term are where the state was ingested, upTo is how far it was
-		// applied then.
+		// index and term identify the ingested snapshot. upTo is the last entry that was applied
+		// afterwards.
 		index, term, upTo uint64
 		log               func(*testing.T, *logs)
 		want, wantHard    string
@@ -352,7 +352,7 @@ func TestFinishRestore(t *testing.T) {
 				hard, _, err := l.log.InitialState()
 				require.NoError(t, err)
 				require.Equal(t, c.wantHard, fmt.Sprint(hard.GetTerm(), hard.GetVote(), hard.GetCommit()))
-				// It is durable, and nothing is left to be done.
+				// The result is durable, so a second call has nothing to do.
 				fs := l.fs.CrashClone(engine.CrashCloneCfg{})
 				l.close(t)
 				l = openLogs(t, fs)
@@ -369,7 +369,7 @@ func TestFinishRestore(t *testing.T) {
 	}
 }
 
-// raftReplica is a replica of which only raft, the log and the state are there.
+// raftReplica is a replica that consists of only raft, the log and the state.
 type raftReplica struct {
 	t     *testing.T
 	id    uint64
@@ -378,7 +378,7 @@ type raftReplica struct {
 	store *mvcc.Store
 	*logs
 	rn *raft.RawNode
-	// sent are the messages to the other.
+	// sent holds the messages to the other replica.
 	sent []*raftpb.Message
 	// source is the replica from which snapshots take their rows.
 	source *raftReplica
@@ -498,7 +498,7 @@ func exchange(a, b *raftReplica) {
 	}
 }
 
-// span reads where a log begins and ends.
+// span formats the bounds of a log.
 func span(t *testing.T, l *Log) string {
 	t.Helper()
 	first, err := l.FirstIndex()
@@ -512,8 +512,7 @@ func span(t *testing.T, l *Log) string {
 	return fmt.Sprintf("(%d.%d %d.%d]", first-1, before, last, term)
 }
 
-// newLeader has a log that begins behind entry 6, and a learner that it has heard
-// nothing of.
+// newLeader returns a leader whose log begins after entry 6. Its learner has not answered yet.
 func newLeader(t *testing.T) *raftReplica {
 	t.Helper()
 	leader := openReplica(t, 1, engine.NewCrashableMem(), func(r *raftReplica) {
@@ -542,11 +541,11 @@ func newLearner(t *testing.T, fs *engine.MemFS) *raftReplica {
 	return openReplica(t, 2, fs, func(r *raftReplica) { require.NoError(t, r.log.BeginEmpty()) })
 }
 
-// meet has the leader send to the learner until both are alike.
+// meet exchanges messages until the learner has caught up with the leader.
 func meet(t *testing.T, leader, learner *raftReplica) {
 	t.Helper()
 	learner.source = leader
-	// Raft sends no snapshot to one that it has not heard of.
+	// Raft sends no snapshot to a replica that has never answered.
 	for range 5 {
 		leader.rn.Tick()
 		exchange(leader, learner)
@@ -567,15 +566,15 @@ func meet(t *testing.T, leader, learner *raftReplica) {
 	}
 }
 
-// TestRaftRestores has raft itself give an empty replica a snapshot, and one that
-// is behind, and goes on.
+// TestRaftRestores lets raft send a snapshot to an empty replica and to a lagging one. Replication
+// continues afterwards.
 func TestRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
 	meet(t, leader, learner)
 	require.Equal(t, "(10.2 11.2]", span(t, learner.log))
 
-	// It is away, and the leader's log is truncated beyond it.
+	// While the learner is down, the leader truncates entries that the learner lacks.
 	for range 5 {
 		require.NoError(t, leader.rn.Propose([]byte("while it is away")))
 		leader.work()
@@ -620,8 +619,8 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestRaftAsksForBoth shows that one message to the log may have a snapshot and
-// the entries behind it, and responses to both.
+// TestRaftAsksForBoth shows that one message to the log may carry a snapshot, the entries that
+// follow it, and responses to both.
 func TestRaftAsksForBoth(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// wires carry messages between replicas that run, at once and in order.
+// wires is a Transport that delivers messages between running replicas immediately and in order.
 type wires struct{ to map[uint64]*Group }
 
 // Send implements Transport.
@@ -35,8 +35,8 @@ func (w *wires) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
 func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) { panic("nobody lags") }
 
 // TestRunningReplicas runs three replicas with all their goroutines, transfers the lead, and
-// compares them. No time passes, so nothing is retried. The values have all lengths, and published
-// events must not change afterwards.
+// compares them. No time passes, so nothing is retried. The values vary in length. Published events
+// must not change afterwards.
 func TestRunningReplicas(t *testing.T) {
 	random := make([]byte, 1<<20)
 	_, _ = rand.NewChaCha8([32]byte{4}).Read(random)
@@ -97,7 +97,7 @@ func TestRunningReplicas(t *testing.T) {
 					if got < low {
 						t.Errorf("a read at %d after %d was acknowledged", got, low)
 					}
-					// Nobody else can confirm anything.
+					// A follower cannot confirm an epoch.
 					if err := all[leader%3+1].confirm(); !errors.Is(err, ErrNotSequencer) {
 						t.Errorf("another replica confirms: %v", err)
 					}

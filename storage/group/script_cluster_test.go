@@ -26,9 +26,9 @@ func (m *member) name() string { return fmt.Sprintf("m%d", m.id) }
 //
 //	cluster members=N groups=(core,GROUP,...) [piece=BYTES]
 //
-// Its members are m1, m2 and so on. m1 leads all groups, and is the sequencer. A key pods/a
-// belongs to the group pods, if there is one, and else to core. An entry that is longer than
-// four times BYTES goes into the log in pieces of so many bytes.
+// Its members are m1, m2 and so on. m1 leads all groups, and is the sequencer. A key pods/a belongs
+// to the group pods, if there is one, and otherwise to core. An entry that is longer than four
+// times BYTES goes into the log in pieces of BYTES bytes.
 func (s *script) create(d *datadriven.TestData) {
 	size, piece := 0, 0
 	d.ScanArgs(s.t, "members", &size)
@@ -69,11 +69,11 @@ func (s *script) create(d *datadriven.TestData) {
 	}
 	s.act(c.members, everything)
 	s.tell()
-	s.tells.take() // It is the same in each script.
+	s.tells.take() // Discard the output of the setup, which is the same in every script.
 	s.tells.printf("m1 leads in term 2, and is the sequencer of epoch 2")
 }
 
-// receive has messages arrive.
+// receive delivers messages.
 func (s *script) receive(d *datadriven.TestData, members []*member) {
 	from, n := "", 0
 	d.MaybeScanArgs(s.t, "from", &from)

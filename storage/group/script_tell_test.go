@@ -14,7 +14,7 @@ type scriptTeller struct {
 	out strings.Builder
 	// known holds the last printed state of each running replica.
 	known map[replica]known
-	// sequencers are the members that are the sequencer, or think so.
+	// sequencers are the members that consider themselves the sequencer.
 	sequencers map[uint64]bool
 }
 
@@ -29,7 +29,7 @@ type known struct {
 	leader, term     uint64
 	voters, learners []uint64
 	flying           []string
-	// terms are those of the entries behind begins.
+	// terms holds the terms of the entries after begins.
 	begins          uint64
 	terms           []uint64
 	commit, applied uint64
@@ -217,7 +217,7 @@ func (s *script) applied(m *member, g int, before, now known) (all []string) {
 		e := s.entry(m, g, i)
 		what := "applies"
 		switch next := e.Epoch == at.epoch && e.Number == at.number+1 && e.Pieces == at.pieces; {
-		case e.Kind == 0: // raft's own
+		case e.Kind == 0: // an entry of raft itself
 		case e.Kind == group.KindFence && e.Epoch > at.epoch:
 			at.epoch, at.number, at.pieces = e.Epoch, 0, 0
 		case e.Kind == group.KindFence || !next:

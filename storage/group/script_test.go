@@ -21,7 +21,7 @@ import (
 // TestScripts runs the scenarios in testdata. The members are those of TestSimulation: complete
 // except for sockets and clocks. They act only on the script's commands.
 //
-// A step is one command or several, one a line. Its output says what has changed, by member and
+// A step is one command or several, one per line. Its output says what has changed, by member and
 // group:
 //
 //	m1 core: proposes 2.1 a   m1 gives raft the first entry of epoch 2, which changes the key a
@@ -50,7 +50,7 @@ type script struct {
 	c *cluster
 	// groups are the groups' names.
 	groups []string
-	// keys are those that clients have put.
+	// keys lists the keys that clients have put.
 	keys []string
 	// calls are the requests that are not answered.
 	calls []*scriptCall
@@ -82,7 +82,7 @@ func (s *script) step(t *testing.T, d *datadriven.TestData) string {
 	return s.tells.take()
 }
 
-// run runs a command. Most begin with the members that they are about.
+// run runs a command. Most commands take members as their first arguments.
 func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	t.Helper()
 	if d.Cmd == "cluster" {
@@ -102,8 +102,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		members = s.c.members
 	}
 	switch d.Cmd {
-	// run [MEMBER...] [but=apply]: these members, or all, do everything that there is to do, until
-	// nothing is left; with but=apply their appliers stand still.
+	// run [MEMBER...] [but=apply]: these members, or all, run until they are idle. With but=apply
+	// their appliers are paused.
 	case "run":
 		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
 
@@ -131,7 +131,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "put":
 		s.put(d, members[0], args)
 
-	// read MEMBER KEY: a client makes a serializable read there.
+	// read MEMBER KEY: a client makes a serializable read at the member.
 	case "read":
 		k := s.c.send(members[0], &evaluate.Range{Key: []byte("/" + args[0])}, readsSerializable)
 		s.calls = append(s.calls, &scriptCall{k, "read " + args[0]})
@@ -153,7 +153,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 func (s *script) fault(d *datadriven.TestData, members []*member, args []string) {
 	for _, m := range members {
 		switch d.Cmd {
-		// stand MEMBER [GROUP...]: the member stands for election in these groups, or all.
+		// stand MEMBER [GROUP...]: the member campaigns in these groups, or all.
 		case "stand":
 			for _, g := range s.places(args) {
 				m.groups[g].TakeLead(true)
@@ -167,7 +167,7 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 				m.tick()
 			}
 
-		// cut MEMBER: nothing passes between the member and the others, until join MEMBER.
+		// cut MEMBER: no message passes between the member and the others, until join MEMBER.
 		case "cut", "join":
 			s.lose(m)
 			s.c.reach(m, d.Cmd == "join")
@@ -176,8 +176,8 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 		case "lose":
 			s.lose(m)
 
-		// flush MEMBER: the state is flushed, and survives a crash as it is. truncate MEMBER:
-		// the logs lose all that the flushed state has.
+		// flush MEMBER: the state is flushed, and survives a crash as it is. truncate MEMBER: the
+		// logs drop the entries that the flushed state covers.
 		case "flush":
 			must(m.state.Flush())
 		case "truncate":
@@ -218,7 +218,7 @@ func (s *script) member(name string) *member {
 	return s.c.members[i]
 }
 
-// places returns the places of groups by their names; no names are all groups.
+// places returns the indexes of the named groups, or of all groups if names is empty.
 func (s *script) places(names []string) (all []int) {
 	if len(names) == 0 {
 		names = s.groups
@@ -233,7 +233,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act lets members perform all possible actions that may allows.
+// act lets members perform all possible actions for which may returns true.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

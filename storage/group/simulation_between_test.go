@@ -14,7 +14,7 @@ import (
 // busy records whether a group's loop or applier is in a turn.
 type busy struct{ loop, applier bool }
 
-// within runs a turn of a loop or an applier, in which busy is set.
+// within runs a turn of a loop or an applier, and sets busy for its duration.
 func within(busy *bool, turn func()) {
 	*busy = true
 	turn()
@@ -27,14 +27,14 @@ const nobody = -1
 // between lets others act during a turn of a member's group g, or of a multi-group request if g is
 // nobody.
 func (c *cluster) between(m *member, g int) {
-	// An applier that runs on a goroutine does so while the cluster waits for it.
+	// Skip an applier that runs on its own goroutine, because the cluster is waiting for it.
 	if c.inside || !m.up || g != nobody && m.waits[g] != nil {
 		return
 	}
 	if c.faults.between == 0 || c.rng.IntN(c.faults.between) != 0 {
 		return
 	}
-	c.synced() // The loop may just have let an applier go on.
+	c.synced() // The loop may just have unblocked an applier.
 	c.inside = true
 	defer func() { c.inside = false }()
 	can := c.can
@@ -55,8 +55,9 @@ func (c *cluster) between(m *member, g int) {
 	}
 }
 
-// beforePieces is called when a group's loop is about to propose an entry in pieces. Between them it
-// takes messages, and another leader's replace what it has just proposed.
+// beforePieces is called when a group's loop is about to propose an entry in pieces. The loop
+// handles messages between pieces, so another leader's entries may replace the pieces just
+// proposed.
 func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	if m == c.deposed && c.newsWaits && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.follows(m, g) }) {
 		c.hearNews()
@@ -64,7 +65,8 @@ func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	return group.NewestFormats
 }
 
-// follows reports whether a member leads a group after another, which leads it still.
+// follows reports whether a member has succeeded before as a group's leader, while before still
+// considers itself the leader.
 func (m *member) follows(before *member, g int) bool {
 	now, old := m.groups[g].Status(), before.groups[g].Status()
 	return now.Leader == m.id && old.Leader == before.id && now.Term > old.Term
@@ -72,7 +74,7 @@ func (m *member) follows(before *member, g int) bool {
 
 // mayBeWithin reports whether an action may run inside the current turns.
 func (a action) mayBeWithin() bool {
-	switch a.kind { //nolint:exhaustive // the others are nobody's turn.
+	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
 	case turns:
 		return !a.m.busy[a.i].loop
 	case applies, appliesOn, writesTombstones:

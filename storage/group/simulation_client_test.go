@@ -19,11 +19,12 @@ type call struct {
 	task *task
 	// cancel makes the client give up.
 	cancel context.CancelFunc
-	// began is the step in which the call began. At that step, shown was the greatest revision
-	// answered, ever the greatest shown anywhere, and compacted the greatest compaction answered.
+	// began is the step in which the call began. The next three fields are maxima at that step:
+	// shown of the revisions in answers, ever of the revisions exposed anywhere, and compacted of
+	// the acknowledged compactions.
 	began                  int
 	shown, ever, compacted int64
-	// own is the greatest revision that was answered at the same member, in its run.
+	// own is the greatest revision that was answered by the same member since it started.
 	own int64
 	// leaseStood is set if the request's lease existed and no revocation had been sent. leaseGone
 	// is set if a revocation had been answered.
@@ -89,7 +90,7 @@ func (k *call) begin(c *cluster, m *member) {
 // leaseTruth is the clients' knowledge of a lease.
 type leaseTruth struct {
 	granted, revoked bool
-	// revokes counts the requests for its end.
+	// revokes counts the requests to revoke the lease.
 	revokes int
 }
 
@@ -213,7 +214,7 @@ func (c *cluster) endRefused(k *call) {
 			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
-		// A revision may be refused as future only if it was.
+		// A revision may be refused as a future revision only if it had not been reached.
 		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
 			bad = r.Revision <= k.shown
 		}

@@ -28,7 +28,7 @@ type cluster struct {
 	rng   *rand.Rand
 	table *route.Table
 	clock *clock.Manual
-	// groups are in the order of the line's.
+	// groups is in the order of revline.Config.Groups.
 	groups   []mvcc.GroupID
 	founders []uint64
 	members  []*member
@@ -38,8 +38,8 @@ type cluster struct {
 	// Settings for the life of the cluster.
 	electionTicks int
 	heldBytes     int
-	// pieceBytes and longBytes have many entries come in pieces, and be written in several
-	// batches.
+	// pieceBytes and longBytes are small, so that many entries are cut into pieces and written in
+	// several batches.
 	pieceBytes, longBytes int
 	// maxListed is how many keys a request deletes one by one, 0 for any number.
 	maxListed    int
@@ -58,8 +58,8 @@ type cluster struct {
 	// the revision that it made.
 	open []*call
 	sent map[int]*call
-	// deposing is the member that will be deposed when it has nothing in flight, deposed the
-	// one that was deposed last and may not know it.
+	// deposing is the member that will be deposed when it has nothing in flight. deposed is the
+	// most recently deposed member, which may not have noticed.
 	deposing, deposed *member
 	// newsWaits is set if messages to deposed are delayed rather than lost. It continues as before,
 	// and may receive them in the middle of a turn.
@@ -67,29 +67,29 @@ type cluster struct {
 	// apart is set if a deposed member gets no requests of several groups. The first of them would wait
 	// for a confirmation and hold the groups meanwhile, so that no other request is evaluated.
 	apart bool
-	// overtaken is a sequencer whose loop of core stands still.
+	// overtaken is a sequencer whose core loop is paused.
 	overtaken *member
-	// calmUntil is the step before which nothing else goes wrong.
+	// calmUntil is the step before which no further fault is injected.
 	calmUntil int
 	// inside is set during an action in the middle of a turn.
 	inside bool
-	// behind is the member that is cut off until it needs a snapshot, and back one that is
-	// restoring one.
+	// behind is the member that is cut off until it needs a snapshot, and back is a member that is
+	// restoring a snapshot.
 	behind, back *member
-	// again are the members at which a probe has failed.
+	// again lists the members at which a probe has failed.
 	again []*member
 	// watched is the newest change of the members.
 	watched watchedChange
 	answers []*call
 	owners  map[int64]*call
 	made    map[int]int64
-	// answered and compacted are the greatest that a client was told, compacting
-	// the greatest that one has asked for.
+	// answered and compacted are the greatest revision and compaction in any answer. compacting is
+	// the greatest compaction that a client has requested.
 	answered, compacted, compacting int64
 	leases                          map[int64]*leaseTruth
 	newestLease                     int64
 	callCount, judgedRevisions      int
-	// epochs counts those that have begun.
+	// epochs counts the epochs that have begun.
 	epochs int
 
 	tally   tally
@@ -107,24 +107,24 @@ type tally struct {
 	Revisions, MultiGroup, Compactions, Revoked             int
 	Elections, Epochs, Starts, Crashes, Stops               int
 	Snapshots, Restored, ConfChanges, Dropped, Cuts, Pauses int
-	// Staged counts the starts and snapshots in the middle of an entry in pieces,
-	// RestoresCrashed the crashes while a snapshot was put into a state.
+	// Staged counts the starts and snapshots between the pieces of an entry. RestoresCrashed counts
+	// the crashes during the restore of a snapshot.
 	Staged, RestoresCrashed int
-	// Bulk counts the deletions of keys that the log does not name, as the members have applied
-	// them, Recounted the tries of requests whose keys had to be counted.
+	// Bulk counts the bulk deletes that members have applied. Recounted counts the retries of
+	// requests whose keys had to be counted first.
 	Bulk, Recounted int
-	// Outages counts the schedules in which the members are changed and fail, FirstBack the members
-	// that came back before others then, and Failed those in which the power failed right after
-	// each step of a change. LostForGood counts the members that never came back.
+	// Outages counts the schedules with a power failure during membership changes. FirstBack counts
+	// the members that then restarted before the others. Failed counts the power failures right
+	// after each step of a change. LostForGood counts the members that never came back.
 	Outages, FirstBack, LostForGood                                              int
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
 	// ReadsOfOwn counts the serializable reads of a former sequencer's own revisions. ConfNotes
 	// counts the membership changes after which all groups have committed another entry.
 	ReadsOfOwn, ConfNotes int
-	// Overthrown counts the sequencers that did not know that there was another, Overtaken those that
-	// heard of it by the fences of other groups than core.
+	// Overthrown counts the sequencers that were replaced without noticing. Overtaken counts those
+	// that noticed through a fence in a group other than core.
 	Overthrown, Overtaken int
-	// LateNews counts the leaders that heard in the middle of a turn that there is another.
+	// LateNews counts the leaders that learned of their successor in the middle of a turn.
 	LateNews int
 	// Between counts the actions in the middle of a turn.
 	Between     int
@@ -136,10 +136,10 @@ type faults struct {
 	// tick, request and some are rates per step. some covers all faults other than those of single
 	// packets.
 	tick, request, some int
-	// between is about the places within turns at which others may act.
+	// between is the rate at which others act in the middle of a turn.
 	between                  int
 	lose, duplicate, reorder int
-	// guided has the leads of the groups follow core's.
+	// guided makes core's leader take over the leadership of the other groups.
 	guided bool
 	// kinds lists the enabled faults.
 	kinds []func(*cluster)
@@ -230,7 +230,7 @@ func (c *cluster) trace(format string, args ...any) {
 
 // note adds an event to the schedule's digest.
 func (c *cluster) note(values ...uint64) {
-	const prime = 1099511628211 // as FNV-1a's
+	const prime = 1099511628211 // the FNV-1a prime
 	for _, v := range values {
 		c.digest = (c.digest ^ v) * prime
 	}
@@ -262,7 +262,7 @@ func (c *cluster) hasAll(m *member, g int, rev int64, what string) {
 	t.closed = max(t.closed, rev)
 }
 
-// look finds everything that may happen next.
+// look collects the actions that are possible now.
 func (c *cluster) look() {
 	c.can = c.can[:0]
 	for _, m := range c.members {
@@ -318,7 +318,7 @@ func (c *cluster) look() {
 	}
 }
 
-// step lets one thing happen.
+// step performs one random action.
 func (c *cluster) step() {
 	c.now++
 	c.tally.Steps++
@@ -374,7 +374,7 @@ func (c *cluster) act(a action) {
 	}
 }
 
-// tick is a tick of some member; the clocks of some go faster.
+// tick ticks a random member. Some members' clocks run faster than others.
 func (c *cluster) tick() {
 	c.tally.Ticks++
 	n := 0
@@ -471,7 +471,7 @@ func (c *cluster) after() {
 	}
 }
 
-// hangUp ends the calls that a member was serving when it ended.
+// hangUp ends the calls that a member was serving when it stopped.
 func (c *cluster) hangUp(m *member) {
 	c.calls = slices.DeleteFunc(c.calls, func(k *remoteCall) bool {
 		if k.server == m.id {

@@ -5,17 +5,17 @@ import "github.com/pebbledash/pebbledash/storage/evaluate"
 // maxPending is smaller than storage/member's, so that it is reached.
 const maxPending = 3
 
-// compact is member.compactions.advance.
+// compact mirrors member.compactions.advance.
 func (m *member) compact() {
 	if m.line == nil {
-		return // It is being made.
+		return // The member is still being opened.
 	}
 	if rev := m.compactions.Take(m.line.Published()); rev > 0 {
 		m.space.SetCompacted(rev)
 	}
 }
 
-// waitCompacted is member.compactions.wait.
+// waitCompacted mirrors member.compactions.wait.
 func (m *member) waitCompacted(t *task, rev int64, next func()) {
 	t.wait(func() bool { return m.space.Compacted() >= rev }, next)
 }

@@ -11,11 +11,11 @@ import (
 // elections checks raft's guarantees for a group: a term has at most one leader, a replica votes
 // once in a term, and a majority of the voters elects each leader.
 type elections struct {
-	// leaders are those of each term, votes the votes that were given in it.
+	// leaders holds the leader of each term, and votes the votes cast in each term.
 	leaders map[uint64]uint64
 	votes   map[uint64]map[uint64]uint64
-	// confs are the voters after each change of the configuration that some replica has applied,
-	// the founders first. newest is the last entry of which that is known.
+	// confs holds the initial voters, and then the voters after each configuration change that some
+	// replica has applied. newest is the last entry whose configuration is known.
 	confs  [][]uint64
 	newest uint64
 }
@@ -69,10 +69,10 @@ func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e.votes[term][voter] = candidate
 }
 
-// leads checks that a leader is the only one of its term, and that a majority has elected it: of
-// the newest configuration that any replica has applied, or of the one before. A leader proposes a
-// change only when it has applied the one before, so a candidate whose log is up to date knows all
-// changes to be committed but the last.
+// leads checks that a leader is the only one of its term, and that a majority has elected it. The
+// majority may be one of the newest configuration that any replica has applied, or of the previous
+// one. A leader proposes a change only after applying the previous one, so an up-to-date candidate
+// knows that all changes but the last are committed.
 func (c *cluster) leads(g int, term, leader uint64) {
 	e := &c.truth.groups[g].elections
 	if before, ok := e.leaders[term]; ok {
@@ -98,7 +98,7 @@ func (c *cluster) leads(g int, term, leader uint64) {
 		e.voters(term, leader), e.confs)
 }
 
-// voters returns those that have voted for a candidate.
+// voters returns the members that have voted for a candidate.
 func (e *elections) voters(term, candidate uint64) (ids []uint64) {
 	for v, c := range e.votes[term] {
 		if c == candidate {

@@ -16,13 +16,13 @@ func (c *cluster) plan() {
 	f := &c.faults
 	f.between = []int{0, 4, 30}[r.IntN(3)]
 	if r.IntN(8) == 0 {
-		return // nothing goes wrong
+		return // a schedule without faults
 	}
 	if r.IntN(2) == 0 {
 		f.lose, f.duplicate, f.reorder = 10+r.IntN(60), 10+r.IntN(60), 5+r.IntN(30)
 	}
 	f.some = 15 + r.IntN(150)
-	// Some of the kinds, so that each schedule is another mix.
+	// Pick a subset of the kinds, so that each schedule has a different mix.
 	all := []func(*cluster){
 		(*cluster).crash, (*cluster).crashAll, (*cluster).restart, (*cluster).restart, (*cluster).stopOne,
 		(*cluster).cutOne, (*cluster).cutSome, (*cluster).mend, (*cluster).breakConnection,
@@ -34,7 +34,7 @@ func (c *cluster) plan() {
 		all = append(all, (*cluster).reconfigure, (*cluster).reconfigure)
 	}
 	if *simRestores || r.IntN(4) == 0 {
-		// Others would seldom leave a member behind.
+		// The other faults seldom leave a member behind.
 		f.kinds = append(f.kinds, (*cluster).leaveBehind, (*cluster).leaveBehind, (*cluster).leaveBehind)
 	}
 	if r.IntN(4) == 0 {
@@ -64,7 +64,7 @@ func (c *cluster) one(is func(*member) bool) *member {
 
 func isUp(m *member) bool { return m.up }
 
-// likely returns a member that runs, most often the sequencer, or one that thinks so.
+// likely returns a running member, usually one that considers itself the sequencer.
 func (c *cluster) likely() *member {
 	if c.rng.IntN(2) == 0 {
 		if m := c.one(func(m *member) bool { return m.up && m.isSequencer }); m != nil {
@@ -74,7 +74,7 @@ func (c *cluster) likely() *member {
 	return c.one(isUp)
 }
 
-// crash has a member lose its power, maybe in the middle of a write.
+// crash cuts a random member's power, maybe in the middle of a write.
 func (c *cluster) crash() {
 	if m := c.likely(); m != nil {
 		c.crashMember(m)
@@ -88,7 +88,7 @@ func (c *cluster) crashMember(m *member) {
 	}
 }
 
-// powerOff has a member lose its power.
+// powerOff cuts a member's power.
 func (c *cluster) powerOff(m *member) {
 	c.tally.Crashes++
 	keptLog, keptState := c.rng.IntN(2) == 0, c.rng.IntN(2) == 0
@@ -126,7 +126,7 @@ func (c *cluster) restart() {
 	}
 }
 
-// stopOne stops a member in good order.
+// stopOne stops a member cleanly.
 func (c *cluster) stopOne() {
 	m := c.likely()
 	if m == nil {
@@ -186,7 +186,7 @@ func (c *cluster) mend() {
 	}
 }
 
-// breakConnection loses everything between two members.
+// breakConnection drops all packets in flight between two members.
 func (c *cluster) breakConnection() {
 	a, b := c.likely(), c.one(isUp)
 	if a == nil || a == b {
@@ -197,7 +197,7 @@ func (c *cluster) breakConnection() {
 	c.net.drop(b.id, a.id)
 }
 
-// aWhile returns a step that is some time away.
+// aWhile returns a random step in the near future.
 func (c *cluster) aWhile() int { return c.now + 1<<c.rng.IntN(10) + c.rng.IntN(50) }
 
 // pauseMember pauses a whole member.
@@ -209,7 +209,7 @@ func (c *cluster) pauseMember() {
 	}
 }
 
-// pauseSome has a part of a member stand still.
+// pauseSome pauses one part of a member.
 func (c *cluster) pauseSome() {
 	m := c.likely()
 	if m == nil {
@@ -245,7 +245,7 @@ func (c *cluster) holdLink() {
 	c.trace("what goes from member %d to %d waits until %d", a.id, b.id, c.net.links[a.id][b.id].held)
 }
 
-// moveLead has a group led by another.
+// moveLead moves a group's leadership to another member.
 func (c *cluster) moveLead() {
 	m := c.likely()
 	if m == nil {
@@ -270,7 +270,7 @@ func (c *cluster) moveLead() {
 	}
 }
 
-// standForCore makes a member take core's lead, usually from the sequencer.
+// standForCore makes a member take over the leadership of core, usually from the sequencer.
 func (c *cluster) standForCore() {
 	if m := c.one(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 		c.trace("member %d stands for core", m.id)
@@ -371,8 +371,8 @@ func (c *cluster) overthrow() {
 	}
 }
 
-// overtake has another member take the lead of all groups while the sequencer's loop of core stands
-// still. So the sequencer hears of the next one by the fences of other groups, in the middle of its work.
+// overtake makes another member the leader of all groups while the sequencer's core loop is paused. The sequencer then
+// learns of its successor from the fences of other groups, in the middle of its work.
 func (c *cluster) overtake(m *member) {
 	other := c.one(func(o *member) bool { return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id) })
 	if other == nil {
@@ -383,11 +383,11 @@ func (c *cluster) overtake(m *member) {
 	defer func() { c.overtaken = nil }()
 	began, epochs := c.now, c.epochs
 	m.pause.loops[0] = began + 2000
-	c.faults.guided = false // or it would take the leads back
+	c.faults.guided = false // Otherwise the old sequencer would take the leadership back.
 	for ; c.now < began+2000 && c.epochs == epochs; c.step() {
 		if (c.now-began)%200 == 0 {
 			for _, h := range other.groups {
-				h.TakeLead(true) // It does nothing where that leads.
+				h.TakeLead(true) // No effect in groups that it already leads.
 			}
 		}
 		if other.core().Status().Leader == other.id {
@@ -402,7 +402,7 @@ func (c *cluster) overtake(m *member) {
 	}
 }
 
-// hearNews has a deposed member hear of it.
+// hearNews lets a deposed member learn that it is deposed.
 func (c *cluster) hearNews() {
 	c.newsWaits = false
 	c.tally.LateNews++
@@ -423,8 +423,7 @@ func (c *cluster) flush() {
 	}
 }
 
-// truncate truncates a member's logs, or those of all, as far as they may be or
-// almost.
+// truncate truncates the logs of one member or of all, up to or near the highest safe index.
 func (c *cluster) truncate() {
 	for _, m := range c.members {
 		if !m.up || c.rng.IntN(3) == 0 {
@@ -447,8 +446,7 @@ func (c *cluster) truncate() {
 	}
 }
 
-// lead is how many entries the others are ahead of a member when they truncate what
-// it lacks.
+// lead is the number of entries by which a cut-off member must lag before the others truncate their logs.
 const lead = 5
 
 // leaveBehind cuts a member off, or reconnects it once the others have truncated entries that it
@@ -503,7 +501,7 @@ func (c *cluster) isRestored() bool {
 	return c.back != nil
 }
 
-// crashRestored crashes it.
+// crashRestored crashes the member that is restoring a snapshot.
 func (c *cluster) crashRestored() {
 	c.tally.RestoresCrashed++
 	m := c.back
@@ -519,7 +517,7 @@ func (c *cluster) scrub() {
 	}
 }
 
-// impatience has a client give up.
+// impatience cancels a client's request.
 func (c *cluster) impatience() {
 	if len(c.open) == 0 {
 		return

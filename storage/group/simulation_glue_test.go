@@ -13,7 +13,7 @@ import (
 )
 
 // This file mirrors the path of a request through storage/member, with a task in place of each
-// wait. The cluster thus decides how long a caller whose wait is over stays asleep.
+// wait. The cluster thus decides when a caller resumes after its wait is over.
 
 // task stands in for a goroutine of a member. It continues when its condition holds.
 type task struct {
@@ -45,7 +45,7 @@ func (t *task) run() {
 	next()
 }
 
-// do is member.Member.Do.
+// do mirrors member.Member.Do.
 func (m *member) do(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	var res evaluate.Result
 	m.retryAtSequencer(t, func(tried func(error)) {
@@ -73,7 +73,7 @@ func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done fun
 	})
 }
 
-// doHere is do at the sequencer.
+// doHere executes a request at the sequencer.
 func (m *member) doHere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.tryHere(ctx, t, op, func(res evaluate.Result, err error) {
 		uncounted, ok := errors.AsType[*evaluate.Uncounted](err)
@@ -112,7 +112,7 @@ func (m *member) tryHere(ctx context.Context, t *task, op evaluate.Op, done func
 	})
 }
 
-// cross is sequencer.Sequencer.Do, which needs a goroutine to wait in.
+// cross calls sequencer.Sequencer.Do on a goroutine, because it blocks.
 func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	var res evaluate.Result
 	var err error
@@ -144,7 +144,7 @@ func (m *member) doThere(ctx context.Context, t *task, op evaluate.Op, done func
 	})
 }
 
-// read is member.Member.Read.
+// read mirrors member.Member.Read.
 func (m *member) read(t *task, op evaluate.Op, serializable bool, done func(evaluate.Result, error)) {
 	compacted := m.space.Compacted()
 	m.readRevision(t, m.needs(op), serializable, func(head int64, err error) {
@@ -192,7 +192,7 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 	m.confirmed(t, groups, done)
 }
 
-// shownRevision is member.readPath.serializableRevision, for a caller who waits for ever.
+// shownRevision mirrors member.readPath.serializableRevision, for a caller without a deadline.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
 		// A member that was the sequencer until now already has everything that it acknowledged.
@@ -326,7 +326,7 @@ func (m *member) askPoints(t *task) {
 	})
 }
 
-// pointHere is point at the sequencer.
+// pointHere computes a read point at the sequencer.
 func (m *member) pointHere(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
 	w := &pointWait{}
 	compacted := m.space.Compacted()

@@ -48,8 +48,8 @@ func (c *cluster) judge() {
 	clear(c.sent)
 }
 
-// judgeChange applies a revision to the model, and returns the calls with that revision that did not make
-// it.
+// judgeChange applies a revision to the model, and returns the calls that were answered with that revision but did not
+// create it.
 func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	events := r.events()
 	if len(r.groups) > 1 {
@@ -92,7 +92,7 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	return slices.DeleteFunc(seen, func(k *call) bool { return k == owner })
 }
 
-// revoker finds a revocation that may have created a revision. Its response does not tell.
+// revoker finds a revocation that may have created a revision. A revocation's response does not show whether it did.
 func (c *cluster) revoker(r *revision, seen []*call) *call {
 	for _, k := range seen {
 		op, ok := k.op.(*evaluate.LeaseRevoke)
@@ -109,7 +109,7 @@ func (c *cluster) revoker(r *revision, seen []*call) *call {
 	return nil
 }
 
-// judgeUnowned applies a revision to the model that no answer has claimed.
+// judgeUnowned applies to the model a revision that no answer has claimed.
 func (c *cluster) judgeUnowned(main int64, events []*mvccpb.Event) {
 	t := &evaluate.Txn{}
 	for _, e := range events {

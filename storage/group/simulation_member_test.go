@@ -56,7 +56,7 @@ type member struct {
 	leases      leases
 	compactions keyspace.Pending
 	isSequencer bool
-	// firstPromise is the closed revision of the first promise that has come.
+	// firstPromise is the closed revision of the first promise received.
 	firstPromise int64
 	ready        bool
 	// news and changed count the signals that member.Member sends on channels.
@@ -75,7 +75,7 @@ type member struct {
 	changing bool
 	exports  []export
 	pause    pause
-	// waits are those of its appliers that wait for their loop.
+	// waits holds the appliers that are waiting for their loop.
 	waits []*waitingApplier
 	// busy records which of its loops and appliers are running.
 	busy []busy
@@ -133,7 +133,7 @@ func (m *member) open() {
 	c.trace("member %d runs: closed %d, revisions %v", m.id, m.line.Closed(), m.revisions())
 }
 
-// logStore is where a member has its logs.
+// logStore stores a member's logs.
 type logStore interface {
 	group.Logs
 	Close() error
@@ -229,7 +229,7 @@ func (m *member) openLine() {
 	})
 }
 
-// evaluation is member.Member's.
+// evaluation mirrors the method of member.Member.
 func (m *member) evaluation() evaluate.Config {
 	return evaluate.Config{
 		Leases: &m.leases, MinTTL: 2, Present: m.line.Present, Compacted: func() int64 { return m.compactions.Decided }, Panicked: m.c.panicked,
@@ -291,7 +291,7 @@ func (m *member) openGroups() {
 
 func (m *member) core() *group.Hand { return m.groups[0] }
 
-// maybeReady is member.Member's.
+// maybeReady mirrors the method of member.Member.
 func (m *member) maybeReady() {
 	if m.firstPromise > 0 && m.line.Closed() >= m.firstPromise {
 		m.ready = true
@@ -313,7 +313,7 @@ func (m *member) ended() {
 // needs returns the groups that a request touches.
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
-// loadMembers is member.membership.load: a removed member is refused when no group needs it.
+// loadMembers mirrors member.membership.load. A removed member is refused once no group needs it.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))
@@ -445,8 +445,9 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn checks a member whose epoch has ended. If it claims to have all of a group up to the
-// revision that it shows, it must: it serves serializable reads there.
+// checkOwn checks a member whose epoch has ended. If it claims to have all of a group's changes up
+// to its present revision, the claim must be true, because it serves serializable reads at that
+// revision.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
@@ -587,7 +588,7 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m.c.between(m, o.place)
 }
 
-// named returns an outcome in which the keys that were deleted in bulk are among the events.
+// named returns out with an added event for each key of its bulk deletes.
 func (m *member) named(g int, out *mvcc.Outcome) *mvcc.Outcome {
 	if len(out.Bulk) == 0 {
 		return out
@@ -711,7 +712,7 @@ func (m *member) apply(g int) {
 			}
 			m.waits[g] = nil
 		}()
-		if err := h.Apply(); err != group.ErrStopped { //nolint:errorlint // as the applier has it.
+		if err := h.Apply(); err != group.ErrStopped { //nolint:errorlint // The applier returns it unwrapped.
 			must(err)
 		}
 	}()

@@ -54,8 +54,8 @@ func (c *cluster) reconfigure() {
 	}
 }
 
-// change is member.reconfig.serveChange. A member that is to come is there from
-// the beginning, as one is whose operator is quick.
+// change mirrors member.reconfig.serveChange. A new member exists from the start of the change, as
+// if its operator were very quick.
 func (c *cluster) change(m *member, change memberChange) {
 	c.trace("member %d changes the members: %+v", m.id, change)
 	m.changing = true
@@ -105,7 +105,7 @@ func (c *cluster) change(m *member, change memberChange) {
 	})
 }
 
-// after returns the replicas with the change.
+// after returns the replicas after the change.
 func (change memberChange) after(r group.Replicas) group.Replicas {
 	without := r.Without(change.id)
 	switch change.kind {
@@ -123,7 +123,7 @@ func (change memberChange) after(r group.Replicas) group.Replicas {
 	return without
 }
 
-// follow is member.reconfig.followInAll.
+// follow mirrors member.reconfig.followInAll.
 func (m *member) follow(t *task, to group.Replicas, done func(error)) {
 	var next func(i int)
 	next = func(i int) {
@@ -149,7 +149,7 @@ func (m *member) follow(t *task, to group.Replicas, done func(error)) {
 	next(1)
 }
 
-// noteChange is member.reconfig.noteChange.
+// noteChange mirrors member.reconfig.noteChange.
 func (m *member) noteChange(t *task, done func(error)) {
 	if len(m.core().Replicas().Voters) <= 2 {
 		done(nil)
@@ -183,7 +183,7 @@ func (m *member) noteChange(t *task, done func(error)) {
 	next(0)
 }
 
-// stepTo is member.step.
+// stepTo mirrors member.step.
 func stepTo(from, to group.Replicas) (memberChange, bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {
@@ -206,7 +206,7 @@ func stepTo(from, to group.Replicas) (memberChange, bool) {
 // forever is the deadline, in ticks, of a caller that never gives up.
 const forever = math.MaxInt
 
-// until is member.reconfig.proposeUntil, for a caller who waits until a tick.
+// until mirrors member.reconfig.proposeUntil. The caller's deadline is given as a tick.
 func (m *member) until(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():
@@ -224,7 +224,7 @@ func (m *member) until(t *task, tick int, is func() bool, propose func(), done f
 	t.wait(func() bool { return m.changed != changed || m.ticks != ticks }, func() { m.until(t, tick, is, propose, done) })
 }
 
-// admit allows the members that core knows to start.
+// admit lets the members in core's configuration start.
 func (c *cluster) admit(r group.Replicas) {
 	for _, m := range c.members {
 		if m.life == 0 && r.Has(m.id) {
@@ -233,7 +233,7 @@ func (c *cluster) admit(r group.Replicas) {
 	}
 }
 
-// followCore brings the groups' replicas to core's wherever they differ.
+// followCore changes each group's configuration to match core's.
 func (m *member) followCore() {
 	if !m.isSequencer || m.changing {
 		return

@@ -25,9 +25,9 @@ type network struct {
 
 type link struct {
 	queue []*packet
-	// promise is the newest undelivered one. It replaces its predecessor.
+	// promise is the newest undelivered promise. It replaces its predecessor.
 	promise *packet
-	// cut drops everything. Nothing arrives before the step held.
+	// If cut is set, the link drops all packets. held is the step before which nothing is delivered.
 	cut  bool
 	held int
 }
@@ -66,7 +66,7 @@ func (n *network) send(from *member, to uint64, p *packet) {
 		must(err)
 		p.raft, p.payload = nil, payload
 	case carriesPromise:
-		// An older one may come late, by another connection.
+		// An older promise may arrive late, over another connection.
 		if l.promise != nil && n.c.faults.duplicate > 0 && n.c.rng.IntN(8) == 0 {
 			l.queue = append(l.queue, l.promise)
 		}
@@ -179,7 +179,7 @@ func (m *member) promise() {
 	r := m.core().Replicas()
 	for _, id := range append(slices.Clone(r.Voters), r.Learners...) {
 		if id != m.id {
-			// As bytes, as it goes over the wire.
+			// Encode and decode the promise, as on a real connection.
 			q, err := revline.DecodePromise(p.Append(nil), len(m.groups))
 			must(err)
 			m.c.net.send(m, id, &packet{kind: carriesPromise, promise: q})
@@ -226,7 +226,7 @@ func (k *remoteCall) end(r *reply, err error) {
 	}
 }
 
-// call asks the sequencer, which is another member.
+// call sends a call to the sequencer on another member.
 func (m *member) call(t *task, k *remoteCall, then func(*remoteCall)) {
 	k.caller, k.life = m, m.life
 	leader := m.core().Status().Leader
@@ -262,13 +262,13 @@ func (m *member) serve(k *remoteCall) {
 	m.pointHere(t, k.groups, func(p revline.Point, err error) { answer(&reply{point: p, err: err}) })
 }
 
-// export is a snapshot that raft wants to be sent.
+// export is a snapshot that raft has asked to send.
 type export struct {
 	group int
 	raft  *raftpb.Message
 }
 
-// rowsOnTheirWay is a snapshot between two members.
+// rowsOnTheirWay is a snapshot in flight between two members.
 type rowsOnTheirWay struct {
 	from   *member
 	life   int
@@ -279,7 +279,7 @@ type rowsOnTheirWay struct {
 	over   bool
 }
 
-// sent tells the sender whether it has arrived.
+// sent reports to the sender whether the snapshot has arrived.
 func (r *rowsOnTheirWay) sent(ok bool) {
 	if !r.over && r.from.up && r.from.life == r.life {
 		r.from.groups[r.group].SnapshotSent(r.to, ok)
@@ -296,7 +296,7 @@ func (m *member) export() {
 	must(err)
 	for {
 		chunk, err := out.Next()
-		if err == io.EOF { //nolint:errorlint // Next's own.
+		if err == io.EOF { //nolint:errorlint // Next returns it unwrapped.
 			break
 		}
 		must(err)
@@ -315,7 +315,7 @@ func (m *member) export() {
 	m.c.net.send(m, r.to, &packet{kind: carriesRows, rows: r})
 }
 
-// rows are a snapshot's, at the member that it was sent to.
+// rows holds a snapshot's rows at the receiving member.
 type rows struct {
 	*mvcc.Ingest
 	store *mvcc.Store

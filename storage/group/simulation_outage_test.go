@@ -22,7 +22,7 @@ const (
 type watchedChange struct {
 	m *member
 	g int
-	// before is the last entry of the log at that time, index that of the change.
+	// before is the last log index at the time of the proposal. index is the index of the change.
 	before, index uint64
 }
 
@@ -66,8 +66,8 @@ func (w *watchedChange) has(step changeStep) bool {
 }
 
 // outage changes the membership several times while no state is flushed and some members are down.
-// Then all lose power right after some step of a change. The members that know least restart first:
-// those that were down, or the voters from before the changes.
+// Then all lose power right after some step of a change. The least up-to-date members restart
+// first: those that were down, or the voters from before the changes.
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
@@ -113,7 +113,7 @@ func (c *cluster) sequencer() *member {
 	return c.one(func(m *member) bool { return m.up && m.isSequencer })
 }
 
-// changeMembers changes the membership the given number of times, or as often as is possible soon.
+// changeMembers changes the membership the given number of times, or fewer if that takes too long.
 func (c *cluster) changeMembers(times int) {
 	goal := c.tally.ConfChanges + times
 	for until := c.now + 300*times; c.tally.ConfChanges < goal && c.now < until; {
@@ -121,7 +121,7 @@ func (c *cluster) changeMembers(times int) {
 	}
 }
 
-// changeOn is a step while the members are being changed.
+// changeOn runs one step during membership changes.
 func (c *cluster) changeOn() {
 	if m := c.one(func(m *member) bool { return !m.up && !m.gone && !m.away }); m != nil {
 		m.open() // a new one
@@ -130,7 +130,7 @@ func (c *cluster) changeOn() {
 	c.step()
 }
 
-// failInChange has all members, or the sequencer alone, lose their power right after some step of a
+// failInChange cuts the power of all members, or of only the sequencer, right after some step of a
 // change.
 func (c *cluster) failInChange() {
 	step, g := changeStep(c.rng.IntN(int(changeSteps))), c.rng.IntN(len(c.groups))

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// simulatedKeys are a few of each group, with core's on both sides of the others'.
+// simulatedKeys holds a few keys of each group. Core's keys sort both before and after the other groups' keys.
 var simulatedKeys = [][]string{
 	{"/registry/a", "/registry/minions/n", "/z"},
 	{"/registry/events/a", "/registry/events/b", "/registry/events/c"},
@@ -81,7 +81,7 @@ func (r *requests) someLease() int64 {
 	return max(1, newest-r.c.rng.Int64N(4))
 }
 
-// near returns a revision around the last that was answered.
+// near returns a revision close to the last answered revision.
 func (r *requests) near() int64 {
 	rev := r.c.answered
 	switch r.c.rng.IntN(6) {
@@ -95,7 +95,7 @@ func (r *requests) near() int64 {
 	return max(1, rev)
 }
 
-// compare returns a compare that holds about every second time.
+// compare returns a compare that holds about half of the time.
 func (r *requests) compare(g int) evaluate.Compare {
 	c := evaluate.Compare{Key: r.key(g)}
 	switch r.c.rng.IntN(5) {
@@ -179,7 +179,7 @@ func (r *requests) brief() *evaluate.Txn {
 	return &evaluate.Txn{Success: []evaluate.Op{r.putOf(reads), &evaluate.Range{Key: key, End: end}}}
 }
 
-// leased makes a put with a lease, or a transaction of such.
+// leased makes a put with a lease, or a transaction of such puts.
 func (r *requests) leased() evaluate.Op {
 	id := r.someLease()
 	p := r.putOf(r.group())
@@ -332,7 +332,7 @@ func leaseOf(op evaluate.Op) int64 {
 	return 0
 }
 
-// makerOf returns the call that made a change, or 0 if the events do not tell.
+// makerOf returns the call that made a change, or 0 if the events do not identify it.
 func makerOf(events []*mvccpb.Event) int {
 	for _, e := range events {
 		if e.Type == mvccpb.Event_PUT {

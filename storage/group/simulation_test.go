@@ -112,7 +112,7 @@ func simulate(t *testing.T, seed uint64) tally {
 	return c.tally
 }
 
-// schedule runs some steps with faults, and then as many as the cluster needs to heal.
+// schedule runs some steps with faults, and then runs without faults until the cluster has healed.
 func (c *cluster) schedule(thoroughly bool) {
 	c.plan()
 	c.tally.Schedules++

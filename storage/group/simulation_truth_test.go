@@ -32,7 +32,7 @@ type truth struct {
 
 // groupTruth holds one group's committed changes.
 type groupTruth struct {
-	// revisions are those of its changes, in the order of its log.
+	// revisions holds the revisions of the group's changes, in log order.
 	revisions []int64
 	// places holds the applied state at some indexes of the log.
 	places map[uint64]mvcc.Applied
@@ -46,7 +46,7 @@ type revision struct {
 	main int64
 	// groups are the groups' shares.
 	groups []groupEvents
-	// judged is set once the model has it.
+	// judged is set once the revision is applied to the model.
 	judged bool
 }
 
@@ -203,7 +203,7 @@ func sameEvent(a, b *mvccpb.Event) bool {
 		a.Kv.Version == b.Kv.Version && a.Kv.Lease == b.Kv.Lease
 }
 
-// between returns all changes with a revision above from and up to to.
+// between returns all changes with a revision in (from, to].
 func (t *truth) between(from, to int64) []*mvccpb.Event {
 	i, found := slices.BinarySearch(t.revisions, from)
 	if found {
@@ -216,7 +216,7 @@ func (t *truth) between(from, to int64) []*mvccpb.Event {
 	return events
 }
 
-// count returns how many revisions there are above from and up to to.
+// count returns the number of revisions in (from, to].
 func (t *truth) count(from, to int64) int {
 	after := func(rev int64) int {
 		i, found := slices.BinarySearch(t.revisions, rev)
@@ -234,7 +234,7 @@ type violation string
 // violated ends the schedule.
 func violated(format string, args ...any) { panic(violation(fmt.Sprintf(format, args...))) }
 
-// must is for calls that cannot fail.
+// must checks the error of a call that cannot fail.
 func must(err error) {
 	if err != nil {
 		violated("an error: %v", err)

@@ -52,7 +52,7 @@ func (c *cluster) snapshot(leader, lags *node) packet {
 	return packet{}
 }
 
-// lagging is a cluster of three whose third replica lacks entries that the others have truncated.
+// lagging returns a cluster of three whose third replica lacks entries that the others have truncated.
 func lagging(t *testing.T) (c *cluster, leader, lags *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, false)
@@ -122,14 +122,14 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	c.judge()
 }
 
-// counted are snapshot rows that count how often they are dropped or committed.
+// counted implements Rows, and counts the calls of Drop and Commit.
 type counted struct{ dropped, committed int }
 
 func (r *counted) Floor() int64  { return 0 }
 func (r *counted) Commit() error { r.committed++; return nil }
 func (r *counted) Drop()         { r.dropped++ }
 
-// TestUnwantedSnapshots: a snapshot that is older than the state, or arrives after the end, is dropped.
+// TestUnwantedSnapshots: a snapshot that is older than the state, or arrives after the replica has stopped, is dropped.
 func TestUnwantedSnapshots(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	a := c.elect(1)
@@ -322,8 +322,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	c.judge()
 }
 
-// applyAll applies a replica's queue while its loop runs beside it, as a change of the configuration
-// needs.
+// applyAll applies a replica's queue while its loop runs concurrently, which a configuration change requires.
 func (n *node) applyAll() {
 	for len(n.group.applier.queue) > 0 {
 		work := n.group.applier.queue[0]
@@ -343,7 +342,8 @@ func (n *node) applyAll() {
 	}
 }
 
-// calmBut is calm for messages to the cluster's own replicas; but applies nothing.
+// calmBut runs the cluster for a while, but the given node applies nothing. Messages to replicas outside the cluster
+// are dropped.
 func (c *cluster) calmBut(but *node) {
 	for range 300 {
 		c.net = slices.DeleteFunc(c.net, func(p packet) bool { return p.to > uint64(len(c.nodes)) })
