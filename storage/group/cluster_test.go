@@ -569,7 +569,7 @@ func (c *cluster) settle() {
 	for _, n := range c.nodes {
 		c.t.Logf("replica %d: epoch %d, sequencer %+v, leads %d, in flight %d, applied %+v", n.id, n.seq.epoch, n.group.seq, n.leads, n.inFlight(), n.store.Applied())
 	}
-	c.t.Fatal("the replicas do not come to rest")
+	c.t.Fatal("the replicas did not become idle")
 }
 
 func (c *cluster) quiet() bool {
@@ -763,7 +763,7 @@ func TestReplicas(t *testing.T) {
 			})
 		}
 		t.Logf("roaming=%t: %+v", roaming, total)
-		require.True(t, total.Answered > 50*seeds && total.Unknown > seeds && total.Reads > 5*seeds, "little has happened: %+v", total)
+		require.True(t, total.Answered > 50*seeds && total.Unknown > seeds && total.Reads > 5*seeds, "too few events occurred: %+v", total)
 	}
 }
 

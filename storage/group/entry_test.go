@@ -68,7 +68,7 @@ func TestCompress(t *testing.T) {
 		data := e.encode()
 		small := compressor.compress(data)
 		require.Equal(t, c.smaller, len(small) < len(data))
-		require.Equal(t, wasBefore, before, "what was returned is not used again")
+		require.Equal(t, wasBefore, before, "returned entries are not reused")
 		before, wasBefore = small, bytes.Clone(small)
 		got, err := decodeEntry(small)
 		require.NoError(t, err)

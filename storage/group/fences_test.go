@@ -148,7 +148,7 @@ func TestFenceIsRepeated(t *testing.T) {
 	p.succeeded(t)
 	sent := len(c.net)
 	a.tick()
-	require.Len(t, c.net, sent, "it is not repeated once it is applied")
+	require.Len(t, c.net, sent, "an applied fence is not proposed again")
 }
 
 // TestBegin: only the epoch that the group is fenced with begins.
@@ -252,7 +252,7 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	c.settle()
 	p := a.propose(put("k", 1))
 	c.settle()
-	require.EqualValues(t, 2, p.succeeded(t).Revision, "it is not held any more")
+	require.EqualValues(t, 2, p.succeeded(t).Revision, "the group is no longer held")
 
 	// A hold that is ended before it takes effect.
 	p = a.propose(put("k", 2))

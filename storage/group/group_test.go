@@ -140,7 +140,7 @@ func TestLargeMessage(t *testing.T) {
 	again := makeReplica(t, nil, engine.NewMem(), 1, []uint64{1}, nil)
 	response := &raftpb.Message{}
 	require.NoError(t, again.applier.do(task{m: &raftpb.Message{Entries: entries, Responses: []*raftpb.Message{response}}}))
-	require.Equal(t, 3, again.seen.batches, "the fence begins one of its own")
+	require.Equal(t, 3, again.seen.batches, "the fence starts a new batch")
 	require.Len(t, again.seen.events, 5)
 	require.Equal(t, last, again.AppliedIndex())
 	var box inputs
@@ -301,7 +301,7 @@ func TestTellTellsEachItsOwn(t *testing.T) {
 	ps := make([]*Proposal, 7)
 	for i := range audiences {
 		audiences[i] = func(ps []*Proposal) {
-			require.Zero(t, told[i], "all at once")
+			require.Zero(t, told[i], "each listener is called once")
 			for _, p := range ps {
 				require.Same(t, &audiences[i], p.listener)
 			}
@@ -475,7 +475,7 @@ func TestFailedLog(t *testing.T) {
 	}
 	require.True(t, r.writer.writeNow(appendRequest{
 		log: r.log, msg: appendMessage(0, 0, 0, logEntry(100, 2, 10)),
-		done: func(*raftpb.Message) { t.Error("something was written behind what failed") },
+		done: func(*raftpb.Message) { t.Error("an append completed after a failed write") },
 	}))
 	r.writer.Close()
 	require.Equal(t, "a=1@2 ", contents(t, r.store))

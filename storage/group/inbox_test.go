@@ -28,7 +28,7 @@ func TestInboxWakes(t *testing.T) {
 	in.rest(false)
 	require.NoError(t, request())
 	require.True(t, wakes())
-	require.NoError(t, request(), "the loop is at work, and may be past its look at the queue")
+	require.NoError(t, request(), "the loop is running, and may have checked the queue already")
 	require.True(t, wakes())
 
 	in.rest(true)

@@ -104,7 +104,7 @@ func TestNothingIsWrittenForACommit(t *testing.T) {
 		}
 	}
 	p.succeeded(t)
-	require.Equal(t, 4, answers, "two replicas answer the entry, and that it is committed")
+	require.Equal(t, 4, answers, "two replicas each acknowledge the entry and the commit index")
 }
 
 // until runs the cluster without faults until done is true.
@@ -115,7 +115,7 @@ func (c *cluster) until(done func() bool) {
 		}
 		c.step(false)
 	}
-	c.t.Fatal("it does not happen")
+	c.t.Fatal("the condition was not reached")
 }
 
 // later returns a proposal whose outcome the test polls.
@@ -186,7 +186,7 @@ func TestRefusedProposal(t *testing.T) {
 	refused := a.propose(put("refused", 1))
 	require.EqualValues(t, 1, a.group.Refused())
 	behind := a.propose(put("behind", 1))
-	require.EqualValues(t, 1, a.group.Refused(), "raft was not asked: the one before it goes first")
+	require.EqualValues(t, 1, a.group.Refused(), "nothing is proposed until the dropped entry is proposed again")
 	require.False(t, refused.Answered())
 	require.False(t, behind.Answered())
 	require.Equal(t, 3, a.inFlight())
@@ -309,7 +309,7 @@ func TestLostConfirmation(t *testing.T) {
 	require.NotEmpty(t, c.net)
 	c.net = nil
 	later, latest := ask(a), ask(a)
-	require.Empty(t, c.net, "one question at a time")
+	require.Empty(t, c.net, "only one ReadIndex round runs at a time")
 	require.Empty(t, first)
 	for range 2 {
 		for _, n := range c.nodes {

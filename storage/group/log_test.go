@@ -236,7 +236,7 @@ func TestLogStarts(t *testing.T) {
 	require.NoError(t, l.log.start(3, conf))
 	hard, gotConf, err := l.log.InitialState()
 	require.NoError(t, err)
-	require.EqualValues(t, 3, hard.GetCommit(), "what is applied is committed")
+	require.EqualValues(t, 3, hard.GetCommit(), "applied entries count as committed")
 	require.Equal(t, conf, gotConf)
 	l.close(t)
 }
@@ -371,12 +371,12 @@ func TestWritesShareASync(t *testing.T) {
 	}
 	select {
 	case i := <-done:
-		t.Fatalf("entry %d is said to be stable before it is synced", i)
+		t.Fatalf("entry %d was reported stable before it was synced", i)
 	default:
 	}
 	close(release)
 	for i := uint64(2); i <= 50; i++ {
-		require.Equal(t, i, <-done, "in the order they were asked for")
+		require.Equal(t, i, <-done, "appends complete in order")
 	}
 	require.EqualValues(t, 2, syncs.Load())
 	counting.Store(false)

@@ -76,7 +76,7 @@ func TestPieces(t *testing.T) {
 	require.EqualValues(t, keys, res.Deleted)
 	require.Equal(t, before+1, res.Revision)
 	require.Less(t, w.longest.Load(), int64(maxMessageBytes+2*pieceBytes))
-	require.GreaterOrEqual(t, r.AppliedIndex(), index+keys*keyBytes/pieceBytes, "it has come in pieces")
+	require.GreaterOrEqual(t, r.AppliedIndex(), index+keys*keyBytes/pieceBytes, "the entry was logged in pieces")
 	require.Equal(t, before+2, r.do(t, put("after", 1)).Revision)
 	for _, other := range all {
 		for other.AppliedIndex() < r.AppliedIndex() {

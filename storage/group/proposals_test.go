@@ -117,12 +117,12 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	require.Equal(t, before+3, b.group.AppliedIndex())
 	ps[0].succeeded(t)
 	ps[1].succeeded(t)
-	require.False(t, ps[2].Answered(), "it came first, and was dropped")
+	require.False(t, ps[2].Answered(), "the last entry arrived first, and was dropped")
 	require.Equal(t, 1, a.inFlight())
 	for range quietTicks + 1 {
 		a.tick()
 	}
-	require.Len(t, c.net, 1, "those that are applied are not proposed again")
+	require.Len(t, c.net, 1, "applied entries are not proposed again")
 	c.settle()
 	require.Equal(t, before+4, b.group.AppliedIndex())
 	for i, p := range ps {
@@ -198,7 +198,7 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 	p := a.propose(put("k", 1))
 	require.EqualValues(t, 1, a.group.Refused())
 	q := a.propose(put("k", 2))
-	require.EqualValues(t, 1, a.group.Refused(), "raft was not asked: the one before goes first")
+	require.EqualValues(t, 1, a.group.Refused(), "nothing is proposed until the dropped entry is proposed again")
 	for range quietTicks + 1 {
 		a.tick()
 	}

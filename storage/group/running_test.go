@@ -32,7 +32,9 @@ func (w *wires) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
 }
 
 // SendSnapshot implements Transport.
-func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) { panic("nobody lags") }
+func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
+	panic("unexpected snapshot: no replica should lag")
+}
 
 // TestRunningReplicas runs three replicas with all their goroutines, transfers the lead, and
 // compares them. No time passes, so nothing is retried. The values vary in length. Published events

@@ -247,5 +247,5 @@ func (s *script) act(members []*member, may func(action) bool) {
 		s.c.act(s.c.can[i])
 		s.c.after()
 	}
-	s.t.Fatal("the members do not come to rest: " + s.c.describe())
+	s.t.Fatal("the members did not become idle: " + s.c.describe())
 }

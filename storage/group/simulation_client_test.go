@@ -144,7 +144,7 @@ func (c *cluster) endWell(k *call) {
 			least = max(k.shown, k.ever) + 1
 		}
 		if rev < least {
-			violated("call %d, %s, shows revision %d: it should be %d or greater, by what was answered or shown before it began",
+			violated("call %d, %s, shows revision %d, but revision %d was visible before it began",
 				k.n, sim.FormatOp(k.op), rev, least)
 		}
 	}
@@ -172,7 +172,7 @@ func (c *cluster) endWell(k *call) {
 	}
 	if k.leaseGone {
 		if _, ok := k.op.(*evaluate.Put); ok {
-			violated("call %d is answered, and its lease was revoked before", k.n)
+			violated("call %d succeeded although its lease was already revoked", k.n)
 		}
 	}
 	if k.kind == reads || k.kind == readsSerializable {
@@ -199,7 +199,7 @@ func (k *call) checkMember() {
 	}
 	m.answered = max(m.answered, rev)
 	if r, ok := k.op.(*evaluate.Compact); ok && m.space.Compacted() < r.Revision {
-		violated("call %d at member %d is answered that %d is compacted, and only %d is (decided %d, closed %d)",
+		violated("call %d at member %d acknowledged a compaction at %d, but the member is compacted at %d (decided %d, closed %d)",
 			k.n, m.id, r.Revision, m.space.Compacted(), m.compactions.Decided, m.line.Closed())
 	}
 }

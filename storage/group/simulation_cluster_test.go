@@ -216,7 +216,7 @@ func (c *cluster) synced() {
 	}
 }
 
-func (c *cluster) fatal(err error) { violated("a member can not go on: %v", err) }
+func (c *cluster) fatal(err error) { violated("fatal error in a member: %v", err) }
 
 func (c *cluster) panicked(op evaluate.Op, cause any, stack []byte) {
 	violated("evaluation of %s panics: %v\n%s", sim.FormatOp(op), cause, stack)
@@ -257,7 +257,7 @@ func (c *cluster) closes(m *member, rev int64, what string) {
 func (c *cluster) hasAll(m *member, g int, rev int64, what string) {
 	t := &c.truth.groups[g]
 	if n := t.upTo(rev); m.pos[g] < n {
-		violated("member %d has %d closed, %s, and group %d at %d only", m.id, rev, what, g, t.revisionAt(m.pos[g]))
+		violated("member %d has closed revision %d (%s), but group %d is only at %d", m.id, rev, what, g, t.revisionAt(m.pos[g]))
 	}
 	t.closed = max(t.closed, rev)
 }

@@ -62,7 +62,7 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 			violated("revision %d was made by call %d, and another, or none, knows of it:\n%s", r.main, n, formatEvents(events))
 		}
 		if m.ended && m.err != nil && isRefusal(m.err) {
-			violated("call %d was refused, %v, and has made revision %d", n, m.err, r.main)
+			violated("call %d was refused (%v), but created revision %d", n, m.err, r.main)
 		}
 		if at := c.made[n]; at != 0 {
 			violated("call %d has made revisions %d and %d", n, at, r.main)
@@ -262,7 +262,7 @@ func (m *member) checkLeases() {
 func (m *member) sameAs(first *member, thoroughly bool) {
 	for g := range m.stores {
 		if a, b := first.stores[g].Applied(), m.stores[g].Applied(); a != b {
-			violated("group %d is, at members %d and %d, at %+v and %+v", g, first.id, m.id, a, b)
+			violated("group %d differs between members %d and %d: %+v and %+v", g, first.id, m.id, a, b)
 		}
 	}
 	if m.leases.String() != first.leases.String() || m.compactions.Decided != first.compactions.Decided || m.space.Compacted() != first.space.Compacted() {

@@ -251,7 +251,7 @@ func (m *member) found(g int) {
 	t.place(g, a)
 	m.pos[g] = t.groups[g].upTo(a.Revision)
 	if want := t.groups[g].revisionAt(m.pos[g]); want != a.Revision {
-		violated("member %d: the rows of group %d have revision %d, which is none of the group's", m.id, g, a.Revision)
+		violated("member %d: the rows of group %d have revision %d, which the group never applied", m.id, g, a.Revision)
 	}
 }
 

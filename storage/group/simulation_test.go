@@ -55,7 +55,7 @@ func TestSimulation(t *testing.T) {
 	if clusters >= enough && !t.Failed() {
 		for counts, i := reflect.ValueOf(total), 0; i < counts.NumField(); i++ {
 			if counts.Field(i).Int() == 0 {
-				t.Errorf("%d clusters have not come to this: %s", clusters, counts.Type().Field(i).Name)
+				t.Errorf("these events never occurred in %d clusters: %s", clusters, counts.Type().Field(i).Name)
 			}
 		}
 	}

@@ -121,7 +121,7 @@ func (g *groupTruth) revisionAt(pos int) int64 {
 func (t *truth) place(g int, place mvcc.Applied) {
 	places := t.groups[g].places
 	if before, ok := places[place.Index]; ok && before != place {
-		violated("group %d: behind entry %d a replica is at %+v, another at %+v", g, place.Index, place, before)
+		violated("group %d: replicas differ after entry %d: %+v and %+v", g, place.Index, place, before)
 	}
 	places[place.Index] = place
 }
@@ -133,7 +133,7 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 		violated("group %d: revision %d follows %d", g, main, last)
 	}
 	if closed := max(t.closed, gt.closed); main <= closed {
-		violated("group %d: revision %d has come after %d was said to be closed", g, main, closed)
+		violated("group %d: revision %d was applied after %d was declared closed", g, main, closed)
 	}
 	gt.revisions = append(gt.revisions, main)
 	r := t.at[main]
@@ -152,7 +152,7 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 // show checks that a revision may be shown.
 func (t *truth) show(rev int64, what string) {
 	if rev > t.last() {
-		violated("%s shows revision %d, and nobody has applied more than %d", what, rev, t.last())
+		violated("%s shows revision %d, but the greatest applied revision is %d", what, rev, t.last())
 	}
 	t.shown = max(t.shown, rev)
 }
@@ -188,7 +188,7 @@ func (r *revision) same(p groupEvents) {
 	for _, q := range r.groups {
 		if q.group == p.group {
 			if !slices.Equal(p.subs, q.subs) || !slices.EqualFunc(p.events, q.events, sameEvent) {
-				violated("revision %d of group %d is, on two replicas,\n%s\nand\n%s", r.main, p.group,
+				violated("revision %d of group %d differs between two replicas:\n%s\nand\n%s", r.main, p.group,
 					sim.FormatEvents(p.events, false), sim.FormatEvents(q.events, false))
 			}
 			return
@@ -237,6 +237,6 @@ func violated(format string, args ...any) { panic(violation(fmt.Sprintf(format, 
 // must checks the error of a call that cannot fail.
 func must(err error) {
 	if err != nil {
-		violated("an error: %v", err)
+		violated("unexpected error: %v", err)
 	}
 }

@@ -183,7 +183,7 @@ func TestSnapshotAnswers(t *testing.T) {
 	require.EqualValues(t, 3, a.line.Closed())
 	require.EqualValues(t, 3, a.line.Present())
 	r := a.propose(put("k", 3))
-	require.Zero(t, a.group.eval.InFlight()-1, "evaluation knows that they are applied")
+	require.Zero(t, a.group.eval.InFlight()-1, "the evaluator has seen that the entries are applied")
 	c.settle()
 	require.EqualValues(t, 4, r.succeeded(t).Revision)
 	require.Equal(t, 1, c.tally.Snapshots)
@@ -209,7 +209,7 @@ func TestSnapshotEndsAnEpoch(t *testing.T) {
 	a.apply()
 	require.Zero(t, a.line.Epoch())
 	require.False(t, p.Answered())
-	require.EqualValues(t, 1, a.line.Present(), "what others have made it does not show")
+	require.EqualValues(t, 1, a.line.Present(), "the next sequencer's revisions are not exposed")
 	c.settle()
 	p.failed(t, ErrLeaderChanged)
 	c.judge()
@@ -414,7 +414,7 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	lags.group.applier.queue = tasks[:last:last]
 	lags.applyAll()
 	require.Equal(t, four, lags.configuration())
-	require.Equal(t, three, lags.group.Replicas(), "raft's is that of the snapshot")
+	require.Equal(t, three, lags.group.Replicas(), "raft has the snapshot's configuration")
 	lags.group.applier.queue = tasks[last:]
 	lags.applyAll()
 	c.calmBut(nil)
