@@ -65,10 +65,12 @@ type asyncRig struct {
 	// taken counts the asynchronous calls. If instead is set, it replaces serveBatch.
 	taken   atomic.Int64
 	instead atomic.Pointer[func([]*transport.Call)]
-	// While stuck is set, writes to the disk block until over is closed.
-	stuck atomic.Bool
-	over  chan struct{}
-	once  sync.Once
+	// counting is read-locked until a batch is counted in taken. A client may get its answer before that.
+	counting sync.RWMutex
+	// While stuck is set, writes to the disk block until over is closed. The first such write sets blocked.
+	stuck, blocked atomic.Bool
+	over           chan struct{}
+	once           sync.Once
 }
 
 func (r *asyncRig) release() { r.once.Do(func() { close(r.over) }) }
@@ -80,6 +82,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	var server atomic.Pointer[Server]
 	disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if r.stuck.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
+			r.blocked.Store(true)
 			<-r.over
 		}
 		return nil
@@ -100,6 +103,8 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 			(*instead)(calls)
 			return
 		}
+		r.counting.RLock()
+		defer r.counting.RUnlock()
 		r.taken.Add(int64(r.server.serveBatch(calls)))
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -116,10 +121,17 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	return r
 }
 
+// resetTaken returns the number of asynchronous calls since the last reset.
+func (r *asyncRig) resetTaken() int64 {
+	r.counting.Lock()
+	defer r.counting.Unlock()
+	return r.taken.Swap(0)
+}
+
 // requireTaken requires n asynchronous calls since the last check.
 func (r *asyncRig) requireTaken(t *testing.T, n int) {
 	t.Helper()
-	require.EqualValues(t, n, r.taken.Swap(0))
+	require.EqualValues(t, n, r.resetTaken())
 }
 
 func putOf(key string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(key), Value: []byte("v")} }
@@ -217,7 +229,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		return err
 	}
 	require.NoError(t, put(ctx, "k")) // The first put reads the users.
-	r.taken.Store(0)
+	r.resetTaken()
 	require.NoError(t, put(ctx, "k"))
 	r.requireTaken(t, 1)
 
@@ -234,7 +246,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCNoSpace, err)
 	_, err = r.Txn(ctx, kubeTxn("new", 0))
 	requireRPC(t, rpctypes.ErrGRPCNoSpace, err)
-	r.taken.Store(0)
+	r.resetTaken()
 	_, err = r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("0")})
 	require.NoError(t, err)
 	r.requireTaken(t, 1)
@@ -249,7 +261,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	alice := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
 	for range 2 { // The first round may have to read the users.
-		r.taken.Store(0)
+		r.resetTaken()
 		require.NoError(t, put(alice, "a"))
 		_, err = r.Txn(alice, kubeTxn("a", 0))
 		require.NoError(t, err)
@@ -393,12 +405,12 @@ func TestAsyncCallsEnd(t *testing.T) {
 	_, err = r.Put(within(t), putOf("before"))
 	require.NoError(t, err)
 	require.True(t, free())
-	r.taken.Store(0)
+	r.resetTaken()
 	r.stuck.Store(true)
 
 	// Three calls have seats. The first is being logged, and the other two wait behind it.
 	first := begin(t.Context(), "first")
-	require.Eventually(t, func() bool { return r.taken.Load() == 1 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return r.taken.Load() == 1 && r.blocked.Load() }, 20*time.Second, time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
 	second := begin(ctx, "second")
 	short, shortCancel := context.WithTimeout(t.Context(), 2*time.Second)

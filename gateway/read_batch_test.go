@@ -71,7 +71,7 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 		select {
 		case err := <-answered[key]:
 			require.NoError(t, err)
-		case <-clock.Real{}.After(3 * time.Second):
+		case <-clock.Real{}.After(15 * time.Second):
 			t.Errorf("the read of %s is blocked behind the slow read", key)
 		}
 	}

@@ -67,6 +67,12 @@ func TestWhoDoesNotReadIsNotWaitedFor(t *testing.T) {
 			before := testutil.ToFloat64(s.metrics.stalledStreams)
 			recv := begin()
 			late := within(t).Done()
+			// Do not advance the clock before the call reaches the store, or the wait for its request may time out.
+			select {
+			case <-sent:
+			case <-late:
+				t.Fatal("the call did not reach the store")
+			}
 			for over := false; !over; {
 				select {
 				case <-sent: // The chunk fit into the connection's buffers.

@@ -350,10 +350,23 @@ func TestWatchFragments(t *testing.T) {
 	w.expect("#0@3 a=1")
 }
 
+// tickerSpy is a manual clock that passes its tickers with a period below an hour to the test.
+type tickerSpy struct {
+	*clock.Manual
+	tickers chan clock.Ticker
+}
+
+func (c tickerSpy) NewTicker(d time.Duration) clock.Ticker {
+	ticker := c.Manual.NewTicker(d)
+	if d < time.Hour {
+		c.tickers <- ticker
+	}
+	return ticker
+}
+
 func TestWatchProgressNotify(t *testing.T) {
-	c := clock.NewManual(time.Unix(0, 0))
+	c := tickerSpy{clock.NewManual(time.Unix(0, 0)), make(chan clock.Ticker, 1)}
 	w := serveWatch(t, Config{Clock: c, WatchProgressInterval: time.Second, ElectionTimeout: time.Hour}, watchcache.Config{})
-	before := c.Timers()
 	r := on("a", "")
 	r.ProgressNotify = true
 	w.create(r)
@@ -362,7 +375,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	future.ProgressNotify, future.StartRevision = true, 100
 	w.create(future)
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created")
-	c.WaitForTimers(before + 1)
+	ticker := <-c.tickers
 	const jittered = 1100 * time.Millisecond
 	c.Advance(jittered)
 	w.expect("#0@1")
@@ -380,6 +393,11 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.requestProgress() // The request is dropped, because one watch starts in the future.
 	w.cancel(2)
 	w.expect("#2@3 canceled")
+	// Before the next tick, the hub must have reached revision 3, and the stream must have received the
+	// previous tick. Otherwise the ticker would drop the next.
+	w.requestProgress()
+	w.expect("#-1@3")
+	require.Eventually(t, func() bool { return len(ticker.C()) == 0 }, 20*time.Second, time.Millisecond)
 	c.Advance(jittered)
 	w.expect("#0@3")
 	w.cancel(0)

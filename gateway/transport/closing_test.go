@@ -95,6 +95,7 @@ func TestClientStays(t *testing.T) {
 	clk.WaitForTimers(1)
 	dialRaw(t, srv, true)
 	c := connsOf(srv)[0]
+	awaitWritten(t, c)
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)

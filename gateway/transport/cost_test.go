@@ -102,7 +102,7 @@ func TestCosts(t *testing.T) {
 			var flood, polite sync.WaitGroup
 			var times []time.Duration
 			polite.Go(func() {
-				for ctx.Err() == nil {
+				for ctx.Err() == nil || len(times) == 0 {
 					began := now()
 					if _, err := call(context.Background(), other, []byte("x")); err != nil {
 						t.Error(err)

@@ -267,6 +267,7 @@ func TestStalledAnswers(t *testing.T) {
 			taken += len(b)
 		}
 	}
+	awaitWritten(t, connsOf(srv)[0])
 	pass(30)
 	require.Len(t, connsOf(srv)[0].callsNow(), 1)
 	pass(40)
@@ -326,8 +327,12 @@ func TestSlowReader(t *testing.T) {
 		pass(srv, clk, 1)
 	}
 	require.Len(t, connsOf(srv), 1)
-	pass(srv, clk, int(2*srv.inTicks(srv.cfg.WriteTimeout)))
-	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, tickly)
+	// The timeout starts when the writer has filled the socket again, so the clock must keep running.
+	require.Eventually(t, func() bool {
+		clk.Advance(srv.tickLength)
+		return len(connsOf(srv)) == 0
+	}, patience, tickly)
+	require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 }
 
 func (c *conn) callsNow() map[uint32]*Call {

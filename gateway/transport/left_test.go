@@ -2,7 +2,6 @@ package transport
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -32,7 +31,7 @@ func TestReceiverEndsWithHandler(t *testing.T) {
 	select {
 	case err := <-left:
 		require.Error(t, err)
-	case <-clock.Real{}.After(3 * time.Second):
+	case <-clock.Real{}.After(patience):
 		t.Fatal("RecvMsg did not return after the handler returned")
 	}
 }

@@ -34,7 +34,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	l := listen(t)
 	serveOn(t, srv, l)
 	r := dialRaw(t, srv, true)
-	_ = r.SetReadDeadline(now().Add(5 * time.Second))
+	_ = r.SetReadDeadline(now().Add(patience))
 	h, id := r.request(pathUnary, 0)
 	_, err := r.write(h, data(id, 0, nil), data(id, flagEndStream, message("hello")))
 	require.NoError(t, err)

@@ -120,6 +120,14 @@ func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken
 	return taken, nil
 }
 
+// awaitWritten waits until c has written all its output. Ticks that pass before that count as a stalled
+// write, however quickly a test lets them pass.
+func awaitWritten(t *testing.T, c *conn) {
+	t.Helper()
+	written := func() bool { return !c.writing && c.out == nil }
+	require.Eventually(t, func() bool { return locked(c, written) }, patience, tickly)
+}
+
 func isBlocked(err error) bool { return errors.Is(err, os.ErrDeadlineExceeded) }
 
 // run returns a server with echo that is served over pipes.

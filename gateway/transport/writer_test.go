@@ -127,6 +127,7 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 	srv, _ := run(t, Config{Clock: clk})
 	clk.WaitForTimers(1)
 	r := dialRaw(t, srv, false)
+	awaitWritten(t, connsOf(srv)[0])
 	pass(srv, clk, int(2*srv.inTicks(srv.cfg.WriteTimeout)))
 	c := connsOf(srv)[0]
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // The writer has to wait for this goroutine.
