@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// tell calls Versions, and returns the keys of the versions that it receives.
-func tell(ctx context.Context, client historypb.HistoryClient, r *historypb.VersionsRequest) (keys []string, err error) {
+// versionKeys calls Versions, and returns the keys of the versions that it receives.
+func versionKeys(ctx context.Context, client historypb.HistoryClient, r *historypb.VersionsRequest) (keys []string, err error) {
 	stream, err := client.Versions(ctx, r)
 	if err != nil {
 		return nil, err
@@ -48,12 +48,12 @@ func TestHistoryPermission(t *testing.T) {
 	populate(t, s, users)
 	ctx := within(t)
 	a := &historypb.VersionsRequest{Key: []byte("a")}
-	_, err := tell(ctx, client, a)
+	_, err := versionKeys(ctx, client, a)
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 	r, err := users.Authenticate(ctx, &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
 	require.NoError(t, err)
 	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, r.Token)
-	keys, err := tell(ctx, client, a)
+	keys, err := versionKeys(ctx, client, a)
 	require.NoError(t, err)
 	require.Equal(t, []string{"a"}, keys)
 	for _, r := range []*historypb.VersionsRequest{
@@ -62,11 +62,11 @@ func TestHistoryPermission(t *testing.T) {
 		{Key: []byte("b"), Serializable: true},
 		{Key: []byte("/registry/"), RangeEnd: []byte("/registry0"), Namespace: "a"},
 	} {
-		_, err := tell(ctx, client, r)
+		_, err := versionKeys(ctx, client, r)
 		requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 	}
 	store.revoke(t)
-	_, err = tell(ctx, client, a)
+	_, err = versionKeys(ctx, client, a)
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 }
 
@@ -97,7 +97,7 @@ func TestHistoryWaits(t *testing.T) {
 	client, ctx := historypb.NewHistoryClient(dial(t, addr)), within(t)
 	ended := make(chan error)
 	ask := func() {
-		_, err := tell(ctx, client, &historypb.VersionsRequest{Key: []byte("a")})
+		_, err := versionKeys(ctx, client, &historypb.VersionsRequest{Key: []byte("a")})
 		ended <- err
 	}
 	for range maxHistories {
@@ -132,7 +132,7 @@ func TestHistoryIsChecked(t *testing.T) {
 		{Key: []byte("/registry"), Namespace: "a"},
 		{Key: []byte("/registry/"), Namespace: "a/b"},
 	} {
-		_, err := tell(ctx, client, r)
+		_, err := versionKeys(ctx, client, r)
 		require.Equal(t, codes.InvalidArgument, status.Code(err), "%v: %v", r, err)
 	}
 }

@@ -212,8 +212,8 @@ func TestSpanOfQueue(t *testing.T) {
 	require.Less(t, queued(), writes, "the first write must not be queued")
 }
 
-// TestWhoIsTraced sends calls that are sampled, that are not, and that have no trace context.
-func TestWhoIsTraced(t *testing.T) {
+// TestSampling sends calls that are sampled, that are not, and that have no trace context.
+func TestSampling(t *testing.T) {
 	r, provider := recorder()
 	begin := func(perMillion int32, parent string) (*tracedCall, context.Context) {
 		cfg := Config{TracerProvider: provider, TracesPerMillion: perMillion}.withDefaults()

@@ -39,7 +39,7 @@ func testLastAnswer(t *testing.T, read bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return c.closing.last == id && len(c.calls) == 0 && !c.writing && c.out == nil
-	}, patience, tickly, "the answer was not written to the socket")
+	}, patience, pollInterval, "the answer was not written to the socket")
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -52,10 +52,10 @@ func testLastAnswer(t *testing.T, read bool) {
 			return c.closing.step == step
 		}
 	}
-	require.Eventually(t, reached(stepAnnounced), patience, tickly)
+	require.Eventually(t, reached(stepAnnounced), patience, pollInterval)
 	_, err = r.write(appendPing(nil, flagAck, []byte(closingPing)))
 	require.NoError(t, err)
-	require.Eventually(t, reached(stepEmpty), patience, tickly)
+	require.Eventually(t, reached(stepEmpty), patience, pollInterval)
 	for i := range uint32(5) { // frames that the server would answer
 		advance(srv, clk)
 		setting := appendSetting(nil, settingInitialWindow, maxWindow-i-1)
@@ -64,7 +64,7 @@ func testLastAnswer(t *testing.T, read bool) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return c.initialWindow == int64(maxWindow-i-1) || c.err != nil
-		}, patience, tickly)
+		}, patience, pollInterval)
 	}
 	require.Positive(t, c.backlog.bytes(), "the socket's send queue must not be empty")
 	for range srv.inTicks(srv.cfg.WriteTimeout) / 2 {
@@ -75,7 +75,7 @@ func testLastAnswer(t *testing.T, read bool) {
 		require.Eventually(t, func() bool {
 			clk.Advance(srv.tickLength)
 			return len(connsOf(srv)) == 0
-		}, patience, tickly)
+		}, patience, pollInterval)
 		require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 		<-stopped
 		return
@@ -110,7 +110,7 @@ func TestClientStays(t *testing.T) {
 	require.Eventually(t, func() bool {
 		clk.Advance(srv.tickLength)
 		return len(connsOf(srv)) == 0
-	}, patience, tickly)
+	}, patience, pollInterval)
 	<-stopped
 }
 

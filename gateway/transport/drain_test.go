@@ -60,7 +60,7 @@ func TestNoCallIsLost(t *testing.T) {
 			}
 		}
 		enough := int64(1 + rand.IntN(300))
-		require.Eventually(t, func() bool { return answered.Load() >= enough }, patience, tickly)
+		require.Eventually(t, func() bool { return answered.Load() >= enough }, patience, pollInterval)
 		srv.GracefulStop()
 		wg.Wait()
 		require.Equal(t, done.Load(), answered.Load(), "run %d", i)

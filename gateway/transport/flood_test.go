@@ -83,9 +83,9 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestWhoDoesNotReadIsNotRead checks that the server stops reading from a client that does not read,
+// TestUnreadOutputStopsInput checks that the server stops reading from a client that does not read,
 // whatever kind of output is pending.
-func TestWhoDoesNotReadIsNotRead(t *testing.T) {
+func TestUnreadOutputStopsInput(t *testing.T) {
 	srv, _ := run(t, Config{KeepaliveMinTime: 1})
 	for name, next := range map[string]func(r *raw) []byte{
 		"pings": func(*raw) []byte { return appendPing(nil, 0, make([]byte, 8)) },
@@ -164,7 +164,7 @@ func TestHeaderBomb(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, r.Close())
-	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, tickly) // Now c may be read without a lock.
+	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval) // Now c may be read without a lock.
 	for _, f := range c.decoder.recent {
 		require.True(t, f == nil || len(f.raw) <= recentBytes)
 	}
@@ -236,7 +236,7 @@ func TestUntakenAnswers(t *testing.T) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return len(c.calls) == 0 && c.queued == 0 && c.budgets[keptAnswers].bytes == 0
-	}, patience, tickly)
+	}, patience, pollInterval)
 }
 
 func (c *conn) queuedNow() int {
@@ -331,7 +331,7 @@ func TestSlowReader(t *testing.T) {
 	require.Eventually(t, func() bool {
 		clk.Advance(srv.tickLength)
 		return len(connsOf(srv)) == 0
-	}, patience, tickly)
+	}, patience, pollInterval)
 	require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 }
 

@@ -46,7 +46,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			b, id := r.call("hello")
 			_, err := r.write(appendFrame(nil, len(none), frameSettings, 0, 0), none, b)
 			require.NoError(t, err)
-			require.Eventually(t, func() bool { return c.queuedNow() > 0 }, patience, tickly)
+			require.Eventually(t, func() bool { return c.queuedNow() > 0 }, patience, pollInterval)
 			_, err = r.write(appendReset(nil, id, codeCancel))
 			require.NoError(t, err)
 		},
@@ -64,7 +64,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				return c.out != nil && len(c.out.references) == 1
-			}, patience, tickly)
+			}, patience, pollInterval)
 			require.NoError(t, r.Close())
 		},
 	} {
@@ -85,7 +85,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			})
 			r := dialRaw(t, srv, true)
 			end(t, e, connsOf(srv)[0], r)
-			require.Eventually(t, func() bool { return len(freed) > 0 }, patience, tickly, "the answer was not freed; the connection may be locked")
+			require.Eventually(t, func() bool { return len(freed) > 0 }, patience, pollInterval, "the answer was not freed; the connection may be locked")
 		})
 	}
 }

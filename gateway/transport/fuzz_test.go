@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// patience bounds a test's waits, and tickly is the interval of polling.
-	patience = time.Minute
-	tickly   = time.Millisecond
+	// patience bounds a test's waits, and pollInterval is the interval of polling.
+	patience     = time.Minute
+	pollInterval = time.Millisecond
 )
 
 // FuzzConnection sends arbitrary bytes. The server must not panic, its output must parse, and the

@@ -54,7 +54,7 @@ func giveUpMany(t *testing.T, ask string) {
 		resets = appendReset(resets, id, codeCancel)
 	}
 	if ask == askWait {
-		require.Eventually(t, func() bool { return len(connsOf(srv)[0].callsNow()) == calls }, patience, tickly)
+		require.Eventually(t, func() bool { return len(connsOf(srv)[0].callsNow()) == calls }, patience, pollInterval)
 	}
 	_, err = r.write(resets)
 	require.NoError(t, err)
@@ -80,7 +80,7 @@ func TestIdleFramesOverTime(t *testing.T) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return !c.writing && c.out == nil
-		}, patience, tickly, "the server's output was not written")
+		}, patience, pollInterval, "the server's output was not written")
 		for range 100 {
 			advance(srv, clk)
 		}

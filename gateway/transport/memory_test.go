@@ -141,10 +141,10 @@ func TestResetWhileWritten(t *testing.T) {
 			ask() // No output is pending behind the blocked write yet, so add some.
 		}
 		return writing && waits
-	}, 10*time.Second, tickly)
+	}, 10*time.Second, pollInterval)
 	_, err = r.write(resets)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return len(c.callsNow()) == 0 }, 10*time.Second, tickly)
+	require.Eventually(t, func() bool { return len(c.callsNow()) == 0 }, 10*time.Second, pollInterval)
 	b, id := r.call("small")
 	_, err = r.write(b)
 	require.NoError(t, err)
@@ -179,7 +179,7 @@ func TestPostponedBound(t *testing.T) {
 		require.NoError(t, err)
 	}
 	c := connsOf(srv)[0]
-	require.Eventually(t, func() bool { return locked(c, c.budgets[keptAnswers].full) }, 10*time.Second, tickly)
+	require.Eventually(t, func() bool { return locked(c, c.budgets[keptAnswers].full) }, 10*time.Second, pollInterval)
 	value := string(make([]byte, 16<<10-20))
 	for _, resets := range []bool{true, false} {
 		for range 3 * maxUnfinished / 2 / len(value) {
@@ -226,5 +226,5 @@ func TestIdleConnectionKeepsNothing(t *testing.T) {
 	require.Eventually(t, func() bool {
 		runtime.GC()
 		return last.Value() == nil
-	}, 10*time.Second, tickly)
+	}, 10*time.Second, pollInterval)
 }

@@ -214,7 +214,7 @@ func (p *proxy) requireOK(ids ...uint32) {
 // until waits for a condition, which is evaluated with the connection locked.
 func (p *proxy) until(what string, cond func() bool) {
 	p.t.Helper()
-	require.Eventually(p.t, func() bool { return locked(p.conn, cond) }, patience, tickly, what)
+	require.Eventually(p.t, func() bool { return locked(p.conn, cond) }, patience, pollInterval, what)
 }
 
 // settle waits until the server can do nothing without the client.

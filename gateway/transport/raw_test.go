@@ -125,7 +125,7 @@ func (r *raw) push(wait time.Duration, most int, next func(i int) []byte) (taken
 func awaitWritten(t *testing.T, c *conn) {
 	t.Helper()
 	written := func() bool { return !c.writing && c.out == nil }
-	require.Eventually(t, func() bool { return locked(c, written) }, patience, tickly)
+	require.Eventually(t, func() bool { return locked(c, written) }, patience, pollInterval)
 }
 
 func isBlocked(err error) bool { return errors.Is(err, os.ErrDeadlineExceeded) }

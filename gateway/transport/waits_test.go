@@ -220,13 +220,13 @@ func TestReaderWaitsForWriter(t *testing.T) {
 			sent <- err
 		}()
 		full := func() bool { return c.writing && c.outputLen() > maxUnsent }
-		require.Eventually(t, func() bool { return locked(c, full) }, patience, tickly)
+		require.Eventually(t, func() bool { return locked(c, full) }, patience, pollInterval)
 		if reads {
 			go func() { _, _ = io.Copy(io.Discard, r) }()
 			require.NoError(t, <-sent)
 		} else {
 			c.tick(srv.ticks.Add(60))
-			require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, tickly)
+			require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval)
 		}
 	}
 }
@@ -241,7 +241,7 @@ func TestSilentClient(t *testing.T) {
 	_, err := r.write(h)
 	require.NoError(t, err)
 	receives := func() bool { return len(c.calls) == 1 && !c.writing }
-	require.Eventually(t, func() bool { return locked(c, receives) }, patience, tickly)
+	require.Eventually(t, func() bool { return locked(c, receives) }, patience, pollInterval)
 	c.tick(srv.ticks.Add(60))
 	c.tick(srv.ticks.Add(20))
 	srv.handlers.Wait()

@@ -48,9 +48,9 @@ func TestReaderGoesOnReading(t *testing.T) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return c.writing && len(c.calls) == 1
-	}, patience, tickly)
+	}, patience, pollInterval)
 	close(begin)
-	require.Eventually(t, func() bool { return c.queuedNow() > large/2 }, patience, tickly)
+	require.Eventually(t, func() bool { return c.queuedNow() > large/2 }, patience, pollInterval)
 	for taken := 0; taken < large/4; {
 		kind, _, b := r.next()
 		require.NotEqual(t, byte(0xff), kind)
@@ -63,9 +63,9 @@ func TestReaderGoesOnReading(t *testing.T) {
 	}
 }
 
-// TestWhoReadsNothingIsHeard checks that a client that does not read can still cancel a call and start
+// TestStalledClientCanCancel checks that a client that does not read can still cancel a call and start
 // another, even without direct access to the socket.
-func TestWhoReadsNothingIsHeard(t *testing.T) {
+func TestStalledClientCanCancel(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))
@@ -147,6 +147,6 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return c.closing.last == id
-		}, patience, tickly, "the connection was closed")
+		}, patience, pollInterval, "the connection was closed")
 	}
 }
