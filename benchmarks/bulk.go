@@ -226,7 +226,7 @@ func watchBulk(ctx context.Context, client pb.WatchClient, keys int) (told func(
 				return
 			}
 			if got += len(r.Events); r.Canceled {
-				done <- fmt.Errorf("the watch has ended: %s", r.CancelReason)
+				done <- fmt.Errorf("the watch was canceled: %s", r.CancelReason)
 				return
 			}
 		}
@@ -293,7 +293,7 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (letEnd f
 				return err
 			}
 			if r.TTL <= 0 {
-				return fmt.Errorf("lease %x has ended before the keys were there", r.ID)
+				return fmt.Errorf("lease %x expired before the keys were written", r.ID)
 			}
 		}
 		return nil

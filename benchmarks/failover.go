@@ -120,7 +120,7 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 			return at.Sub(killed), nil
 		case <-ticker.C:
 		case <-ctx.Done():
-			return 0, errors.New("no write is acknowledged")
+			return 0, errors.New("timed out waiting for a write to be acknowledged")
 		}
 	}
 }

@@ -38,7 +38,7 @@ var (
 // runLarge loads a server with many keys, kills it, and waits for its first answer.
 func runLarge(ctx context.Context, t *turn) (err error) {
 	if process.IsEtcd(t.peer().binary) && t.keys > etcdMostKeys {
-		fmt.Fprintf(t.progress, "%s takes no part: %d keys are more than its quota may be\n", t.peer().name, t.keys)
+		fmt.Fprintf(t.progress, "skipping %s: %d keys exceed its maximum quota\n", t.peer().name, t.keys)
 		return nil
 	}
 	server, stop, err := t.start(ctx, t.roomy())
@@ -99,7 +99,7 @@ func restartLarge(ctx context.Context, server process.Cluster, key []byte, one s
 	}
 	one[restart] = time.Since(began).Seconds()
 	if len(r.Kvs) != 1 {
-		return fmt.Errorf("%s is lost", key)
+		return fmt.Errorf("key %s is missing after the restart", key)
 	}
 	peak, idle, err := peakAndRest(ctx, server)
 	if err != nil {

@@ -159,7 +159,7 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 			}
 			for _, r := range results {
 				if r.Keys != l.set.keys {
-					return fmt.Errorf("a list of %d keys has %d", l.set.keys, r.Keys)
+					return fmt.Errorf("the list should have %d keys, but has %d", l.set.keys, r.Keys)
 				}
 				took, first, keys = append(took, r.Took), append(first, r.First), keys+r.Keys
 			}

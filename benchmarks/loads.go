@@ -92,7 +92,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 				return fmt.Errorf("%s at %s: %w", load.Name, shape, err)
 			}
 			if now, err := server.Leader(ctx); err != nil || now != leader {
-				return errors.Join(fmt.Errorf("%s at %s: another member leads now", load.Name, shape), err)
+				return errors.Join(fmt.Errorf("%s at %s: the leader has changed", load.Name, shape), err)
 			}
 			t.add(loadSheet(t.plan, load), shape.String(), s)
 			if load.Writes {
@@ -174,7 +174,7 @@ func (c *cell) run(ctx context.Context) (sample, error) {
 		return nil, err
 	}
 	if r.Ops == 0 {
-		return nil, errors.New("no operation ended while it was measured")
+		return nil, errors.New("no operation completed during the measurement")
 	}
 	c.ops = r.Ops
 	ops := float64(r.Ops)

@@ -76,7 +76,7 @@ func probe(dir string) (string, error) {
 	kind := fmt.Sprintf("file system %#x", fs.Type)
 	switch fs.Type {
 	case unix.TMPFS_MAGIC:
-		return "", fmt.Errorf("%s is in memory; name a directory on a disk by -dir", dir)
+		return "", fmt.Errorf("%s is on tmpfs; set -dir to a directory on a disk", dir)
 	case unix.EXT4_SUPER_MAGIC:
 		kind = "ext4"
 	case unix.XFS_SUPER_MAGIC:

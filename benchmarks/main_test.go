@@ -90,8 +90,8 @@ func TestBook(t *testing.T) {
 	require.Regexp(t, `1/2 +mine +15.0 \(10.0-20.0\)`, text.String())
 	require.Regexp(t, `theirs +60.0 \(40.0-80.0\)`, text.String())
 	require.Regexp(t, `mine : theirs +0.25 `, text.String())
-	require.NotContains(t, text.String(), "third : theirs", "it took no part in what theirs did")
-	require.Regexp(t, `8/64 +third +3.00 +-`, text.String(), "what was not measured is no zero")
+	require.NotContains(t, text.String(), "third : theirs", "third and theirs share no row")
+	require.Regexp(t, `8/64 +third +3.00 +-`, text.String(), "a missing measurement must not be shown as zero")
 
 	rows := b.records()
 	require.Len(t, rows, 3)
@@ -110,7 +110,7 @@ func TestCount(t *testing.T) {
 func TestResourceGroups(t *testing.T) {
 	require.Empty(t, resourceGroups(1, 4))
 	require.Equal(t, "resource01#group01;resource03#group01", resourceGroups(2, 4))
-	require.Equal(t, 3, strings.Count(resourceGroups(4, 4), "#"), "the fourth group is that of the rest")
+	require.Equal(t, 3, strings.Count(resourceGroups(4, 4), "#"), "the fourth group is the default group")
 }
 
 func TestWithOverrides(t *testing.T) {
@@ -159,7 +159,7 @@ func TestLargest(t *testing.T) {
 	}
 	got, err := largest(100, 1000, 4, func(int) (bool, error) { return true, nil })
 	require.NoError(t, err)
-	require.Equal(t, 800, got, "no more than was asked for")
+	require.Equal(t, 800, got, "the search stays below its upper bound")
 	_, err = largest(1, 2, 3, func(int) (bool, error) { return false, errors.New("x") })
 	require.Error(t, err)
 }

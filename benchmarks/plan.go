@@ -144,7 +144,7 @@ func parse(args []string) (p *plan, name string, err error) {
 	}
 	chosen, ok := modes[name]
 	if !ok {
-		return nil, "", fmt.Errorf("%q is none of %s", name, modeNames())
+		return nil, "", fmt.Errorf("unknown mode %q; the modes are %s", name, modeNames())
 	}
 	was := chosen.plan
 	p = &chosen.plan
@@ -155,14 +155,14 @@ func parse(args []string) (p *plan, name string, err error) {
 	}
 	switch {
 	case flags.NArg() > 0:
-		return nil, "", fmt.Errorf("%q is not understood", flags.Args())
+		return nil, "", fmt.Errorf("unexpected arguments %q", flags.Args())
 	case len(p.peers) == 0:
 		return nil, "", errors.New("no -server to measure")
 	case p.members < 1 || p.turns < 1 || p.measure <= 0 || p.warmup < 0,
 		was.fill > 0 != (p.fill > 0), was.value > 0 != (p.value > 0), p.fill < p.value, p.scatter && was.fill == 0,
 		was.keys > 0 != (p.keys > 0), was.least > 0 != (p.least > 0), was.ways == nil != (p.ways == nil), was.growing == nil != (p.growing == nil), was.kills > 0 != (p.kills > 0), was.leases > 0 != (p.leases > 0),
 		was.revisions > 0 != (p.revisions > 0), was.puts > 0 != (p.puts > 0):
-		return nil, "", errors.New("nothing to measure, or a flag that says nothing to " + name)
+		return nil, "", errors.New("a flag is out of range, or does not apply to the mode " + name)
 	}
 	if p.overrides {
 		p.peers = withOverrides(p.peers)
@@ -184,7 +184,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		p.around = strings.Split(s, ",")
 		for _, kind := range p.around {
 			if kind != overload.Storm && kind != overload.Lists {
-				return fmt.Errorf("there is no %q", kind)
+				return fmt.Errorf("unknown kind of client %q", kind)
 			}
 		}
 		return nil
@@ -194,24 +194,24 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		for word := range strings.SplitSeq(s, ",") {
 			n, err := strconv.Atoi(word)
 			if err != nil || n < 1 {
-				return fmt.Errorf("%q is no number of nodes", word)
+				return fmt.Errorf("%q is not a valid number of nodes", word)
 			}
 			p.nodes = append(p.nodes, n)
 		}
 		return nil
 	})
 	flags.IntVar(&p.podsPerNode, "pods-per-node", p.podsPerNode, "how many pods a node has in mix")
-	flags.BoolVar(&p.find, "find", p.find, "look for the most nodes that mix serves in time, from the first of -nodes on")
+	flags.BoolVar(&p.find, "find", p.find, "in mix, search for the most nodes that are served in time, starting at the first of -nodes")
 	flags.BoolVar(&p.overrides, "overrides", p.overrides,
-		"measure mix with addresses of their own for events, leases and pods, too: one server's, or processes of etcd")
+		"in mix, also measure with separate addresses for events, leases and pods (for etcd, separate processes)")
 	flags.IntVar(&p.members, "members", p.members, "the number of members of each server")
 	flags.Int64Var(&p.fill, "fill", p.fill, "the total bytes of values for snapshot and backup")
 	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for snapshot and backup")
 	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for snapshot and backup in random order")
 	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in large, lists, growth and bulk, and of pods in console")
-	flags.IntVar(&p.least, "least-keys", p.least, "how many keys bulk begins with; it goes on with ten times as many")
+	flags.IntVar(&p.least, "least-keys", p.least, "the number of keys in the first step of bulk; each further step has ten times as many")
 	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
-		p.growing, err = workload.Pick("growing thing", allGrowing(), func(g growing) string { return g.name }, s)
+		p.growing, err = workload.Pick("dimension", allGrowing(), func(g growing) string { return g.name }, s)
 		return err
 	})
 	flags.Func("ways", "`names` of ways in which bulk deletes keys, of "+workload.NamesOf(bulks, bulk.flag), func(s string) (err error) {
@@ -219,17 +219,17 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		return err
 	})
 	flags.IntVar(&p.watchers, "watchers", 0, "run only the rows of fanout with this `number` of watchers")
-	flags.IntVar(&p.leases, "leases", p.leases, "how many leases are kept alive in leases")
-	flags.IntVar(&p.revisions, "revisions", p.revisions, "how many versions of keys compaction compacts")
+	flags.IntVar(&p.leases, "leases", p.leases, "the number of leases to keep alive in the mode leases")
+	flags.IntVar(&p.revisions, "revisions", p.revisions, "the number of versions to compact in the mode compaction")
 	flags.IntVar(&p.puts, "puts", p.puts, "the number of puts with which compaction measures write amplification")
 	flags.IntVar(&p.kills, "kills", p.kills, "how often failover kills the leader")
-	flags.IntVar(&p.turns, "turns", p.turns, "how often each server gets its turn")
+	flags.IntVar(&p.turns, "turns", p.turns, "how many times each server is measured")
 	flags.DurationVar(&p.warmup, "warmup", p.warmup, "how long a load runs before it is measured")
 	flags.DurationVar(&p.measure, "measure", p.measure, "how long each load is measured")
 	flags.StringVar(&p.kubeAPIServer, "kube-apiserver", "kube-apiserver", "the `program` that the mode apiserver starts")
 	flags.StringVar(&p.dir, "dir", os.TempDir(), "where data directories are made; must be on a disk")
-	flags.StringVar(&p.profiles, "profiles", "", "where to put a CPU profile of each measurement; the figures suffer")
-	flags.StringVar(&p.save, "save", "", "where to keep the results, as a file of text and one for bench-report")
+	flags.StringVar(&p.profiles, "profiles", "", "the directory for a CPU profile of each measurement; profiling distorts the results")
+	flags.StringVar(&p.save, "save", "", "the directory in which to save the results, as text and as input for make bench-report")
 	flags.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
 }
 

@@ -102,7 +102,7 @@ func take(ctx context.Context, address string) (size int64, first, took time.Dur
 	}
 	took = time.Since(began)
 	if string(sum.Sum(nil)) != string(last) {
-		return 0, 0, 0, errors.New("the snapshot does not have the sum that it says")
+		return 0, 0, 0, errors.New("the snapshot does not match its checksum")
 	}
 	return size, first, took, nil
 }

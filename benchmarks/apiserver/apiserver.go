@@ -84,7 +84,7 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	for s.call(ctx, http.MethodGet, "/readyz", "", io.Discard) != nil {
 		select {
 		case <-s.exited:
-			return errors.New("it has ended")
+			return errors.New("the process exited before it was ready")
 		default:
 		}
 		if err := openloop.Sleep(ctx, 200*time.Millisecond); err != nil {

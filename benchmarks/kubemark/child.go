@@ -57,7 +57,7 @@ func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
 func (c *child) alive() error {
 	select {
 	case <-c.gone:
-		return fmt.Errorf("%s ended by itself (%v); its log ends:\n%s", c.name, c.cmd.ProcessState, process.LogTail(c.log()))
+		return fmt.Errorf("%s exited unexpectedly (%v); its log ends:\n%s", c.name, c.cmd.ProcessState, process.LogTail(c.log()))
 	default:
 		return nil
 	}
@@ -74,7 +74,7 @@ func (c *child) stop() error {
 	select {
 	case <-c.gone:
 	case <-timer.C:
-		err = errors.Join(err, fmt.Errorf("%s runs %v after SIGTERM", c.name, stopGrace), c.kill())
+		err = errors.Join(err, fmt.Errorf("%s is still running %v after SIGTERM", c.name, stopGrace), c.kill())
 	}
 	if errors.Is(err, os.ErrProcessDone) {
 		return nil

@@ -116,7 +116,7 @@ func (l *load) fill(ctx context.Context, progress func(done, all int)) error {
 	for int(l.watch.running.Load()) < l.pods {
 		progress(int(l.watch.running.Load()), l.pods)
 		if !pause(ctx, 200*time.Millisecond) {
-			return fmt.Errorf("%d of %d pods run: %w", l.watch.running.Load(), l.pods, ctx.Err())
+			return fmt.Errorf("only %d of %d pods are running: %w", l.watch.running.Load(), l.pods, ctx.Err())
 		}
 	}
 	return nil
@@ -249,7 +249,7 @@ func (l *load) remove(ctx context.Context, progress func(done, all int)) error {
 		for l.client(n).status(ctx, "/api/v1/namespaces/"+namespace(n)) != http.StatusNotFound {
 			progress(before-int(l.watch.running.Load()), before)
 			if !pause(ctx, 200*time.Millisecond) {
-				return fmt.Errorf("namespace %s is not gone: %w", namespace(n), ctx.Err())
+				return fmt.Errorf("namespace %s still exists: %w", namespace(n), ctx.Err())
 			}
 		}
 	}

@@ -50,15 +50,15 @@ func parse(args []string) (*plan, error) {
 	})
 	store := f.String("store", "both", "pebbledash, etcd or both in turn")
 	f.IntVar(&p.nodes, "nodes", 100, "hollow nodes")
-	f.IntVar(&p.pods, "pods", 1000, "pods to begin with; at most 100 a node")
+	f.IntVar(&p.pods, "pods", 1000, "the initial number of pods; at most 100 per node")
 	f.IntVar(&p.members, "members", 1, "members of the store")
 	f.IntVar(&p.turns, "turns", 1, "turns of each store")
-	f.IntVar(&p.watchers, "watchers", 50, "watchers of objects that carry the time")
-	f.Float64Var(&p.rate, "rate", 0, "pods created a second; 0 is a fiftieth of them, and 2 to 10")
-	f.DurationVar(&p.steady, "for", 0, "how long everything is done after all pods run; 0 is a second for 5 pods, and 15 to 60")
+	f.IntVar(&p.watchers, "watchers", 50, "the number of watchers that measure watch lag")
+	f.Float64Var(&p.rate, "rate", 0, "pods created per second; 0 means -pods/50, limited to between 2 and 10")
+	f.DurationVar(&p.steady, "for", 0, "how long the steady load runs once all pods are running; 0 means 1s per 5 pods, limited to between 15s and 60s")
 	f.StringVar(&p.during, "during", "", "an operation to run on the store during the load: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
 	f.StringVar(&p.name, "name", "kubemark", "name of this run, and of its folder in -dir")
-	f.StringVar(&p.dir, "dir", "data/kubemark", "folder of folders of runs, on a disk")
+	f.StringVar(&p.dir, "dir", "data/kubemark", "the parent folder of all runs; must be on a disk")
 	f.StringVar(&p.save, "save", "", "folder to keep the results in")
 	f.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
 	f.BoolVar(&p.keep, "keep", false, "keep logs and data")
@@ -88,23 +88,23 @@ func (p *plan) check(f *flag.FlagSet) error {
 	}
 	for _, name := range names {
 		if p.binaries[name] == "" {
-			return fmt.Errorf("no -bin %s=...; run.sh gives them all", name)
+			return fmt.Errorf("missing -bin %s=PATH; run.sh sets it for you", name)
 		}
 	}
 	op := operations[p.during]
 	switch {
 	case f.NArg() > 0:
-		return fmt.Errorf("what is %q?", f.Arg(0))
+		return fmt.Errorf("unexpected argument %q", f.Arg(0))
 	case p.nodes < 1 || p.nodes > 1000 || p.pods < 1 || p.turns < 1 || p.rate <= 0:
-		return errors.New("nodes, pods, turns and rate are positive, and nodes at most 1000")
+		return errors.New("-nodes, -pods, -turns and -rate must be positive, and -nodes at most 1000")
 	case p.pods > p.nodes*podsPerNode:
-		return fmt.Errorf("%d pods are more than %d a node", p.pods, podsPerNode)
+		return fmt.Errorf("%d pods exceed the limit of %d per node", p.pods, podsPerNode)
 	case p.members != 1 && p.members != 3:
-		return errors.New("a store has one or three members here")
+		return errors.New("-members must be 1 or 3")
 	case p.during != "" && op.members == 0:
 		return fmt.Errorf("-during=%s is not known; see -help", p.during)
 	case p.during != "" && op.members != p.members:
-		return fmt.Errorf("-during=%s wants -members=%d", p.during, op.members)
+		return fmt.Errorf("-during=%s requires -members=%d", p.during, op.members)
 	}
 	dir, err := filepath.Abs(filepath.Join(p.dir, p.name))
 	if err != nil {
@@ -147,7 +147,7 @@ func run(p *plan) (err error) {
 		return err
 	}
 	if err := os.Mkdir(p.dir, 0o700); err != nil {
-		return fmt.Errorf("a run of this name is under way, or was kept: %w", err)
+		return fmt.Errorf("cannot create the run's folder; a run with this name may be in progress, or was kept: %w", err)
 	}
 	defer func() {
 		if p.keep {

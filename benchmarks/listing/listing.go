@@ -82,7 +82,7 @@ func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string,
 	case Stream:
 		err = stream(ctx, conn, request, answer)
 	default:
-		return r, fmt.Errorf("there is no method %q", how)
+		return r, fmt.Errorf("unknown list method %q", how)
 	}
 	r.Took = time.Since(began)
 	return r, err
@@ -138,7 +138,7 @@ func pages(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest,
 			return err
 		}
 		if c.last == nil {
-			return errors.New("a page without keys says that there are more")
+			return errors.New("a page has no keys, but has More set")
 		}
 		if request.Revision == 0 {
 			request.Revision = c.revision

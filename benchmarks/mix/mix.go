@@ -347,7 +347,7 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 		r.conflicts.Add(1)
 		kvs := t.Responses[0].GetResponseRange().GetKvs()
 		if len(kvs) != 1 {
-			return 0, fmt.Errorf("%s is gone", o.key)
+			return 0, fmt.Errorf("key %s does not exist", o.key)
 		}
 		mod = kvs[0].ModRevision
 	}
@@ -372,7 +372,7 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 		return 0, err
 	}
 	if !t.Succeeded {
-		return 0, fmt.Errorf("%s is there already", key)
+		return 0, fmt.Errorf("key %s already exists", key)
 	}
 	r.watchers[one.name].wroteAt(t.Header.Revision, due)
 	return t.Header.Revision, nil
@@ -394,7 +394,7 @@ func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 		return err
 	}
 	if !t.Succeeded {
-		return fmt.Errorf("%s was written by somebody else", o.key)
+		return fmt.Errorf("key %s was modified by another client", o.key)
 	}
 	r.watchers[one.name].wroteAt(t.Header.Revision, due)
 	return nil

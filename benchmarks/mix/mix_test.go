@@ -28,7 +28,7 @@ func TestRates(t *testing.T) {
 			require.InDelta(t, 10*hundred[kind], thousand[kind], 1e-9, kind)
 		}
 	}
-	require.InDelta(t, leastASecond, of(1)[Bare], 0, "an idle cluster asks, too")
+	require.InDelta(t, leastASecond, of(1)[Bare], 0, "even an idle cluster reads revisions")
 
 	// Every kind can be sent.
 	r := &run{cfg: Config{Nodes: 100, Measure: time.Second}}
@@ -42,7 +42,7 @@ func TestReport(t *testing.T) {
 	r := &Report{Kinds: []KindReport{
 		{Renew, []time.Duration{1, 5}}, {List, []time.Duration{100}}, {Get, []time.Duration{3}}, {Watched, []time.Duration{50}},
 	}}
-	require.Equal(t, []time.Duration{1, 3, 5}, r.Singles(), "lists are others' matter")
+	require.Equal(t, []time.Duration{1, 3, 5}, r.Singles(), "lists and event deliveries are excluded")
 	require.Equal(t, []time.Duration{3}, r.Of(Get))
 	require.Empty(t, r.Of(Grant))
 }

@@ -76,7 +76,7 @@ func (r *resource) populate(ctx context.Context, address string, n int, value fu
 			return fmt.Errorf("%s: %w", r.name, err)
 		}
 		if len(answer.Kvs) == 0 {
-			return fmt.Errorf("there are %d %s, and not %d", len(r.objects), r.name, n)
+			return fmt.Errorf("found %d %s, want %d", len(r.objects), r.name, n)
 		}
 		for _, kv := range answer.Kvs {
 			r.objects = append(r.objects, &object{key: kv.Key, mod: kv.ModRevision})

@@ -70,7 +70,7 @@ func (w *watcher) follow() error {
 			return err
 		}
 		if canceled {
-			return errors.New("it was canceled")
+			return errors.New("the server canceled the watch")
 		}
 		w.mu.Lock()
 		for _, mod := range mods {

@@ -25,7 +25,7 @@ func TestArrivals(t *testing.T) {
 		last = due
 	}
 	require.True(t, differ)
-	require.InDelta(t, float64(n)/rate, last.Seconds(), 0.03*n/rate, "as many as were asked for")
+	require.InDelta(t, float64(n)/rate, last.Seconds(), 0.03*n/rate, "the average rate must match")
 }
 
 // A stalled server is charged for the requests that were due meanwhile.
@@ -78,7 +78,7 @@ func TestRunEnds(t *testing.T) {
 			}
 		})
 		require.Less(t, time.Since(begin), time.Minute)
-		Run(t.Context(), 0, 1, begin, begin.Add(time.Hour), func(int, time.Time) { t.Error("a rate of nothing") })
+		Run(t.Context(), 0, 1, begin, begin.Add(time.Hour), func(int, time.Time) { t.Error("a request was sent at rate 0") })
 	})
 }
 

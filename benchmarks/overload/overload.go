@@ -209,7 +209,7 @@ func renew(ctx context.Context, c *client) error {
 			took := time.Since(began)
 			switch {
 			case err == nil && !t.Succeeded:
-				return fmt.Errorf("%s was written by somebody else", key)
+				return fmt.Errorf("key %s was modified by another client", key)
 			case err == nil:
 				mod = t.Header.Revision
 			}
@@ -281,7 +281,7 @@ func list(ctx context.Context, c *client) error {
 					return err
 				}
 			} else if got < pods*podBytes {
-				return fmt.Errorf("a list of all pods has %d bytes", got)
+				return fmt.Errorf("a list of all pods has only %d bytes", got)
 			}
 		}
 		return nil

@@ -80,7 +80,7 @@ func (s *Server) run(ctx context.Context) error {
 		return errors.Join(err, log.Close())
 	}
 	if err := s.waitReady(ctx); err != nil {
-		err = fmt.Errorf("%s gives no answer: %w; its log ends:\n%s", s.binary, err, LogTail(s.log.Name()))
+		err = fmt.Errorf("%s does not respond: %w; its log ends:\n%s", s.binary, err, LogTail(s.log.Name()))
 		return errors.Join(err, s.Kill())
 	}
 	s.Started = time.Since(begin)
@@ -195,7 +195,7 @@ func (s *Server) Stop() error {
 	default:
 	}
 	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return errors.Join(fmt.Errorf("it has ended before: %w; its log ends:\n%s", err, LogTail(s.log.Name())), s.log.Close())
+		return errors.Join(fmt.Errorf("the server exited before it was stopped: %w; its log ends:\n%s", err, LogTail(s.log.Name())), s.log.Close())
 	}
 	timer := time.NewTimer(stopTimeout)
 	defer timer.Stop()
@@ -203,7 +203,7 @@ func (s *Server) Stop() error {
 	case <-s.exited:
 		return s.log.Close()
 	case <-timer.C:
-		return errors.Join(fmt.Errorf("process %d runs %v after SIGTERM", s.cmd.Process.Pid, stopTimeout), s.Kill())
+		return errors.Join(fmt.Errorf("process %d is still running %v after SIGTERM", s.cmd.Process.Pid, stopTimeout), s.Kill())
 	}
 }
 

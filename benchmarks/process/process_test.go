@@ -87,7 +87,7 @@ func TestRestart(t *testing.T) {
 	s := &Server{binary: bin, at: place{name: "m1", client: "127.0.0.1:1"}, dir: dir}
 	for range 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		require.ErrorContains(t, s.Restart(ctx), "gives no answer") // Restart has killed the process.
+		require.ErrorContains(t, s.Restart(ctx), "does not respond") // Restart has killed the process.
 		cancel()
 		require.NoError(t, s.Stop())
 	}

@@ -23,7 +23,7 @@ func TestWriteAndRead(t *testing.T) {
 	require.Equal(t, 3, strings.Count(text.String(), "\n"))
 	got, err := Read("x", strings.NewReader(text.String()))
 	require.NoError(t, err)
-	require.True(t, math.IsNaN(got.Rows[1].Values["p50 ms"][0]), "nothing is not zero")
+	require.True(t, math.IsNaN(got.Rows[1].Values["p50 ms"][0]), "a missing value must stay NaN")
 	got.Rows[1], f.Rows[1] = Row{}, Row{}
 	require.Equal(t, f, got)
 

@@ -100,7 +100,7 @@ func TestCharts(t *testing.T) {
 	charts, below, from := s.charts(files)
 	require.Len(t, charts, 1, "what was not measured has no chart")
 	require.Equal(t, "clients", below)
-	require.Equal(t, []string{"new", "newest"}, from, "nothing is left of the old one")
+	require.Equal(t, []string{"new", "newest"}, from, "the old result is fully superseded")
 	c := charts[0]
 	require.True(t, c.numeric())
 	c.sortNumeric()

@@ -39,7 +39,7 @@ func TestString(t *testing.T) {
 
 func TestRatios(t *testing.T) {
 	require.Equal(t, []float64{0.5, 2}, Ratios([]float64{1, 4}, []float64{2, 2}))
-	require.Equal(t, []float64{2}, Ratios([]float64{1, 4}, []float64{0, 2}), "nothing is said of nothing")
+	require.Equal(t, []float64{2}, Ratios([]float64{1, 4}, []float64{0, 2}), "a pair with a zero divisor is skipped")
 	// A slowdown of the machine affects both values of a pair, so the ratio stays the same.
 	require.Equal(t, Summary{0.5, 0.5, 0.5}, Summarize(Ratios([]float64{1, 2, 4}, []float64{2, 4, 8})))
 }

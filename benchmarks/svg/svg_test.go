@@ -17,7 +17,7 @@ func TestScale(t *testing.T) {
 	s = NewScale([]float64{1, 1000, math.NaN(), 0}, 100, 200, Auto)
 	require.True(t, s.log, "values far apart")
 	require.InDelta(t, (s.At(1)+s.At(100))/2, s.At(10), 1e-9)
-	require.InDelta(t, 100, s.At(0), 0, "what is not on it is at its beginning")
+	require.InDelta(t, 100, s.At(0), 0, "a value below the scale is placed at its start")
 	for _, tick := range s.Ticks(5) {
 		require.GreaterOrEqual(t, s.At(tick), 100.0)
 		require.LessOrEqual(t, s.At(tick), 200.0)

@@ -75,7 +75,7 @@ func newClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values
 		n := cmp.Or(l.keys, readKeys)
 		return c, func(ctx context.Context) error { return c.get(ctx, l.valueBytes, c.random.IntN(n)) }, nil
 	}
-	panic("workload: a load of no kind")
+	panic("workload: unknown kind of load")
 }
 
 func (c *client) setFolders(l Load, name string) {
@@ -118,7 +118,7 @@ func (c *client) get(ctx context.Context, size, i int) error {
 		return err
 	}
 	if len(r.Kvs) != 1 || len(r.Kvs[0].Value) != size {
-		return fmt.Errorf("%s is not there as it should be", c.key)
+		return fmt.Errorf("key %s is missing, or its value has the wrong size", c.key)
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ func (c *client) beginTxn(ctx context.Context) error {
 		for _, kv := range r.Kvs {
 			i, err := strconv.Atoi(string(kv.Key[len(prefix):]))
 			if err != nil || i >= txnKeys {
-				return fmt.Errorf("the store has a key %s", kv.Key)
+				return fmt.Errorf("the store has an unexpected key %s", kv.Key)
 			}
 			c.mods[i] = kv.ModRevision
 		}

@@ -141,7 +141,7 @@ func Pick[T any](what string, all []T, nameOf func(T) string, names string) (pic
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })
 		if i < 0 {
-			return nil, fmt.Errorf("there is no %s %q, but %s", what, name, NamesOf(all, nameOf))
+			return nil, fmt.Errorf("unknown %s %q; choose from %s", what, name, NamesOf(all, nameOf))
 		}
 		picked = append(picked, all[i])
 	}
@@ -185,7 +185,7 @@ func ParseShapes(text string) ([]Shape, error) {
 		s.Leader = leader
 		if n, err := fmt.Sscanf(counts, "%d/%d", &s.Conns, &s.Clients); n != 2 || err != nil || s.String() != one ||
 			s.Conns < 1 || s.Clients < s.Conns {
-			return nil, fmt.Errorf("%q is not conns/clients, with as many clients as connections at least", one)
+			return nil, fmt.Errorf("%q is not conns/clients with at least as many clients as connections", one)
 		}
 		shapes = append(shapes, s)
 	}

@@ -67,7 +67,7 @@ func TestStatus(t *testing.T) {
 	// kube-apiserver serves consistent reads from its cache only if the version is at least 3.5.13.
 	require.Equal(t, "3.7.4", r.Version)
 	require.Equal(t, "3.7.0", r.StorageVersion)
-	require.Equal(t, m.memberID, r.Leader, "a lonely member leads")
+	require.Equal(t, m.memberID, r.Leader, "a single member is the leader")
 	require.Equal(t, r.Header.RaftTerm, r.RaftTerm)
 	require.Positive(t, r.RaftIndex)
 	require.Positive(t, r.RaftAppliedIndex)

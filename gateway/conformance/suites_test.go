@@ -60,7 +60,7 @@ func TestNoSuiteIsForgotten(t *testing.T) {
 			exceptions = maps.Clone(exceptions)
 			maps.Copy(exceptions, notRunOfVersion[file])
 			for name, reason := range exceptions {
-				require.Contains(t, suites, name, "notRun names a suite that there is not")
+				require.Contains(t, suites, name, "notRun names a suite that does not exist")
 				require.NotContains(t, called, name, "it is run, so notRun should not name it")
 				require.NotEmpty(t, reason)
 			}

@@ -68,7 +68,7 @@ func (m *Manual) NewTicker(d time.Duration) Ticker {
 // due time, which is also the value of Now while it fires. Advance does not wait for receivers.
 func (m *Manual) Advance(d time.Duration) {
 	if d < 0 {
-		panic("clock: time does not go back")
+		panic("clock: cannot advance by a negative duration")
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

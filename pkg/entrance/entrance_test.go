@@ -86,7 +86,7 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.Contains(t, h.log.String(), "address=10.0.0.2:1")
 
 	_, _, ok = h.enter("10.0.0.6", true)
-	require.False(t, ok, "all have said something")
+	require.False(t, ok, "no pending connection is silent")
 	require.EqualValues(t, 1, h.Refused())
 	h.clock.Advance(patience)
 	known.Settle()
@@ -95,7 +95,7 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.False(t, speaking.closed, "there was room")
 	_, _, ok = h.enter("10.0.0.7", true)
 	require.True(t, ok)
-	require.True(t, speaking.closed, "it has had its time")
+	require.True(t, speaking.closed, "its patience has expired")
 }
 
 // TestNoAddressTakesAll checks that an address at its limit evicts only its own connections, or is refused.

@@ -50,7 +50,7 @@ func TestLimitsPage(t *testing.T) {
 		rows++
 		cells := strings.Split(strings.Trim(row, "|"), "|")
 		require.Len(t, cells, 6, row)
-		require.Contains(t, cells[5], "`Test", "no test goes there: %s", row)
+		require.Contains(t, cells[5], "`Test", "the row names no test: %s", row)
 		for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row, -1) {
 			switch name := name[1]; {
 			case strings.HasPrefix(name, "Test"):

@@ -55,7 +55,7 @@ func TestLinks(t *testing.T) {
 		for _, name := range pageInText.FindAllSubmatch(content, -1) {
 			names++
 			if _, err := os.Stat(filepath.Join(root, string(name[1]))); err != nil {
-				t.Errorf("%s names %s, which is not there", path, name[1])
+				t.Errorf("%s names %s, which does not exist", path, name[1])
 			}
 		}
 		if filepath.Ext(path) != ".md" {

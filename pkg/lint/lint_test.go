@@ -88,7 +88,7 @@ func TestImportDirection(t *testing.T) {
 func TestNames(t *testing.T) {
 	for _, p := range list(t) {
 		if slices.Contains(vague, p.Name) {
-			t.Errorf("%s: a package's name says what is in it, and %q does not", p.ImportPath, p.Name)
+			t.Errorf("%s: the package name %q does not describe its contents", p.ImportPath, p.Name)
 		}
 	}
 }
@@ -108,7 +108,7 @@ func check(from, imp string) string {
 		return ""
 	}
 	if _, known := layer[top(to)]; !known {
-		return "no rule says who may; add one"
+		return "the folder has no layer; add it to the table"
 	}
 	if top(from) != top(to) && layer[top(from)] <= layer[top(to)] {
 		return "imports point from cmd to gateway to storage to pkg"

@@ -47,7 +47,7 @@ func (t *taker) listen() (net.Listener, error) {
 			return l, nil
 		}
 	}
-	return nil, fmt.Errorf("ports: none is free in %d tries: %w", maxTries, err)
+	return nil, fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
 }
 
 // take reserves another block. If none seems free, it reuses a random one.

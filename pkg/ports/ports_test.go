@@ -32,7 +32,7 @@ func TestPortsAreOfOneProcess(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, l.Close())
 			at := l.Addr().String()
-			require.Nil(t, seen[at], "%s is given away twice", at)
+			require.Nil(t, seen[at], "%s was handed out twice", at)
 			seen[at] = who
 		}
 	}

@@ -19,7 +19,7 @@ func First() uint64 {
 	default:
 		n, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			panic(fmt.Sprintf("%s is %q, neither a number nor new", variable, text))
+			panic(fmt.Sprintf("%s must be a number or \"new\", not %q", variable, text))
 		}
 		return n
 	}

@@ -21,7 +21,7 @@ const (
 	cursorLen  = 8
 )
 
-var errBadCursor = errors.New("auditlog: a message between members has no cursor")
+var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
 
 // Outbox serves another member's Fetch. It returns a new cursor, followed by the requests that this
 // member received from kube-apiserver between the old and the new cursor.

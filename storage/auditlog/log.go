@@ -57,7 +57,7 @@ var (
 	ErrTooMany = errors.New("auditlog: too many requests for the key at that time")
 
 	errClosed    = errors.New("auditlog: closed")
-	errQueueFull = errors.New("auditlog: requests arrive faster than the disk takes them")
+	errQueueFull = errors.New("auditlog: requests arrive faster than they can be written to disk")
 	errNoSpace   = fmt.Errorf("auditlog: less than %d MiB are left on the disk", minFreeBytes>>20)
 )
 

@@ -185,7 +185,7 @@ func TestRefusedChanges(t *testing.T) {
 		"no role":                        {grantRole("bob", "writer"), ErrRoleNotFound, ErrRoleNotFound},
 		"root's role, which is not made": {grantRole("bob", Root), nil, nil},
 		"nobody's role":                  {revokeRole("carol", "reader"), ErrUserNotFound, ErrUserNotFound},
-		"a role that bob has not":        {revokeRole("bob", "reader"), ErrRoleNotGranted, ErrRoleNotGranted},
+		"a role that bob does not have":  {revokeRole("bob", "reader"), ErrRoleNotGranted, ErrRoleNotGranted},
 		"root's role":                    {revokeRole(Root, Root), nil, ErrInvalidAuthMgmt},
 		"a role without a name":          {addRole(""), ErrRoleEmpty, ErrRoleEmpty},
 		"a role that exists":             {addRole("reader"), ErrRoleAlreadyExist, ErrRoleAlreadyExist},
@@ -221,18 +221,18 @@ func TestEnable(t *testing.T) {
 	before := tb.do(t, grantRole(Root, Root)).Revision()
 	st := tb.do(t, enable)
 	require.True(t, st.Enabled())
-	require.Equal(t, before, st.Revision(), "as in etcd it is no change")
+	require.Equal(t, before, st.Revision(), "as in etcd, enabling does not raise the revision")
 	require.Equal(t, "secret", st.secret)
 	writes, err := st.Enable([]byte("another"))
 	require.NoError(t, err)
-	require.Empty(t, writes, "it is on")
+	require.Empty(t, writes, "authentication is already on")
 	st = tb.do(t, disable)
 	require.False(t, st.Enabled())
 	require.Equal(t, before+1, st.Revision())
-	require.Empty(t, st.secret, "what tokens were signed with is gone")
+	require.Empty(t, st.secret, "the signing secret was not deleted")
 	writes, err = st.Disable()
 	require.NoError(t, err)
-	require.Empty(t, writes, "it is off")
+	require.Empty(t, writes, "authentication is already off")
 }
 
 // TestChanges checks the result of each change, and that it raises the revision by one.
@@ -301,7 +301,7 @@ func TestChanges(t *testing.T) {
 	tb := population(t)
 	writes, err := tb.state(t).GrantRole("alice", "reader")
 	require.NoError(t, err)
-	require.Empty(t, writes, "alice has it")
+	require.Empty(t, writes, "alice already has the role")
 }
 
 // rowsOf returns the rows that a State was loaded from.

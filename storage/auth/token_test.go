@@ -347,7 +347,7 @@ func TestJWTs(t *testing.T) {
 				for range 2 { // the second call hits the cache
 					who, ok := v.Verify(after, alice)
 					require.True(t, ok)
-					require.Equal(t, identified(st, "alice"), who, "it is as old as it is")
+					require.Equal(t, identified(st, "alice"), who, "the identity keeps the token's revision")
 				}
 				refuses(t, v, st, alice[:len(alice)-4]+"AAAA")
 			}

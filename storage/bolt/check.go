@@ -62,9 +62,9 @@ func (c *checker) meta(size int64) (root uint64, err error) {
 	}
 	switch {
 	case !found:
-		return 0, errors.New("it has no valid first page")
+		return 0, errors.New("the file has no valid meta page")
 	case c.pages > uint64(size)/c.pageSize:
-		return 0, fmt.Errorf("it was cut short: it has %d bytes of %d pages of %d", size, c.pages, c.pageSize)
+		return 0, fmt.Errorf("the file was cut short: %d bytes cannot hold %d pages of %d bytes", size, c.pages, c.pageSize)
 	}
 	return root, nil
 }
@@ -72,7 +72,7 @@ func (c *checker) meta(size int64) (root uint64, err error) {
 // take marks a page and its overflow pages as seen, and returns their bytes.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
-		return nil, fmt.Errorf("page %d is not there", id)
+		return nil, fmt.Errorf("page %d is out of range", id)
 	}
 	b := make([]byte, c.pageSize)
 	if _, err := c.r.ReadAt(b, int64(id*c.pageSize)); err != nil {
@@ -80,7 +80,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	}
 	more := uint64(binary.LittleEndian.Uint32(b[12:]))
 	if got := binary.LittleEndian.Uint64(b); got != id || more >= c.pages-id {
-		return nil, fmt.Errorf("page %d says that it is page %d, and %d more", id, got, more)
+		return nil, fmt.Errorf("page %d has an invalid header: page number %d, %d overflow pages", id, got, more)
 	}
 	for p := id; p <= id+more; p++ {
 		if c.seen[p/64]&(1<<(p%64)) != 0 {
@@ -140,12 +140,12 @@ func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 // elements checks the elements of a page, which may be inline in a value.
 func (c *checker) elements(name string, b []byte, depth int, buckets bool, first []byte) error {
 	if len(b) < headerLen {
-		return fmt.Errorf("%s: it has %d bytes", name, len(b))
+		return fmt.Errorf("%s is too short: %d bytes", name, len(b))
 	}
 	kind := binary.LittleEndian.Uint16(b[8:])
 	count := int(binary.LittleEndian.Uint16(b[10:]))
 	if headerLen+count*elementLen > len(b) || kind != kindLeaf && kind != kindBranch || kind == kindBranch && count == 0 {
-		return fmt.Errorf("%s: it is of kind %d, with %d elements", name, kind, count)
+		return fmt.Errorf("%s has an invalid header: kind %d, %d elements", name, kind, count)
 	}
 	last := first
 	for i := range count {
@@ -178,13 +178,13 @@ func (c *checker) elements(name string, b []byte, depth int, buckets bool, first
 // bucket checks a bucket. A small bucket's page is inline in the value.
 func (c *checker) bucket(value []byte, depth int, allowed bool) error {
 	if len(value) < 16 || !allowed {
-		return fmt.Errorf("a bucket of %d bytes", len(value))
+		return fmt.Errorf("invalid bucket of %d bytes", len(value))
 	}
 	if root := binary.LittleEndian.Uint64(value); root != 0 {
 		return c.page(root, depth, false, nil)
 	}
 	if inside := value[16:]; len(inside) < headerLen || binary.LittleEndian.Uint16(inside[8:]) != kindLeaf {
-		return errors.New("a bucket without a page")
+		return errors.New("an inline bucket has no leaf page")
 	}
-	return c.elements("a small bucket", value[16:], depth, false, nil)
+	return c.elements("an inline bucket", value[16:], depth, false, nil)
 }

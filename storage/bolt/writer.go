@@ -65,7 +65,7 @@ func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
 	w.flush(zeros[len(w.buf):])
 	got, err := w.run(fill)
 	if err == nil && got != l {
-		err = fmt.Errorf("bolt: the file has come out as %+v, it was planned as %+v", got, l)
+		err = fmt.Errorf("bolt: the written layout %+v differs from the planned layout %+v", got, l)
 	}
 	return err
 }
@@ -130,9 +130,9 @@ const maxBulkKey = 512
 func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: Bulk is allowed only in a bucket of a plan")
+		return errors.New("bolt: Bulk is allowed only inside a bucket, during Plan")
 	case maxKey > maxBulkKey:
-		return fmt.Errorf("bolt: keys of %d bytes in bulk", maxKey)
+		return fmt.Errorf("bolt: keys of %d bytes are too long for Bulk", maxKey)
 	}
 	// Each leaf has a header and wastes at most 1/maxWaste. The last wastes less than a page.
 	const used = PageSize - PageSize/maxWaste - headerLen
@@ -152,7 +152,7 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 // called before Put returns, and not during Plan.
 func (w *Writer) Put(key []byte, size int, value func(dst []byte) []byte) error {
 	if !w.inBucket {
-		return errors.New("bolt: a row outside of any bucket")
+		return errors.New("bolt: cannot add a row before the first bucket")
 	}
 	w.put(&w.rows, 0, key, size, value)
 	return w.err
@@ -165,9 +165,9 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	l := &t.leaf
 	switch {
 	case len(key) == 0 || len(key) > maxKey:
-		w.err = fmt.Errorf("bolt: a key of %d bytes", len(key))
+		w.err = fmt.Errorf("bolt: invalid key length %d", len(key))
 	case size > maxValue:
-		w.err = fmt.Errorf("bolt: a value of %d bytes", size)
+		w.err = fmt.Errorf("bolt: a value of %d bytes is too large", size)
 	case t.last != nil && bytes.Compare(t.last, key) >= 0:
 		w.err = fmt.Errorf("bolt: key %x follows key %x", key, t.last)
 	}
@@ -333,7 +333,7 @@ func (w *Writer) begin(kind uint16, count, size int, end uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
 	if end > 0 && w.next > end && w.err == nil {
-		w.err = fmt.Errorf("bolt: %d pages before the names were planned, there are %d", end, w.next)
+		w.err = fmt.Errorf("bolt: %d pages were planned for the buckets, but they need %d", end, w.next)
 	}
 	w.next = max(w.next, end)
 	w.header(page, kind, count, w.next-page)

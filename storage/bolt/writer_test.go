@@ -183,7 +183,7 @@ func TestGoOn(t *testing.T) {
 		require.NoError(t, err)
 		info, err := f.Stat()
 		require.NoError(t, err)
-		require.NoError(t, bolt.Check(f, info.Size()), "what bbolt itself has written")
+		require.NoError(t, bolt.Check(f, info.Size()), "Check must accept a file that bbolt has written")
 		require.NoError(t, f.Close())
 	}
 }
@@ -255,7 +255,7 @@ func TestBulk(t *testing.T) {
 		return w.Bulk(1, 1, 10_000)
 	}
 	_, err := bolt.Plan(w)
-	require.ErrorContains(t, err, "in bulk")
+	require.ErrorContains(t, err, "too long for Bulk")
 	layout, err := bolt.Plan(func(w *bolt.Writer) error {
 		_ = w.Bucket("b")
 		return w.Bulk(3, 3000, 17)

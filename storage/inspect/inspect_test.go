@@ -353,7 +353,7 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "applied too far", want: []string{"events: the state is applied up to entry 99, and the log ends at entry"},
+			name: "applied too far", want: []string{"events: the state is applied up to entry 99, but the log ends at entry"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, metaKey(events, "applied"))

@@ -119,14 +119,14 @@ func verifyLog(store *mvcc.Store, g *Group, tell func(string, ...any)) error {
 	switch {
 	case !g.Begun:
 		if applied.Index > 0 && (applied.Index != 1 || applied.Number > 0) {
-			tell("the state is applied up to entry %d, and the log was never begun", applied.Index)
+			tell("the state is applied up to entry %d, but the log was never written", applied.Index)
 		}
 	case applied.Index < g.First-1:
-		tell("the state is applied up to entry %d, and the log begins at entry %d", applied.Index, g.First)
+		tell("the state is applied up to entry %d, but the log begins at entry %d", applied.Index, g.First)
 	case applied.Index > g.Last && (applied.Index != restored || applied.Term != term):
-		tell("the state is applied up to entry %d, and the log ends at entry %d", applied.Index, g.Last)
+		tell("the state is applied up to entry %d, but the log ends at entry %d", applied.Index, g.Last)
 	case g.Commit > max(g.Last, applied.Index):
-		tell("entry %d is committed, and the log ends at entry %d", g.Commit, g.Last)
+		tell("entry %d is committed, but the log ends at entry %d", g.Commit, g.Last)
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func strangeRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report 
 	for ok := it.First(); ok; {
 		key := bytes.Clone(it.Key())
 		if len(key) < 2 {
-			report(Damage{"", fmt.Sprintf("%s a row %x", has, key)})
+			report(Damage{"", fmt.Sprintf("%s a row with the invalid key %x", has, key)})
 			ok = it.Next()
 			continue
 		}

@@ -228,12 +228,12 @@ func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 		for _, w := range crew.members {
 			if w.lost || w.call(&evaluate.Put{Key: []byte("s"), Value: big}).Unknown {
 				target.awaitFailure()
-				require.Error(l.tb, target.failed(), "the member waits for its disk without a word")
+				require.Error(l.tb, target.failed(), "the member blocks on its disk without reporting a failure")
 				return
 			}
 		}
 	}
-	l.tb.Fatal("the member acknowledges as if it had a disk")
+	l.tb.Fatal("the member keeps acknowledging writes on a broken disk")
 }
 
 // fault runs one member until the disk fails, and checks the state that the next one finds.

@@ -199,7 +199,7 @@ func (s *groupsTarget) loadLeases() error {
 		if l := s.leases[id]; l != nil {
 			l.joined[g] = true
 		} else {
-			s.tb.Errorf("group %d takes part in lease %d, which is not there", g, id)
+			s.tb.Errorf("group %d has joined lease %d, which does not exist", g, id)
 		}
 	})
 }
@@ -301,7 +301,7 @@ func (s *groupsTarget) applyLeases(changes []mvcc.LeaseChange) {
 			s.leases[l.ID].joined[l.Group] = true
 		case mvcc.LeaseLeft:
 			s.counts.leaves++
-			require.Nil(s.tb, s.leases[l.ID], "a group leaves a lease that is there")
+			require.Nil(s.tb, s.leases[l.ID], "a group has left a lease that still exists")
 		case mvcc.LeaseCheckpointed:
 		}
 	}
@@ -559,7 +559,7 @@ func (s *groupsTarget) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	keys, err = s.space.LeaseKeys(id)
 	for _, k := range keys {
 		g := s.table.Of(k)
-		require.True(s.tb, g == mvcc.CoreGroup || l.joined[g], "key %q of group %d, which takes no part in its lease", k, g)
+		require.True(s.tb, g == mvcc.CoreGroup || l.joined[g], "key %q is in group %d, which has not joined its lease", k, g)
 	}
 	return l.ttl, keys, err
 }

@@ -82,7 +82,7 @@ func (t *memberTarget) open(inj engine.Injector) error {
 	case t.broken = <-failure:
 		return t.broken
 	case <-ctx.Done():
-		return errors.New("the member does not open")
+		return errors.New("timed out opening the member")
 	}
 	select {
 	case <-t.Ready():
@@ -90,7 +90,7 @@ func (t *memberTarget) open(inj engine.Injector) error {
 	case t.broken = <-failure:
 		return errors.Join(t.broken, t.Close())
 	case <-ctx.Done():
-		return errors.Join(errors.New("the member does not get ready"), t.Close())
+		return errors.Join(errors.New("timed out waiting for the member to be ready"), t.Close())
 	}
 }
 
@@ -127,7 +127,7 @@ func (t *memberTarget) Close() error {
 			return err
 		case t.broken = <-t.failure:
 		case <-ctx.Done():
-			return errors.New("the member does not close")
+			return errors.New("timed out closing the member")
 		}
 	}
 	ctx, cancel = context.WithTimeout(ctx, graceTimeout)

@@ -123,8 +123,8 @@ func TestReplay(t *testing.T) {
 		}, "answered before it began"},
 		{"a revision is one call's", []*sim.Call{
 			call(0, 1, 3, put("a", ""), at(2)), call(1, 2, 4, put("a", ""), at(2)),
-		}, "one revision for two"},
-		{"none is left out", []*sim.Call{call(0, 1, 2, put("a", ""), at(3))}, "no place"},
+		}, "have the same revision"},
+		{"none is left out", []*sim.Call{call(0, 1, 2, put("a", ""), at(3))}, "without placing"},
 	} {
 		err := (&sim.Replay{Model: sim.NewModel(), Calls: c.calls}).Run()
 		if c.want == "" {

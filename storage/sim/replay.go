@@ -157,7 +157,7 @@ func (r *Replay) sort() error {
 			return fmt.Errorf("sim: this change has a revision that was answered before it began:\n%s\n%s", c, r.bounds.last(c))
 		}
 		if other := r.changed[c.Result.Revision]; other != nil {
-			return fmt.Errorf("sim: one revision for two changes:\n%s\n%s", other, c)
+			return fmt.Errorf("sim: two changes have the same revision:\n%s\n%s", other, c)
 		}
 		r.changed[c.Result.Revision] = c
 	}
@@ -194,7 +194,7 @@ func (r *Replay) advance() (done bool, err error) {
 	}
 	if c := r.changed[revision]; c != nil {
 		if r.queues[c.Worker][0] != c {
-			return false, fmt.Errorf("sim: calls of one worker are out of order: the first has no place before the second\n%s\n%s",
+			return false, fmt.Errorf("sim: calls of one worker are out of order: the first cannot be placed before the second\n%s\n%s",
 				r.queues[c.Worker][0], c)
 		}
 		if diff := r.try(c); diff != nil {
@@ -275,7 +275,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		}
 		back()
 	}
-	return false, fmt.Errorf("sim: nobody wrote revision %d:\n%s", revision, want)
+	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
 // place checks the calls that made no revision and can have run at the model's
@@ -316,7 +316,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Result.Revision > now || r.changed[c.Result.Revision] == c:
 		return false, nil
 	case c.Result.Revision < now:
-		return false, fmt.Errorf("sim: at revision %d it is too late for\n%s", now, c)
+		return false, fmt.Errorf("sim: the model is at revision %d, past the revision of this call:\n%s", now, c)
 	default:
 		return true, r.try(c)
 	}
@@ -363,7 +363,7 @@ func (r *Replay) rest() error {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
 		if r.UpTo == 0 || low <= r.UpTo && high <= r.UpTo {
-			return fmt.Errorf("sim: at the end, at revision %d, there is no place for\n%s", r.Model.revision, c)
+			return fmt.Errorf("sim: the replay ended at revision %d without placing this call:\n%s", r.Model.revision, c)
 		}
 	}
 	return nil

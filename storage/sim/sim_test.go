@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	seedFlag   = flag.Uint64("seed", 0, "replay the history of this seed; 0 is the usual ones")
+	seedFlag   = flag.Uint64("seed", 0, "replay the history of this seed; 0 runs the default seeds")
 	factorFlag = flag.Float64("factor", 1, "run this many times the usual number of histories")
 )
 

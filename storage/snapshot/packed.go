@@ -41,7 +41,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, done f
 	done = func() { _ = os.Remove(out.Name()) }
 	n, err := io.Copy(out, &untilDone{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
-		err = fmt.Errorf("it has more than %d bytes unpacked: if you expect that, unpack it yourself", limit)
+		err = fmt.Errorf("the content exceeds the limit of %d bytes; if that is expected, unpack it yourself", limit)
 	}
 	if err = errors.Join(err, out.Close()); err != nil {
 		done()
@@ -83,12 +83,12 @@ func packedIn(in *os.File) (io.Reader, error) {
 			continue
 		}
 		if found != nil {
-			return nil, fmt.Errorf("there are several files in it, such as %q and %q: unpack the snapshot yourself", found.Name, f.Name)
+			return nil, fmt.Errorf("the archive contains several files, such as %q and %q: unpack the snapshot yourself", found.Name, f.Name)
 		}
 		found = f
 	}
 	if found == nil {
-		return nil, errors.New("there is no file in it")
+		return nil, errors.New("the archive contains no file")
 	}
 	return found.Open()
 }

@@ -44,11 +44,11 @@ func TestUnpack(t *testing.T) {
 		"plain":         {[]byte("a snapshot"), 0, ""},
 		"gz":            {gz.Bytes(), 10, ""},
 		"zip":           {zipped(t, "snapshots/", "snapshots/etcd-snapshot-1", "__MACOSX/._x"), 10, ""},
-		"too much":      {gz.Bytes(), 9, "it has more than 9 bytes unpacked"},
-		"too much, zip": {zipped(t, "a"), 9, "it has more than 9 bytes unpacked"},
+		"too much":      {gz.Bytes(), 9, "exceeds the limit of 9 bytes"},
+		"too much, zip": {zipped(t, "a"), 9, "exceeds the limit of 9 bytes"},
 		"cut short":     {gz.Bytes()[:gz.Len()-12], 10, "unexpected EOF"},
-		"several":       {zipped(t, "a", "b"), 10, `several files in it, such as "a" and "b"`},
-		"none":          {zipped(t, "a/"), 10, "there is no file in it"},
+		"several":       {zipped(t, "a", "b"), 10, `several files, such as "a" and "b"`},
+		"none":          {zipped(t, "a/"), 10, "contains no file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(files, name)

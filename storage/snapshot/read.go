@@ -88,7 +88,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
-		return 0, false, fmt.Errorf("%s: %w: its hash is %x, it says %x; copy it again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, only the hash may be wrong: --skip-hash-check checks its pages instead", path, ErrDamaged, got, want)
+		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x; copy it again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, only the hash may be wrong: --skip-hash-check checks its pages instead", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
 }
@@ -110,7 +110,7 @@ func (s stopping) Read(p []byte) (int, error) {
 func openPages(path string, size int64) (f *File, err error) {
 	err = guard(path, func() error {
 		if size < 4*bolt.PageSize {
-			return fmt.Errorf("it has %d bytes", size)
+			return fmt.Errorf("it has only %d bytes", size)
 		}
 		db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true})
 		if err != nil {
@@ -253,7 +253,7 @@ func (f *File) Leases(ctx context.Context, fn func(Lease) error) error {
 			return err
 		}
 		if len(key) != 8 || binary.BigEndian.Uint64(key) != uint64(l.ID) {
-			return fmt.Errorf("lease %x is at %x", l.ID, key)
+			return fmt.Errorf("lease %x is stored under the wrong key %x", l.ID, key)
 		}
 		return fn(l)
 	})

@@ -186,7 +186,7 @@ func TestCompacted(t *testing.T) {
 	_, f = s.write(4)
 	compacted, scrubbed, err = f.Compacted()
 	require.NoError(t, err)
-	require.Equal(t, []int64{3, 0}, []int64{compacted, scrubbed}, "the other group has still to delete")
+	require.Equal(t, []int64{3, 0}, []int64{compacted, scrubbed}, "the other group has not finished the compaction")
 	s.all[1].Compact(3)
 	require.NoError(t, s.all[1].Scrub(10, func() bool { return true }))
 	s.compacted = 4
@@ -274,7 +274,7 @@ func TestBatches(t *testing.T) {
 	}), context.Canceled)
 	require.ErrorIs(t, view.VersionsByKey(ctx, func(*mvcc.Version, bool) error { return nil }), context.Canceled)
 	n = 0
-	require.NoError(t, view.Versions(t.Context(), func(*mvcc.Version) error { n++; return nil }), "it can be gone through again")
+	require.NoError(t, view.Versions(t.Context(), func(*mvcc.Version) error { n++; return nil }), "the view can be iterated again")
 	require.Len(t, want, n)
 }
 

@@ -146,7 +146,7 @@ func TestIsolation(t *testing.T) {
 		_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
 			stm.Put("out", "x")
 			stm.Del("a")
-			require.Equal(t, "x", stm.Get("out"), "it sees what it has written")
+			require.Equal(t, "x", stm.Get("out"), "a transaction reads its own writes")
 			require.Empty(t, stm.Get("a"))
 			return failure
 		})

@@ -144,7 +144,7 @@ func (p *play) leader(ctx context.Context, c *clientv3.Client) (*server.Server, 
 				return nil
 			}
 		}
-		return errors.New("nobody leads")
+		return errors.New("there is no leader")
 	})
 	return found, err
 }
@@ -163,7 +163,7 @@ func persist(ctx context.Context, do func(context.Context) error) error {
 		select {
 		case <-ticker.C():
 		case <-ctx.Done():
-			return fmt.Errorf("%w; at last: %w", context.Cause(ctx), err)
+			return fmt.Errorf("%w; last error: %w", context.Cause(ctx), err)
 		}
 	}
 }
@@ -193,7 +193,7 @@ func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bo
 					return err
 				}
 				if n := inside.Add(1); n != 1 {
-					return fmt.Errorf("%d own the lock", n)
+					return fmt.Errorf("%d clients hold the lock at once", n)
 				}
 				more := round()
 				inside.Add(-1)
@@ -223,12 +223,12 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 					return err
 				}
 				if n := leading.Add(1); n != 1 {
-					return fmt.Errorf("%d lead", n)
+					return fmt.Errorf("%d candidates lead at once", n)
 				}
 				err := persist(ctx, func(ctx context.Context) error {
 					r, err := e.Leader(ctx)
 					if err == nil && string(r.Kvs[0].Key) != e.Key() {
-						return fmt.Errorf("%s leads, and not %s", r.Kvs[0].Key, e.Key())
+						return fmt.Errorf("the leader is %s, want %s", r.Kvs[0].Key, e.Key())
 					}
 					return err
 				})
@@ -301,7 +301,7 @@ func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool
 					return err
 				}
 				if sum != accounts*each {
-					return fmt.Errorf("the accounts have %d together, and not %d", sum, accounts*each)
+					return fmt.Errorf("the accounts total %d, want %d", sum, accounts*each)
 				}
 			}
 			return nil
@@ -375,11 +375,11 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 		}
 	}
 	if len(copied) != len(all.Kvs) {
-		return fmt.Errorf("the copy has %d keys, and not %d", len(copied), len(all.Kvs))
+		return fmt.Errorf("the copy has %d keys, want %d", len(copied), len(all.Kvs))
 	}
 	for _, kv := range all.Kvs {
 		if have := copied[string(kv.Key)]; have != string(kv.Value) {
-			return fmt.Errorf("the copy has %q for %s, and not %q", have, kv.Key, kv.Value)
+			return fmt.Errorf("the copy has %q for %s, want %q", have, kv.Key, kv.Value)
 		}
 	}
 	return nil
@@ -517,7 +517,7 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 					return err
 				}
 				if n := inside.Add(1); n != 1 {
-					return fmt.Errorf("%d own the lock", n)
+					return fmt.Errorf("%d clients hold the lock at once", n)
 				}
 				more := round()
 				inside.Add(-1)
@@ -550,7 +550,7 @@ func electionServicePart(ctx context.Context, _ *play, c *clientv3.Client, round
 			}
 			leader, err := elections.Leader(ctx, &electionpb.LeaderRequest{Name: name})
 			if err == nil && string(leader.Kv.Value) != string(value) {
-				return fmt.Errorf("%s leads, and not %s", leader.Kv.Value, value)
+				return fmt.Errorf("the leader is %s, want %s", leader.Kv.Value, value)
 			}
 			if err == nil && n%2 == 0 {
 				_, err = elections.Resign(ctx, &electionpb.ResignRequest{Leader: won.Leader})

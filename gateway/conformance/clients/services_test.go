@@ -132,7 +132,7 @@ func TestElectionService(t *testing.T) {
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {
-		t.Skip("etcd 3.7.4 does not")
+		t.Skip("etcd 3.7.4 keeps the waiter's key")
 	}
 	s := server.Run(t, server.Config{Binary: target.Path})
 	c := dial(t, s.Endpoint())

@@ -211,7 +211,7 @@ func TestStaticPod(t *testing.T) {
 		select {
 		case <-clock.Real{}.After(pause):
 		case <-ctx.Done():
-			t.Fatal("the startup probe fails for ever")
+			t.Fatal("timed out waiting for the startup probe")
 		}
 	}
 	for _, path := range m.probes {
@@ -230,7 +230,7 @@ func TestStaticPod(t *testing.T) {
 	apiserver, err := ca.Client("kube-apiserver-etcd-client")
 	require.NoError(t, err)
 	require.NoError(t, put(apiserver))
-	require.Error(t, put(ca.Anonymous()), "a client without a certificate is let in")
+	require.Error(t, put(ca.Anonymous()), "a client without a certificate was accepted")
 }
 
 // probe works like the kubelet's: any status from 200 to 399 is success.

@@ -36,7 +36,7 @@ func TestClusterScript(t *testing.T) {
 	for lines := bufio.NewScanner(out); !printed && lines.Scan(); {
 		url, printed = strings.CutPrefix(lines.Text(), "console: ")
 	}
-	require.True(t, printed, "the script does not find its members ready")
+	require.True(t, printed, "the script did not print the console's URL")
 	answer, err := http.Get(url)
 	require.NoError(t, err)
 	require.NoError(t, answer.Body.Close())

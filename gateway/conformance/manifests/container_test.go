@@ -35,7 +35,7 @@ func checkContainerfile(t *testing.T, content string) error {
 		return fmt.Errorf("%s is not Go %s, pinned, on Debian 12", build.BaseName, wanted[1])
 	}
 	if !strings.HasSuffix(last.BaseName, "-debian12:nonroot") {
-		return fmt.Errorf("%s has another C library, or a root", last.BaseName)
+		return fmt.Errorf("%s is not a nonroot image of Debian 12", last.BaseName)
 	}
 
 	user := ""
@@ -48,7 +48,7 @@ func checkContainerfile(t *testing.T, content string) error {
 		case *instructions.UserCommand:
 			user = c.User
 		case *instructions.RunCommand:
-			return errors.New("there is no shell to run something with")
+			return errors.New("RUN needs a shell, which the image does not have")
 		case *instructions.EntrypointCommand:
 			if c.PrependShell || len(c.CmdLine) != 1 || c.CmdLine[0] != "/usr/local/bin/pebbledash" {
 				return fmt.Errorf("the entry point is %q", c.CmdLine)

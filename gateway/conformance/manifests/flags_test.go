@@ -36,7 +36,7 @@ func parseFlags(args []string) error {
 		return err
 	}
 	if flags.NArg() > 0 {
-		return fmt.Errorf("%q is no flag", flags.Arg(0))
+		return fmt.Errorf("%q is not a flag", flags.Arg(0))
 	}
 	return complete(o, flags)
 }
@@ -59,7 +59,7 @@ func checkEnv(_ *testing.T, content string) error {
 	o, flags := newFlags()
 	for _, line := range lines(content) {
 		if !strings.HasPrefix(line, "ETCD_") {
-			return fmt.Errorf("%q is no variable of ours", line)
+			return fmt.Errorf("%q is not an ETCD_ variable", line)
 		}
 	}
 	warnings, err := options.ApplyEnv(flags, lines(content))
@@ -126,7 +126,7 @@ func checkOverrides(args []string) error {
 		}
 		for override := range strings.SplitSeq(list, ",") {
 			if !regexp.MustCompile(`^[a-z0-9.]*/[a-z]+#https://[\d.]+:\d+(;https://[\d.]+:\d+)*$`).MatchString(override) {
-				return fmt.Errorf("%q is no override", override)
+				return fmt.Errorf("%q is not a valid override", override)
 			}
 		}
 	}

@@ -121,7 +121,7 @@ func TestMutations(t *testing.T) {
 					continue
 				}
 				applied++
-				require.Error(t, k.check(t, strings.Replace(content, was, is, 1)), "%s with %q is taken", file, is)
+				require.Error(t, k.check(t, strings.Replace(content, was, is, 1)), "the check accepted %s with the mutation %q", file, is)
 			}
 			require.Positive(t, applied, "no %s has %q", k.match, was)
 		}

@@ -123,7 +123,7 @@ func say(known map[string]labels, node parser.Node) (labels, error) {
 		case n.Op == parser.TOPK || n.Op == parser.BOTTOMK:
 			return of, nil
 		case n.Without:
-			return nil, fmt.Errorf("%s: say by, not without", n)
+			return nil, fmt.Errorf("%s: use by instead of without", n)
 		}
 		return newLabels(n.Grouping...), nil
 	case *parser.BinaryExpr:

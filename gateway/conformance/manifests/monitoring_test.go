@@ -29,7 +29,7 @@ func checkScrape(_ *testing.T, content string) error {
 		return err
 	}
 	if len(c.ScrapeConfigs) != 3 || !slices.Equal(c.RuleFiles, []string{"rules.yaml"}) {
-		return errors.New("it scrapes nothing, or has no rules")
+		return errors.New("want three scrape configs and the rule file rules.yaml")
 	}
 	for _, label := range regexp.MustCompile(`__meta_\w+`).FindAllString(content, -1) {
 		if !slices.Contains(metaLabels, label) {
@@ -58,7 +58,7 @@ func checkRules(t *testing.T, content string) error {
 				continue
 			}
 			if alerts[rule.Alert] || !strings.HasPrefix(rule.Alert, "Pebbledash") {
-				return fmt.Errorf("%s is there twice, or has a strange name", rule.Alert)
+				return fmt.Errorf("%s is defined twice, or does not begin with Pebbledash", rule.Alert)
 			}
 			alerts[rule.Alert] = true
 			if s := rule.Labels["severity"]; s != "warning" && s != "critical" {
@@ -179,7 +179,7 @@ func checkDashboard(t *testing.T, content string) error {
 		}
 		parts := labelValues.FindStringSubmatch(asked.Query)
 		if parts == nil {
-			return fmt.Errorf("%q is no query for values", asked.Query)
+			return fmt.Errorf("%q is not a label_values query", asked.Query)
 		}
 		said, err := query(parts[1])
 		if err != nil || !said[parts[2]] {
@@ -190,7 +190,7 @@ func checkDashboard(t *testing.T, content string) error {
 	ids := map[int]bool{}
 	for _, p := range d.Panels {
 		if ids[p.ID] || p.GridPos == nil {
-			return fmt.Errorf("panel %q has no place, or another's id", p.Title)
+			return fmt.Errorf("panel %q has no gridPos, or a duplicate id", p.Title)
 		}
 		ids[p.ID] = true
 		if p.Type == "row" {
@@ -207,7 +207,7 @@ func checkDashboard(t *testing.T, content string) error {
 			}
 			for _, label := range legendLabel.FindAllStringSubmatch(target.LegendFormat, -1) {
 				if !said[label[1]] {
-					return fmt.Errorf("panel %q: the legend names label %s, which is not there", p.Title, label[1])
+					return fmt.Errorf("panel %q: the legend names label %s, which the query does not return", p.Title, label[1])
 				}
 			}
 		}

@@ -139,10 +139,10 @@ func checkPod(t *testing.T, pod podOf) error {
 			return errors.New("a probe is missing")
 		}
 		if ports[probe.HTTPGet.Port.StrVal] == 0 {
-			return fmt.Errorf("a probe asks port %v, which is none", probe.HTTPGet.Port)
+			return fmt.Errorf("a probe uses the unknown port %v", probe.HTTPGet.Port)
 		}
 		if !slices.Contains([]string{"/livez", "/readyz"}, probe.HTTPGet.Path) {
-			return fmt.Errorf("nobody answers at %s", probe.HTTPGet.Path)
+			return fmt.Errorf("a probe uses the unknown path %s", probe.HTTPGet.Path)
 		}
 	}
 
@@ -181,7 +181,7 @@ func checkPod(t *testing.T, pod podOf) error {
 		}
 		if strings.HasPrefix(arg, "--listen-metrics-urls=") {
 			if _, port, _ := strings.Cut(arg, "//"); !strings.HasSuffix(port, fmt.Sprintf(":%d", ports[c.ReadinessProbe.HTTPGet.Port.StrVal])) {
-				return fmt.Errorf("the probes do not ask where %s is", arg)
+				return fmt.Errorf("the probes do not use the port of %s", arg)
 			}
 		}
 	}
@@ -219,7 +219,7 @@ func checkServices(pod podOf, services []*corev1.Service) error {
 		}
 		for _, p := range s.Spec.Ports {
 			if ports[p.TargetPort.StrVal] == 0 {
-				return fmt.Errorf("service %s leads to port %v, which is none", s.Name, p.TargetPort)
+				return fmt.Errorf("service %s targets the unknown port %v", s.Name, p.TargetPort)
 			}
 		}
 	}
@@ -267,7 +267,7 @@ func TestStatefulSetSecrets(t *testing.T) {
 	}
 	for _, v := range pods.pods[0].spec.Volumes {
 		if !slices.ContainsFunc(certs.certificates, func(c *certmanager.Certificate) bool { return c.Spec.SecretName == v.Secret.SecretName }) {
-			t.Errorf("nobody makes the secret %s", v.Secret.SecretName)
+			t.Errorf("no certificate creates the secret %s", v.Secret.SecretName)
 		}
 	}
 }

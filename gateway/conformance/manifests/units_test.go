@@ -75,7 +75,7 @@ func checkKeys(content string) error {
 func checkSysusers(_ *testing.T, content string) error {
 	for _, line := range lines(content) {
 		if !regexp.MustCompile(`^u [a-z]+ - "[^"]+" /[a-z/]+$`).MatchString(line) {
-			return fmt.Errorf("%q is no user", line)
+			return fmt.Errorf("%q is not a valid user line", line)
 		}
 	}
 	return nil

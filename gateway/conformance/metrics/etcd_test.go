@@ -86,7 +86,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 		_, out := leftOut[name]
 		switch {
 		case out && there:
-			t.Errorf("%s is there, and is in the list of those that are left out", name)
+			t.Errorf("%s is exported, but listed in leftOut", name)
 		case out:
 		case !there:
 			t.Errorf("%s of etcd is missing: %s", name, want)
@@ -103,7 +103,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 		switch {
 		case !strings.HasPrefix(name, "etcd_") || known:
 		case !seldom:
-			t.Errorf("%s has a name as if it were etcd's", name)
+			t.Errorf("%s has the prefix etcd_, but etcd has no such metric", name)
 		case ours[name] != want:
 			t.Errorf("%s is\n%s, in etcd it is\n%s", name, ours[name], want)
 		}

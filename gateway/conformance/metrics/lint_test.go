@@ -42,7 +42,7 @@ func testLint(t *testing.T, scrapes []scrape) {
 		}
 	}
 	for name := range lintKnown {
-		require.True(t, strings.HasPrefix(name, "etcd_"), "ours can be named better: %s", name)
-		require.True(t, met[name], "nothing is wrong with %s", name)
+		require.True(t, strings.HasPrefix(name, "etcd_"), "rename %s: only etcd's names may be exempt", name)
+		require.True(t, met[name], "%s passes the linter; remove it from lintKnown", name)
 	}
 }

@@ -112,7 +112,7 @@ func resolve(t *testing.T) *server.Binary {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	if b.Target == server.Etcd {
-		t.Skip("is about Pebbledash")
+		t.Skip("the test applies only to Pebbledash")
 	}
 	return b
 }

@@ -95,7 +95,7 @@ func requireStretches(t *testing.T, span *tracepb.Span, children []*tracepb.Span
 		require.GreaterOrEqual(t, c.EndTimeUnixNano, c.StartTimeUnixNano, c.Name)
 		at = c.StartTimeUnixNano
 		require.LessOrEqual(t, c.EndTimeUnixNano, span.EndTimeUnixNano, c.Name)
-		require.NotEqual(t, tracepb.Status_STATUS_CODE_ERROR, c.GetStatus().GetCode(), "%s had no end", c.Name)
+		require.NotEqual(t, tracepb.Status_STATUS_CODE_ERROR, c.GetStatus().GetCode(), "span %s was not finished", c.Name)
 	}
 	require.Equal(t, names, strings.Join(got, " "))
 }
@@ -145,7 +145,7 @@ func TestTracingConfigFile(t *testing.T) {
 	require.Equal(t, "pebbledash", to.of["service.name"])
 	require.Equal(t, "a", to.of["service.instance.id"])
 	require.False(t, slices.ContainsFunc(to.spans, func(s *tracepb.Span) bool { return s.Name == deleteCall }),
-		"nobody wants these to be traced")
+		"requests that were not sampled must not be traced")
 }
 
 // TestDistributedTracing checks etcd's tracing flags and the spans that both servers produce.

@@ -260,7 +260,7 @@ func (m *machines) start(ctx context.Context, instance string, wait bool) error 
 	case <-u.ready:
 		return nil
 	case <-u.exited:
-		return fmt.Errorf("%s has ended with %v:\n%s", instance, u.cmd.ProcessState, m.logTail(instance))
+		return fmt.Errorf("%s exited with %v:\n%s", instance, u.cmd.ProcessState, m.logTail(instance))
 	case <-ctx.Done():
 		return fmt.Errorf("%s is not ready:\n%s", instance, m.logTail(instance))
 	}
@@ -273,7 +273,7 @@ func (m *machines) launch(instance string, cmd *exec.Cmd, env []string) (*unit, 
 		select {
 		case <-u.exited:
 		default:
-			return nil, fmt.Errorf("%s runs", instance)
+			return nil, fmt.Errorf("%s is already running", instance)
 		}
 	}
 	path := filepath.Join(m.root, instance+".notify")
@@ -336,7 +336,7 @@ func (m *machines) stop(ctx context.Context, instance string) error {
 	}
 	status, _ := u.cmd.ProcessState.Sys().(syscall.WaitStatus)
 	if u.cmd.ProcessState.ExitCode() != 0 && status.Signal() != syscall.SIGTERM {
-		return fmt.Errorf("%s has ended with %v:\n%s", instance, u.cmd.ProcessState, m.logTail(instance))
+		return fmt.Errorf("%s exited with %v:\n%s", instance, u.cmd.ProcessState, m.logTail(instance))
 	}
 	return nil
 }

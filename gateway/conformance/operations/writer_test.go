@@ -53,7 +53,7 @@ type writer struct {
 // is not allowed.
 func (m *machines) writer(words []string) (string, error) {
 	if len(words) == 0 {
-		return "", errors.New("start, or stop?")
+		return "", errors.New("want start or stop")
 	}
 	switch words[0] {
 	case "start":

@@ -120,7 +120,7 @@ func TestConsoleAfterCompaction(t *testing.T) {
 	require.Contains(t, body, ">one/<")
 	code, body = ask(t, http.DefaultClient, base+"changed?from=now&of=one", nil)
 	require.Equal(t, http.StatusOK, code, body)
-	require.NotContains(t, body, "widgets", "now is not the beginning")
+	require.NotContains(t, body, "widgets", "from=now must not list earlier changes")
 }
 
 // TestConsoleRights checks each route with a user who may read only config maps, and with an anonymous
@@ -167,7 +167,7 @@ func TestConsoleRights(t *testing.T) {
 	reader := func(r *http.Request) { r.SetBasicAuth("reader", "reader") }
 	for _, route := range console.Routes() {
 		of, ok := table[route]
-		require.True(t, ok, "say in the table who may see %q", route)
+		require.True(t, ok, "the table has no rights for route %q", route)
 		for code, queries := range map[int][]string{http.StatusOK: of.may, http.StatusForbidden: of.mayNot} {
 			for _, q := range queries {
 				page := local + route + q

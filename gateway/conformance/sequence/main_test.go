@@ -14,8 +14,8 @@ import (
 
 var (
 	opsFlag    = flag.Int("ops", 500, "how many requests are sent")
-	seedFlag   = flag.Uint64("seed", 0, "of the requests; 0 is the usual one")
-	shrinkFlag = flag.Duration("shrink", 2*time.Minute, "how long a shorter sequence with the same difference is looked for")
+	seedFlag   = flag.Uint64("seed", 0, "the seed of the requests; 0 uses the default seed")
+	shrinkFlag = flag.Duration("shrink", 2*time.Minute, "how long to search for a shorter sequence that shows a difference")
 )
 
 var maxRequest = fmt.Sprintf("--max-request-bytes=%d", requestBytes)
@@ -93,6 +93,6 @@ type tally struct {
 
 func (c tally) String() string {
 	return fmt.Sprintf("%d requests, %d of them refused; %d watches with %d events, %d responses in fragments, "+
-		"%d ended by compactions, %d by etcd alone; %d notes of progress; %d hashes; a member was behind %d times",
+		"%d ended by compactions, %d by etcd alone; %d progress notifications; %d hashes; a member was behind %d times",
 		c.requests, c.errors, c.watches, c.events, c.fragments, c.canceled, c.lost, c.progress, c.hashes, c.behind)
 }

@@ -432,7 +432,7 @@ func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 			continue
 		case <-s.clk.After(50 * pause):
 		case <-ctx.Done():
-			return fmt.Errorf("progress is told up to %d and not to %d", known, head)
+			return fmt.Errorf("progress reached revision %d, want %d", known, head)
 		}
 		if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
 			ProgressRequest: &pb.WatchProgressRequest{},
@@ -448,7 +448,7 @@ func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvc
 	defer l.mu.Unlock()
 	for _, n := range l.told {
 		if n.revision > head {
-			return fmt.Errorf("progress is told up to %d, and %d is the last revision", n.revision, head)
+			return fmt.Errorf("progress reports revision %d, but the last revision is %d", n.revision, head)
 		}
 		for number, had := range n.had {
 			w := mine[number]
@@ -463,7 +463,7 @@ func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvc
 				}
 			}
 			if had < must {
-				return fmt.Errorf("progress is told up to %d when watch number %d has %d of %d events", n.revision, number, had, must)
+				return fmt.Errorf("progress reports revision %d while watch number %d has only %d of %d events", n.revision, number, had, must)
 			}
 		}
 	}

@@ -30,7 +30,7 @@ func shrink(t *testing.T, reference, other kind, steps []step, patience time.Dur
 	}
 	found := differs(steps)
 	if found == nil {
-		return "the same steps make no difference a second time: it is a matter of timing"
+		return "the difference did not repeat with the same steps, so it depends on timing"
 	}
 	steps = steps[:found.step+1]
 	for part := (len(steps) + 1) / 2; part >= 1 && clk.Since(began) < patience; part /= 2 {

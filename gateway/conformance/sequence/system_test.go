@@ -126,9 +126,9 @@ func (s *system) settle(ctx context.Context, member int, revision int64, force b
 		}
 		switch {
 		case resp.Header.Revision > revision:
-			return fmt.Errorf("%s: m%d is at revision %d, and %d is the last", s.name, member+1, resp.Header.Revision, revision)
+			return fmt.Errorf("%s: m%d is at revision %d, but the last revision is %d", s.name, member+1, resp.Header.Revision, revision)
 		case resp.Header.Revision < revision && !r.Serializable:
-			return fmt.Errorf("%s: a linearizable read at m%d shows revision %d, and %d is the last", s.name, member+1, resp.Header.Revision, revision)
+			return fmt.Errorf("%s: a linearizable read at m%d shows revision %d, but the last revision is %d", s.name, member+1, resp.Header.Revision, revision)
 		case resp.Header.Revision == revision && r.Serializable:
 			s.settled[member] = revision
 			return nil
@@ -140,7 +140,7 @@ func (s *system) settle(ctx context.Context, member int, revision int64, force b
 			select {
 			case <-s.clk.After(pause):
 			case <-ctx.Done():
-				return fmt.Errorf("%s: m%d shows revision %d in a serializable read, and not %d for long",
+				return fmt.Errorf("%s: m%d still shows revision %d in a serializable read, want %d",
 					s.name, member+1, resp.Header.Revision, revision)
 			}
 		}

@@ -125,7 +125,7 @@ func (l *lane) take(r *pb.WatchResponse) error {
 	w := l.byID[r.WatchId]
 	switch {
 	case w == nil:
-		return fmt.Errorf("a response for watch id %d, which is not there: %v", r.WatchId, r)
+		return fmt.Errorf("a response for watch id %d, which does not exist: %v", r.WatchId, r)
 	case w.ended != nil:
 		return fmt.Errorf("a response for watch id %d after its end: %v", r.WatchId, r)
 	case r.Canceled:

@@ -74,7 +74,7 @@ func readNodes(file string) ([]node, error) {
 	for lines.Scan() {
 		name, kubeconfig, ok := strings.Cut(lines.Text(), " ")
 		if !ok {
-			return nil, fmt.Errorf("%s: %q is no name and file", file, lines.Text())
+			return nil, fmt.Errorf("%s: line %q is not a node name followed by a kubeconfig path", file, lines.Text())
 		}
 		nodes = append(nodes, node{name, kubeconfig})
 	}
@@ -83,7 +83,7 @@ func readNodes(file string) ([]node, error) {
 
 func main() {
 	file := flag.String("nodes", "", "file of names and kubeconfigs")
-	first := flag.Int("first-port", 20000, "port of the first node; the next has the next")
+	first := flag.Int("first-port", 20000, "port of the first node; further nodes use the following ports")
 	stagger := flag.Duration("stagger", 50*time.Millisecond, "time between the starts of two nodes")
 	if len(os.Args) == 2 && os.Args[1] == "--version" {
 		fmt.Println("Kubernetes", version.Get())
