@@ -33,8 +33,16 @@ func (r *replica) conf(t *testing.T) Replicas {
 func (r *replica) change(t *testing.T, from Replicas, change ConfChange, member uint64, row string) {
 	t.Helper()
 	before := r.AppliedIndex()
+	r.waitRaftApplied(t, before)
 	r.ProposeConfChange(from, change, member, []byte(row))
-	for applied := before; applied == before; { // Until raft knows that it is applied, it accepts no other change.
+	r.waitRaftApplied(t, before+1)
+}
+
+// waitRaftApplied waits until raft's applied index, which lags AppliedIndex, has reached index. Raft
+// ignores a configuration change while it considers the previous one unapplied.
+func (r *replica) waitRaftApplied(t *testing.T, index uint64) {
+	t.Helper()
+	for applied := uint64(0); applied < index; {
 		r.inLoop(t, func() { applied = r.rn.BasicStatus().Applied })
 	}
 }

@@ -344,6 +344,7 @@ func TestAbandonedRequestsKeepNobodyOut(t *testing.T) {
 			r.inLoop(t, func() {})
 		}
 	}
+	r.inLoop(t, func() {}) // Lets the loop finish dropping the requests of its previous turn.
 	require.Greater(t, told.Load(), int64(maxQueued))
 	for range maxQueued / 2 {
 		request(t.Context())

@@ -102,6 +102,13 @@ func (s *seen) Applied(_ uint64, out *mvcc.Outcome) {
 	}
 }
 
+// eventCount returns the number of events that were observed.
+func (s *seen) eventCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.events)
+}
+
 // Restoring implements Observer.
 func (s *seen) Restoring(int64) {}
 

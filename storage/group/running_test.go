@@ -113,7 +113,8 @@ func TestRunningReplicas(t *testing.T) {
 		written += 200
 		require.EqualValues(t, 1+written, r.store.Revision())
 		for _, other := range all {
-			for other.AppliedIndex() < r.AppliedIndex() {
+			// The applier raises its index before it calls the observer.
+			for other.AppliedIndex() < r.AppliedIndex() || other.seen.eventCount() < written {
 				runtime.Gosched()
 			}
 		}
