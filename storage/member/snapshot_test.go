@@ -396,7 +396,7 @@ func TestRestoreRefuses(t *testing.T) {
 		{"cut short", file(whole[:len(whole)-4096]), false, "its hash is"},
 		{"no hash", file(whole[:len(whole)-sha256.Size]), false, "--skip-hash-check"},
 		{"cut short, unhashed", file(whole[:len(whole)-sha256.Size-8192]), true, "cut short"},
-		{"text", file(bytes.Repeat([]byte("text"), 10_000)), true, "no valid first page"},
+		{"text", file(bytes.Repeat([]byte("text"), 10_000)), true, "no valid meta page"},
 	} {
 		_, err := snapshot.Open(t.Context(), c.path, c.skip)
 		require.ErrorContains(t, err, c.want, c.name)
