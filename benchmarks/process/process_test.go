@@ -85,13 +85,15 @@ func TestRestart(t *testing.T) {
 	bin := filepath.Join(dir, "server")
 	require.NoError(t, os.WriteFile(bin, []byte("#!/bin/sh\necho started $1; exec sleep 60\n"), 0o700))
 	s := &Server{binary: bin, at: place{name: "m1", client: "127.0.0.1:1"}, dir: dir}
-	for range 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		require.ErrorContains(t, s.Restart(ctx), "does not respond") // Restart has killed the process.
-		cancel()
+	starts := func() int { return strings.Count(LogTail(filepath.Join(dir, "log")), "started --name=m1") }
+	for i := range 2 {
+		ctx, cancel := context.WithCancel(t.Context())
+		restarted := make(chan error, 1)
+		go func() { restarted <- s.Restart(ctx) }()
+		require.Eventually(t, func() bool { return starts() > i }, time.Minute, 10*time.Millisecond)
+		cancel() // Restart gives up, and kills the process.
+		require.ErrorContains(t, <-restarted, "does not respond")
 		require.NoError(t, s.Stop())
 	}
-	log, err := os.ReadFile(filepath.Join(dir, "log"))
-	require.NoError(t, err)
-	require.Equal(t, 2, strings.Count(string(log), "started --name=m1"))
+	require.Equal(t, 2, starts())
 }

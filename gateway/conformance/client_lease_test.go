@@ -58,9 +58,14 @@ func TestLease(t *testing.T) {
 		{"one of a chosen id", grant(7, 100), "rev=1 lease=7 ttl=100"},
 		{"the same id again", grant(7, 200), "FailedPrecondition: etcdserver: lease already exists"},
 		{"the shortest outlives an election", grant(8, 1), "rev=1 lease=8 ttl=2"},
-		{"revoking it, as it ends soon", revoke(8), "rev=1"},
 		{"even if it has no time at all", grant(9, 0), "rev=1 lease=9 ttl=2"},
-		{"revoking takes no revision without keys", revoke(9), "rev=1"},
+	})
+	for _, id := range []int64{8, 9} { // On a slow machine they have already expired.
+		require.Contains(t, []string{"rev=1", noLease}, m.answer(within(t), revoke(id)))
+	}
+	tell(t, m, []step{
+		{"a lease without keys", grant(12, 100), "rev=1 lease=12 ttl=100"},
+		{"revoking takes no revision without keys", revoke(12), "rev=1"},
 		{"the longest", grant(10, 9_000_000_000), "rev=1 lease=10 ttl=9000000000"},
 		{"longer than that", grant(11, 9_000_000_001), "OutOfRange: etcdserver: too large lease TTL"},
 		{"much longer", grant(11, math.MaxInt64), "OutOfRange: etcdserver: too large lease TTL"},

@@ -115,12 +115,12 @@ func TestClientKeepAlive(t *testing.T) {
 	t.Parallel()
 	once(t)
 	client := start(t).client(t)
-	lease, err := client.Grant(within(t), 5)
+	lease, err := client.Grant(within(t), 60)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	alive, err := client.KeepAlive(ctx, lease.ID)
 	require.NoError(t, err)
-	require.Equal(t, int64(5), (<-alive).TTL)
+	require.Equal(t, int64(60), (<-alive).TTL)
 	cancel()
 	for range alive { // Wait until the channel is closed.
 	}

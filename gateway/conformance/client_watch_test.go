@@ -286,10 +286,13 @@ func TestWatchStart(t *testing.T) {
 		w.create(t, from(8, on("k")))
 		w.expect(t, "#0 created rev=5")
 		w.requestProgress(t) // No response, because the watch has not reached its start revision.
-		for i := range 4 {   // Up to revision 9.
+		// The refusal of an empty range shows that the server has read the progress request.
+		w.create(t, onRange("k", "k"))
+		w.expect(t, `#-1 created canceled rev=5 "mvcc: watcher range is empty"`)
+		for i := range 4 { // Up to revision 9.
 			m.must(t, put("k", fmt.Sprint(i+4)), fmt.Sprintf("rev=%d", i+6))
 		}
-		w.expect(t, "#0 rev=8 put k=6@2/8/7", "#0 rev=9 put k=7@2/9/8")
+		require.Equal(t, "put k=6@2/8/7, put k=7@2/9/8", w.events(t, 0, 2))
 		w.requestProgress(t)
 		w.expect(t, "#-1 rev=9 progress")
 	})
@@ -365,11 +368,17 @@ func TestWatchMany(t *testing.T) {
 		for i := range watches {
 			key, rev := fmt.Sprintf("k%03d", i), 2+round*watches+i
 			m.must(t, put(key, "x"), fmt.Sprintf("rev=%d", rev))
-			want[fmt.Sprintf("#%d rev=%d put %s=x@%d/%d/%d", i, rev, key, 2+i, rev, round+1)]++
+			want[fmt.Sprintf("#%d put %s=x@%d/%d/%d", i, key, 2+i, rev, round+1)]++
 		}
 	}
-	for range 2 * watches {
-		got[m.renderWatch(w.next(t))]++
+	// If the stream lags behind the puts, a response has a later revision than its events.
+	for n := 0; n < 2*watches; {
+		r := w.next(t)
+		require.NotEmpty(t, r.Events, m.renderWatch(r))
+		for _, e := range r.Events {
+			got[fmt.Sprintf("#%d %s", r.WatchId, renderEvents([]*mvccpb.Event{e}))]++
+			n++
+		}
 	}
 	require.Equal(t, want, got)
 
@@ -432,8 +441,8 @@ func TestWatchFilters(t *testing.T) {
 	m.must(t, txn(nil, ops(put("k", "2"), put("l", "2")), nil), "rev=4 then {rev=4 put} {rev=4 put}")
 	m.must(t, txn(nil, ops(put("k", "3"), del("l")), nil), "rev=5 then {rev=5 put} {rev=5 deleted=1}")
 
-	deletions.expect(t, "#0 rev=3 del k@3", "#0 rev=5 del l@5")
-	puts.expect(t, "#0 rev=2 put k=1@2/2/1", "#0 rev=4 put k=2@4/4/1, put l=2@4/4/1", "#0 rev=5 put k=3@4/5/2 was k=2@4/4/1")
+	require.Equal(t, "del k@3, del l@5", deletions.events(t, 0, 2))
+	require.Equal(t, "put k=1@2/2/1, put k=2@4/4/1, put l=2@4/4/1, put k=3@4/5/2 was k=2@4/4/1", puts.events(t, 0, 4))
 	nothing.requestProgress(t)
 	nothing.expect(t, "#-1 rev=5 progress")
 
@@ -485,10 +494,10 @@ func TestWatchProgressNotify(t *testing.T) {
 	once(t)
 	m := start(t, "--watch-progress-notify-interval=100ms")
 	w := m.watch(t)
+	w.create(t, &pb.WatchCreateRequest{Key: b("k"), WatchId: 1}) // This watch does not ask for progress, and gets none.
+	w.expect(t, "#1 created rev=1")
 	w.create(t, &pb.WatchCreateRequest{Key: b("k"), ProgressNotify: true})
 	w.expect(t, "#0 created rev=1")
-	w.create(t, on("k")) // This watch does not ask for progress, and gets none.
-	w.expect(t, "#1 created rev=1")
 	w.expect(t, "#0 rev=1 progress", "#0 rev=1 progress")
 
 	// Progress includes writes that the watch does not see.
@@ -546,7 +555,7 @@ func TestWatchProgressNeverRunsAhead(t *testing.T) {
 		})
 	}
 	last, notified := int64(1), 0
-	for last < 1+writers*writes {
+	for last < 1+writers*writes || notified == 0 {
 		w.requestProgress(t)
 		r := w.next(t)
 		for _, e := range r.Events {

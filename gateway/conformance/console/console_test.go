@@ -153,7 +153,8 @@ func TestConsole(t *testing.T) {
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
-	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:first-child a[href*="settings"]`)))
+	// A renewal may follow at once. The previous change of settings is further down than the third row.
+	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
 	b.look("live")
 	b.click("Pause", "/registry/secrets/shop/password")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#pause[aria-pressed=true]`)))

@@ -218,19 +218,19 @@ func TestStaticPod(t *testing.T) {
 		require.NoError(t, probe(ctx, metrics+path), path)
 	}
 
-	put := func(how *tls.Config) error {
+	put := func(how *tls.Config, timeout time.Duration) error {
 		c, err := clientv3.New(clientv3.Config{Endpoints: []string{secure(1)}, Logger: zap.NewNop(), TLS: how})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
-		bounded, cancel := context.WithTimeout(ctx, 5*time.Second)
+		bounded, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		_, err = c.Put(bounded, "/registry/health", "ok")
 		return err
 	}
 	apiserver, err := ca.Client("kube-apiserver-etcd-client")
 	require.NoError(t, err)
-	require.NoError(t, put(apiserver))
-	require.Error(t, put(ca.Anonymous()), "a client without a certificate was accepted")
+	require.NoError(t, put(apiserver, patience))
+	require.Error(t, put(ca.Anonymous(), 5*time.Second), "a client without a certificate was accepted")
 }
 
 // probe works like the kubelet's: any status from 200 to 399 is success.

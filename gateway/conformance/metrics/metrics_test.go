@@ -20,6 +20,9 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected files")
 
+// steadyLeader keeps a busy machine from causing an election, which would fail writes and change the terms.
+const steadyLeader = "--election-timeout=5000"
+
 // scrape is one member's /metrics.
 type scrape struct {
 	text     []byte
@@ -120,7 +123,7 @@ func resolve(t *testing.T) *server.Binary {
 // TestMetrics starts one member and three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
 	binary := resolve(t)
-	one, three := busy(t, binary, 1)[0], busy(t, binary, 3)
+	one, three := busy(t, binary, 1)[0], busy(t, binary, 3, steadyLeader)
 	t.Run("etcd", func(t *testing.T) { testEtcd(t, append(three, one)) })
 	t.Run("mixin", func(t *testing.T) { testMixin(t, one, three) })
 	t.Run("lint", func(t *testing.T) { testLint(t, append(three, one)) })

@@ -187,7 +187,7 @@ func attributes(s *tracepb.Span) []string {
 func TestTracesOfCluster(t *testing.T) {
 	binary, to := resolve(t), newCollector(t)
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Env: []string{atOnce}, Args: []string{
-		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr,
+		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr, steadyLeader,
 	}}, 3)
 	var follower *clientv3.Client
 	for _, m := range members {
