@@ -71,18 +71,18 @@ func (e *Entrance) Enter(c net.Conn) (g *Guest, ok bool) {
 	switch {
 	case closed:
 	case victim != nil:
-		_ = beneath(victim.conn).Close()
+		_ = underlying(victim.conn).Close()
 		e.dropped.Add(1)
-		e.tell(now, "the oldest pending one", victim.conn)
+		e.logClosed(now, "the oldest pending one", victim.conn)
 	case !ok:
 		e.refused.Add(1)
-		e.tell(now, "the new one", c)
+		e.logClosed(now, "the new one", c)
 	}
 	return g, ok
 }
 
-// tell logs which connection was closed.
-func (e *Entrance) tell(now time.Time, which string, c net.Conn) {
+// logClosed logs which connection was closed.
+func (e *Entrance) logClosed(now time.Time, which string, c net.Conn) {
 	if skipped, ok := e.log.Allow(now); ok {
 		e.cfg.Logger.Warn("too many connections: one was closed", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
 			slog.Int("connections", e.Open()), slog.Int("suppressed", skipped))
@@ -186,7 +186,7 @@ func (e *Entrance) Close() {
 	defer e.mu.Unlock()
 	e.closed = true
 	for p := e.pending.Front(); p != nil; p = p.Next() {
-		_ = beneath(p.Value.(*Guest).conn).Close()
+		_ = underlying(p.Value.(*Guest).conn).Close()
 	}
 }
 

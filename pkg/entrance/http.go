@@ -56,7 +56,7 @@ func LimitHTTP(s *http.Server) *HTTP {
 	})
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if victim := h.enter(c); victim != nil {
-			_ = beneath(victim).Close()
+			_ = underlying(victim).Close()
 		}
 		return context.WithValue(ctx, connKey{}, c)
 	}

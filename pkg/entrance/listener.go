@@ -59,8 +59,8 @@ func (c *conn) CloseWrite() error {
 	return half.CloseWrite()
 }
 
-// beneath returns the underlying connection if c is a TLS connection, and otherwise c.
-func beneath(c net.Conn) net.Conn {
+// underlying returns the underlying connection if c is a TLS connection, and otherwise c.
+func underlying(c net.Conn) net.Conn {
 	if t, ok := c.(interface{ NetConn() net.Conn }); ok {
 		return t.NetConn()
 	}
@@ -70,6 +70,6 @@ func beneath(c net.Conn) net.Conn {
 // heard reports whether data has arrived on c. A connection that does not come from Listen counts
 // as silent.
 func heard(c net.Conn) bool {
-	known, ok := beneath(c).(*conn)
+	known, ok := underlying(c).(*conn)
 	return ok && known.heard.Load()
 }

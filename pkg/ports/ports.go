@@ -17,10 +17,10 @@ const (
 )
 
 // ours holds this process's blocks.
-var ours taker
+var ours allocator
 
-// taker reserves blocks and hands out their ports.
-type taker struct {
+// allocator reserves blocks and hands out their ports.
+type allocator struct {
 	mu sync.Mutex // guards the fields below
 	// blocks holds the listeners that reserve the blocks. They stay open.
 	blocks []net.Listener
@@ -31,17 +31,17 @@ type taker struct {
 // Listen listens on a loopback port that was free.
 func Listen() (net.Listener, error) { return ours.listen() }
 
-func (t *taker) listen() (net.Listener, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (a *allocator) listen() (net.Listener, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	var err error
 	for range maxTries {
-		if t.left == 0 {
-			t.take()
+		if a.left == 0 {
+			a.take()
 		}
-		port := t.next
-		t.next++
-		t.left--
+		port := a.next
+		a.next++
+		a.left--
 		var l net.Listener
 		if l, err = listen(port); err == nil {
 			return l, nil
@@ -51,16 +51,16 @@ func (t *taker) listen() (net.Listener, error) {
 }
 
 // take reserves another block. If none seems free, it reuses a random one.
-func (t *taker) take() {
+func (a *allocator) take() {
 	var start int
 	for range maxTries {
 		start = first + block*rand.IntN((end-first)/block)
 		if l, err := listen(start); err == nil {
-			t.blocks = append(t.blocks, l)
+			a.blocks = append(a.blocks, l)
 			break
 		}
 	}
-	t.next, t.left = start+1, block-1
+	a.next, a.left = start+1, block-1
 }
 
 func listen(port int) (net.Listener, error) {

@@ -19,15 +19,15 @@ func TestFree(t *testing.T) {
 // TestPortsAreOfOneProcess checks that a port given to one process is not given to another, even if
 // nothing listens on it.
 func TestPortsAreOfOneProcess(t *testing.T) {
-	var one, other taker
+	var one, other allocator
 	t.Cleanup(func() {
 		for _, l := range append(one.blocks, other.blocks...) {
 			require.NoError(t, l.Close())
 		}
 	})
-	seen := map[string]*taker{}
+	seen := map[string]*allocator{}
 	for range 5 * block {
-		for _, who := range []*taker{&one, &other} {
+		for _, who := range []*allocator{&one, &other} {
 			l, err := who.listen()
 			require.NoError(t, err)
 			require.NoError(t, l.Close())

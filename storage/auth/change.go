@@ -49,7 +49,7 @@ func (st *State) AddUser(name string, hash []byte, noPassword bool) ([]Write, er
 	if !noPassword {
 		u.Password = hash
 	}
-	return st.counted(userRow(&u)), nil
+	return st.withNextRevision(userRow(&u)), nil
 }
 
 // DeleteUser deletes a user.
@@ -60,7 +60,7 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	if _, err := st.User(name); err != nil {
 		return nil, err
 	}
-	return st.counted(Write{Key: userPrefix + name}), nil
+	return st.withNextRevision(Write{Key: userPrefix + name}), nil
 }
 
 // ChangePassword sets a user's password. If the user was created with NoPassword, it only
@@ -75,7 +75,7 @@ func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	if !u.NoPassword {
 		u.Password = hash
 	}
-	return st.counted(userRow(&u)), nil
+	return st.withNextRevision(userRow(&u)), nil
 }
 
 // GrantRole gives a user a role.
@@ -92,7 +92,7 @@ func (st *State) GrantRole(name, role string) ([]Write, error) {
 	u := *old
 	u.Roles = append(slices.Clone(u.Roles), role)
 	slices.Sort(u.Roles)
-	return st.counted(userRow(&u)), nil
+	return st.withNextRevision(userRow(&u)), nil
 }
 
 // RevokeRole removes a role from a user.
@@ -107,7 +107,7 @@ func (st *State) RevokeRole(name, role string) ([]Write, error) {
 	if !u.HasRole(role) {
 		return nil, ErrRoleNotGranted
 	}
-	return st.counted(userRow(u.without(role))), nil
+	return st.withNextRevision(userRow(u.without(role))), nil
 }
 
 // AddRole adds a role.
@@ -118,7 +118,7 @@ func (st *State) AddRole(name string) ([]Write, error) {
 	case st.roles[name] != nil:
 		return nil, ErrRoleAlreadyExist
 	}
-	return st.counted(roleRow(&Role{Name: name})), nil
+	return st.withNextRevision(roleRow(&Role{Name: name})), nil
 }
 
 // DeleteRole deletes a role, and revokes it from all users.
@@ -135,7 +135,7 @@ func (st *State) DeleteRole(name string) ([]Write, error) {
 			writes = append(writes, userRow(u.without(name)))
 		}
 	}
-	return st.counted(writes...), nil
+	return st.withNextRevision(writes...), nil
 }
 
 // GrantPermission adds a permission to a role, or changes the type of an existing one.
@@ -150,7 +150,7 @@ func (st *State) GrantPermission(role string, p *Permission) ([]Write, error) {
 	if old == nil {
 		return nil, ErrRoleNotFound
 	}
-	return st.counted(roleRow(&Role{Name: role, Permissions: grant(old.Permissions, *p)})), nil
+	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: grant(old.Permissions, *p)})), nil
 }
 
 // RevokePermission removes a role's permissions for exactly this range.
@@ -165,11 +165,11 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	if len(left) == len(old.Permissions) {
 		return nil, ErrPermissionNotGranted
 	}
-	return st.counted(roleRow(&Role{Name: role, Permissions: left})), nil
+	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: left})), nil
 }
 
-// counted appends the write that increments the revision.
-func (st *State) counted(writes ...Write) []Write {
+// withNextRevision appends the write that increments the revision.
+func (st *State) withNextRevision(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }
 

@@ -80,7 +80,7 @@ type jwts struct {
 	ttl     time.Duration
 	clock   clock.Clock
 	parser  *jwt.Parser
-	seen    memory[seenJWT]
+	seen    tokenCache[seenJWT]
 }
 
 // seenJWT is a cached token that has been verified.

@@ -73,7 +73,7 @@ type simpleTokens struct {
 	// member is this member's ID, and life a random ID of its process. Both go into its tokens.
 	member, life uint64
 	serial       atomic.Uint64
-	seen         memory[*seenToken]
+	seen         tokenCache[*seenToken]
 }
 
 // seenToken is a cached token whose signature has been verified.
@@ -166,8 +166,8 @@ func sign(key []byte, secret string, b []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// takes reports whether tokens of a version are accepted.
-func (t *simpleTokens) takes(version byte, now time.Time) bool {
+// accepts reports whether tokens of a version are accepted.
+func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
 		return true // even if this member still issues versionShared
@@ -187,7 +187,7 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 		}
 	}
 	a := st.users[s.user]
-	if !t.takes(s.version, now) || s.secret != st.secret || a == nil || a.Since != s.since ||
+	if !t.accepts(s.version, now) || s.secret != st.secret || a == nil || a.Since != s.since ||
 		now.UnixNano()-s.used.Load() > int64(t.ttl) {
 		t.seen.forget(token)
 		return Identity{}, false
@@ -203,7 +203,7 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 // token's age is unknown because this member has had no contact with the issuer since it started.
 func (t *simpleTokens) parse(secret, token string) *seenToken {
 	b, err := base64.RawURLEncoding.DecodeString(token)
-	if err != nil || len(b) < tokenUser+tokenSignature || !t.takes(b[0], t.now()) || secret == "" {
+	if err != nil || len(b) < tokenUser+tokenSignature || !t.accepts(b[0], t.now()) || secret == "" {
 		return nil
 	}
 	signed, signature := b[:len(b)-tokenSignature], b[len(b)-tokenSignature:]
@@ -226,28 +226,28 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 	return s
 }
 
-// memory is a cache of tokens.
-type memory[T any] struct {
+// tokenCache holds verified tokens.
+type tokenCache[T any] struct {
 	mu     sync.RWMutex // guards the fields below. No other lock is taken while it is held
 	tokens map[string]T
 	swept  time.Time
 }
 
-func (m *memory[T]) get(token string) (T, bool) {
+func (m *tokenCache[T]) get(token string) (T, bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	v, ok := m.tokens[token]
 	return v, ok
 }
 
-func (m *memory[T]) forget(token string) {
+func (m *tokenCache[T]) forget(token string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.tokens, token)
 }
 
 // put caches a token. It also evicts the invalid ones, at most once per sweepInterval.
-func (m *memory[T]) put(token string, v T, now time.Time, good func(T) bool) {
+func (m *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.tokens == nil {

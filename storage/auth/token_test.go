@@ -258,7 +258,7 @@ func TestSimpleTokensOfOldKeys(t *testing.T) {
 
 // TestMemory checks that the token cache evicts invalid tokens and respects maxTokens.
 func TestMemory(t *testing.T) {
-	var m memory[int]
+	var m tokenCache[int]
 	good := func(n int) bool { return n > 0 }
 	m.put("old", 0, begin, good)
 	m.put("new", 1, begin.Add(sweepInterval), good)

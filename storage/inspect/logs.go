@@ -15,8 +15,8 @@ type logs interface {
 	Close() error
 	// check reads all logs, and returns an error if they are damaged.
 	check() error
-	// strangers reports the data of unknown groups.
-	strangers(known map[mvcc.GroupID]bool, report func(Damage)) error
+	// reportUnknownGroups reports the data of unknown groups.
+	reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Damage)) error
 }
 
 // openLogs opens the logs, and returns an error if a file is damaged.
@@ -43,10 +43,10 @@ type logFiles struct{ *raftlog.Files }
 
 func (f logFiles) check() error { return nil } // raftlog.Open has checked the files.
 
-func (f logFiles) strangers(known map[mvcc.GroupID]bool, report func(Damage)) error {
+func (f logFiles) reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Damage)) error {
 	for _, g := range f.Groups() {
 		if !known[g] {
-			report(stranger("the logs have entries", g))
+			report(unknownGroup("the logs have entries", g))
 		}
 	}
 	return nil
@@ -61,10 +61,10 @@ func (r logRows) Close() error { return r.db.Close() }
 
 func (r logRows) check() error { return engine.CheckLevels(r.db) }
 
-func (r logRows) strangers(known map[mvcc.GroupID]bool, report func(Damage)) error {
-	return strangeRows(r.db, "the logs have", known, report)
+func (r logRows) reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Damage)) error {
+	return reportUnknownRows(r.db, "the logs have", known, report)
 }
 
-func stranger(what string, g mvcc.GroupID) Damage {
+func unknownGroup(what string, g mvcc.GroupID) Damage {
 	return Damage{"", fmt.Sprintf("%s of group %d, which the cluster does not have", what, g)}
 }

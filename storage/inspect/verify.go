@@ -47,20 +47,20 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), group func(Verifi
 	}
 	for _, g := range d.routes.Groups() {
 		v := Verified{Group: Group{ID: g.ID, Name: g.Name}}
-		tell := func(format string, args ...any) {
+		reportf := func(format string, args ...any) {
 			v.Damaged++
 			report(Damage{g.Name, fmt.Sprintf(format, args...)})
 		}
-		err := d.guard(func() error { return d.verifyGroup(ctx, g, &v, tell) })
+		err := d.guard(func() error { return d.verifyGroup(ctx, g, &v, reportf) })
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		if err != nil {
-			tell("%v", err)
+			reportf("%v", err)
 		}
 		group(v)
 	}
-	if err := d.guard(func() error { return d.strangers(report) }); err != nil {
+	if err := d.guard(func() error { return d.reportUnknownGroups(report) }); err != nil {
 		report(Damage{"", err.Error()})
 	}
 	return ctx.Err()
@@ -90,7 +90,7 @@ func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v 
 	return v, true, err
 }
 
-func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, tell func(string, ...any)) error {
+func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, reportf func(string, ...any)) error {
 	// The log and the state may be damaged independently.
 	info, infoErr := d.group(g)
 	v.Group = info
@@ -100,17 +100,17 @@ func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, tell 
 		return err
 	}
 	if infoErr != nil {
-		tell("%v", infoErr)
-	} else if err := verifyLog(store, &info, tell); err != nil {
+		reportf("%v", infoErr)
+	} else if err := verifyLog(store, &info, reportf); err != nil {
 		return err
 	}
 	owns := func(key []byte) bool { return d.routes.Of(key) == g.ID }
-	v.Rows, err = store.Verify(ctx, owns, func(damage string) { tell("%s", damage) })
+	v.Rows, err = store.Verify(ctx, owns, func(damage string) { reportf("%s", damage) })
 	return err
 }
 
 // verifyLog compares a group's log with its state.
-func verifyLog(store *mvcc.Store, g *Group, tell func(string, ...any)) error {
+func verifyLog(store *mvcc.Store, g *Group, reportf func(string, ...any)) error {
 	restored, term, err := store.Restored()
 	if err != nil {
 		return err
@@ -119,34 +119,34 @@ func verifyLog(store *mvcc.Store, g *Group, tell func(string, ...any)) error {
 	switch {
 	case !g.Begun:
 		if applied.Index > 0 && (applied.Index != 1 || applied.Number > 0) {
-			tell("the state is applied up to entry %d, but the log was never written", applied.Index)
+			reportf("the state is applied up to entry %d, but the log was never written", applied.Index)
 		}
 	case applied.Index < g.First-1:
-		tell("the state is applied up to entry %d, but the log begins at entry %d", applied.Index, g.First)
+		reportf("the state is applied up to entry %d, but the log begins at entry %d", applied.Index, g.First)
 	case applied.Index > g.Last && (applied.Index != restored || applied.Term != term):
-		tell("the state is applied up to entry %d, but the log ends at entry %d", applied.Index, g.Last)
+		reportf("the state is applied up to entry %d, but the log ends at entry %d", applied.Index, g.Last)
 	case g.Commit > max(g.Last, applied.Index):
-		tell("entry %d is committed, but the log ends at entry %d", g.Commit, g.Last)
+		reportf("entry %d is committed, but the log ends at entry %d", g.Commit, g.Last)
 	}
 	return nil
 }
 
-// strangers reports the data of unknown groups.
-func (d *Dir) strangers(report func(Damage)) error {
+// reportUnknownGroups reports the data of unknown groups.
+func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 	known := map[mvcc.GroupID]bool{}
 	for _, g := range d.routes.Groups() {
 		known[g.ID] = true
 	}
 	if d.logs != nil {
-		if err := d.logs.strangers(known, report); err != nil {
+		if err := d.logs.reportUnknownGroups(known, report); err != nil {
 			return err
 		}
 	}
-	return strangeRows(d.state, "the state has", known, report)
+	return reportUnknownRows(d.state, "the state has", known, report)
 }
 
-// strangeRows reports the rows of unknown groups. It seeks past the rows of each group.
-func strangeRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report func(Damage)) (err error) {
+// reportUnknownRows reports the rows of unknown groups. It seeks past the rows of each group.
+func reportUnknownRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report func(Damage)) (err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {
 		return err
@@ -161,7 +161,7 @@ func strangeRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report 
 		}
 		id := mvcc.GroupID(key[0])<<8 | mvcc.GroupID(key[1])
 		if !known[id] {
-			report(stranger(has+" rows", id))
+			report(unknownGroup(has+" rows", id))
 		}
 		if id++; id == 0 {
 			break

@@ -91,12 +91,12 @@ func checkQuery(known map[string]labels, query string) (labels, error) {
 	if err != nil {
 		return nil, err
 	}
-	return say(known, expr)
+	return resultLabels(known, expr)
 }
 
-// say returns the labels that an expression's result may have. It fails if the expression uses an unknown
+// resultLabels returns the labels that an expression's result may have. It fails if it uses an unknown
 // label.
-func say(known map[string]labels, node parser.Node) (labels, error) {
+func resultLabels(known map[string]labels, node parser.Node) (labels, error) {
 	switch n := node.(type) {
 	case *parser.VectorSelector:
 		set := known[n.Name]
@@ -110,9 +110,9 @@ func say(known map[string]labels, node parser.Node) (labels, error) {
 		}
 		return set, nil
 	case *parser.MatrixSelector:
-		return say(known, n.VectorSelector)
+		return resultLabels(known, n.VectorSelector)
 	case *parser.AggregateExpr:
-		of, err := say(known, n.Expr)
+		of, err := resultLabels(known, n.Expr)
 		if err != nil {
 			return nil, err
 		}
@@ -127,11 +127,11 @@ func say(known map[string]labels, node parser.Node) (labels, error) {
 		}
 		return newLabels(n.Grouping...), nil
 	case *parser.BinaryExpr:
-		left, err := say(known, n.LHS)
+		left, err := resultLabels(known, n.LHS)
 		if err != nil {
 			return nil, err
 		}
-		right, err := say(known, n.RHS)
+		right, err := resultLabels(known, n.RHS)
 		if err != nil {
 			return nil, err
 		}
@@ -157,7 +157,7 @@ func say(known map[string]labels, node parser.Node) (labels, error) {
 	case *parser.Call:
 		out := labels{}
 		for _, arg := range n.Args {
-			set, err := say(known, arg)
+			set, err := resultLabels(known, arg)
 			if err != nil {
 				return nil, err
 			}
@@ -173,9 +173,9 @@ func say(known map[string]labels, node parser.Node) (labels, error) {
 		}
 		return out, nil
 	case *parser.ParenExpr:
-		return say(known, n.Expr)
+		return resultLabels(known, n.Expr)
 	case *parser.UnaryExpr:
-		return say(known, n.Expr)
+		return resultLabels(known, n.Expr)
 	case *parser.NumberLiteral, *parser.StringLiteral:
 		return labels{}, nil
 	}
