@@ -23,13 +23,15 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
+// lostTTL is the least substitute, in seconds, for a stored TTL of 0, which c6eac26 could write with a
+// checkpoint. By default only leases with a longer TTL get checkpoints.
+const lostTTL = 300
+
 func splitLease(row []byte) (ttl, remaining int64, err error) {
 	t, n := binary.Uvarint(row)
 	if n > 0 {
 		if r, m := binary.Uvarint(row[n:]); m > 0 {
-			// Released versions may have stored a TTL of 0 with a checkpoint. The remaining TTL is the best
-			// substitute: with 0, a renewal would end the lease.
-			return int64(cmp.Or(t, r)), int64(r), nil
+			return int64(cmp.Or(t, max(r, lostTTL))), int64(r), nil
 		}
 	}
 	return 0, 0, fmt.Errorf("mvcc: bad lease row %x", row)
