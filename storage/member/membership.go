@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -86,6 +87,9 @@ func decodeMembers(reply []byte) ([]Info, error) {
 	var answer membersAnswer
 	if err := json.Unmarshal(reply, &answer); err != nil {
 		return nil, fmt.Errorf("member: bad member list from the leader: %w", err)
+	}
+	if len(answer.Learners) > len(answer.Members) {
+		return nil, errors.New("member: bad member list from the leader: more learners than members")
 	}
 	for i, learner := range answer.Learners {
 		answer.Members[i].IsLearner = learner

@@ -70,6 +70,7 @@ func (m *Member) publish(ctx context.Context) {
 		m.readiness.update()
 	}()
 	for ctx.Err() == nil {
+		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
 		self, found := find(m.Members(), m.id.MemberID)
 		if found && self.Name == m.cfg.Name && slices.Equal(self.ClientURLs, m.cfg.ClientURLs) {
 			return
@@ -80,7 +81,7 @@ func (m *Member) publish(ctx context.Context) {
 		if _, err := m.reconfig.request(ctx, change); err == nil || ctx.Err() != nil {
 			return
 		}
-		if m.awaitEither(ctx, m.seq.changed.wait(), m.membership.changed.wait(), m.cfg.electionTimeout()) != nil {
+		if m.awaitEither(ctx, sequencerChanged, membersChanged, m.cfg.electionTimeout()) != nil {
 			return
 		}
 	}
