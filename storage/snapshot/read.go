@@ -80,7 +80,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return size, hasHash(size), nil
 	}
 	sum := sha256.New()
-	if _, err := io.Copy(sum, io.LimitReader(stopping{ctx, in}, size-sha256.Size)); err != nil {
+	if _, err := io.Copy(sum, io.LimitReader(&untilDone{ctx, in}, size-sha256.Size)); err != nil {
 		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	want := make([]byte, sha256.Size)
@@ -91,19 +91,6 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x; copy it again, or take another snapshot; if a tool such as etcdutl hashkv has opened the file, only the hash may be wrong: --skip-hash-check checks its pages instead", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
-}
-
-// stopping is a reader that fails once ctx is done.
-type stopping struct {
-	ctx context.Context
-	r   io.Reader
-}
-
-func (s stopping) Read(p []byte) (int, error) {
-	if err := s.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return s.r.Read(p)
 }
 
 // openPages opens a file of that size as a database.

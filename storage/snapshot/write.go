@@ -81,13 +81,13 @@ func New(ctx context.Context, src Source) (*Writer, error) {
 		return nil, err
 	}
 	if err := src.View.VersionsByKey(ctx, wr.count); err != nil {
-		return nil, fmt.Errorf("backup: %w", err)
+		return nil, fmt.Errorf("snapshot: %w", err)
 	}
 	wr.layout, err = bolt.Plan(func(w *bolt.Writer) error {
 		return wr.fill(w, func() error { return w.Bulk(wr.rows+1, wr.bytes+revisionLen+1, revisionLen+1) })
 	})
 	if err != nil {
-		return nil, fmt.Errorf("backup: %w", err)
+		return nil, fmt.Errorf("snapshot: %w", err)
 	}
 	return wr, nil
 }
@@ -109,7 +109,7 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 		_, err = out.Write(sum.Sum(nil))
 	}
 	if err != nil {
-		return fmt.Errorf("backup: %w", err)
+		return fmt.Errorf("snapshot: %w", err)
 	}
 	return nil
 }
