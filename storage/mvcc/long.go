@@ -13,6 +13,8 @@ import "errors"
 //     compactions, are in the last batch.
 //  3. Until then metaUnfinished holds the highest revision of such rows, so that Verify does not
 //     report them as damage.
+//  4. WriteTombstones may run in between. It keeps the 'a' rows that the entry may need
+//     (attachedAgain).
 
 // defaultLongBytes is the size of effects above which an entry is long, and the approximate size of
 // each of its batches.

@@ -1,8 +1,10 @@
 package mvcc_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -89,6 +91,94 @@ func TestLongEntry(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.Equal(t, 3, unfinished)
+}
+
+// changesOfKey returns one entry for each list of steps. Each step changes the key k in a revision of its own.
+func changesOfKey(lists ...string) (entries [][]byte) {
+	key := []byte("k")
+	main, now := int64(1), mvcc.Head{}
+	for _, steps := range lists {
+		e := mvcc.NewEffects(nil)
+		for _, step := range strings.Fields(steps) {
+			main++
+			e.Revision(main)
+			next := mvcc.Head{}
+			switch step {
+			case "attach": // Put it with a lease.
+				next.Lease = 7
+				fallthrough
+			case "put": // Put it without a lease.
+				next.Create, next.Version = cmp.Or(now.Create, main), now.Version+1
+				e.Put(0, key, next, now.Lease, nil)
+			case "delete":
+				e.Delete(0, key, now.Lease)
+			case "range":
+				e.Bulk(&mvcc.BulkDelete{Keys: 1, KeyBytes: 1, First: key, Last: key})
+			case "revoke":
+				e.Bulk(&mvcc.BulkDelete{Keys: 1, KeyBytes: 1, Lease: now.Lease, First: key, Last: key})
+			default:
+				panic("unknown step " + step)
+			}
+			now = next
+		}
+		entries = append(entries, e.Bytes())
+	}
+	return entries
+}
+
+// TestTombstonesAmidLongEntry finishes a bulk delete while a long entry is partly written, with and without a
+// restart. The rows must be the same as if it had finished before the entry.
+func TestTombstonesAmidLongEntry(t *testing.T) {
+	for _, c := range []struct{ before, long string }{
+		{"attach range attach", "revoke put"},
+		{"attach revoke attach", "revoke put"},
+		{"attach range", "attach revoke put"},
+		{"attach range", "attach"},
+		{"attach range", "put"},
+		{"attach range attach", "put"},
+		{"attach revoke", "attach delete"},
+		{"attach range attach put", "put"},
+	} {
+		t.Run(c.before+", "+c.long, func(t *testing.T) {
+			entries := changesOfKey(c.before, c.long)
+			add := func(s *mvcc.Store, i int) *mvcc.Batch {
+				b := s.NewBatch()
+				require.NoError(t, b.Add(uint64(i+1), 1, entries[i]))
+				return b
+			}
+			finish := func(s *mvcc.Store, b *mvcc.Batch) {
+				_, err := b.Commit()
+				require.NoError(t, err)
+				require.NoError(t, s.FinishDeletes(t.Context(), mvcc.Latest))
+			}
+			db, _ := openMem(t)
+			s := openStore(t, db, mvcc.CoreGroup)
+			finish(s, add(s, 0))
+			finish(s, add(s, 1))
+			want := dump(t, db, mvcc.CoreGroup)
+
+			for _, restart := range []bool{false, true} {
+				db, _ := openMem(t)
+				s := openStore(t, db, mvcc.CoreGroup)
+				_, err := add(s, 0).Commit()
+				require.NoError(t, err)
+				s.SetLongBytes(1)
+				b := add(s, 1)
+				require.Positive(t, s.Worked(), "no row of the long entry is written")
+				if restart {
+					b.Drop()
+					s = openStore(t, db, mvcc.CoreGroup)
+				}
+				require.EqualValues(t, 1, s.MissingTombstones())
+				require.NoError(t, s.FinishDeletes(t.Context(), mvcc.Latest))
+				if restart {
+					b = add(s, 1)
+				}
+				finish(s, b)
+				sameRows(t, want, dump(t, db, mvcc.CoreGroup))
+			}
+		})
+	}
 }
 
 // TestAdoptUnfinished: Adopt drops all rows of a partly written long entry.

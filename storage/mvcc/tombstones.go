@@ -272,11 +272,20 @@ func (s *Store) writeTombstones(d *bulkDelete, later bulkDeletes, keys []bulkKey
 }
 
 // detachDeleted deletes the 'a' rows of keys, except for keys that were put again with the same
-// lease, and rows that a later BulkDelete needs.
+// lease, and rows that a later BulkDelete needs. REQUIRES: scrubbing and committing are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
 	if len(keys) == 0 {
 		return nil
+	}
+	// NB: Store.Revision may lag, because Batch.Commit raises it after releasing committing.
+	row, err := s.readMeta(metaApplied)
+	if err != nil {
+		return err
+	}
+	applied, err := decodeApplied(row)
+	if err != nil {
+		return err
 	}
 	lower, upper := s.group.bounds(tableData)
 	data, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -286,12 +295,12 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	defer func() { err = errors.Join(err, data.Close()) }()
 	var seek []byte
 	for _, k := range keys {
-		h, live, err := newestVersion(s, data, &seek, k.key, maxRevision)
+		seek = s.group.dataSeek(seek[:0], k.key, maxRevision)
+		again, err := attachedAgain(data, seek, k.lease, d.Rev.Main, applied.Revision)
 		if err != nil {
 			return err
 		}
-		// A live version older than d is the one that d deletes; its tombstone is still in b.
-		if live && h.Lease == k.lease && h.Mod >= d.Rev.Main {
+		if again {
 			continue
 		}
 		if err := b.Delete(s.group.attachKey(nil, k.lease, k.key), nil); err != nil {
@@ -299,6 +308,31 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 		}
 	}
 	return nil
+}
+
+// attachedAgain reports whether the key at seek was put with lease at revision since or later, and may still need
+// its 'a' row. The newest applied version counts, and so does every version of an unfinished long entry: that
+// entry may hold a BulkDelete that needs the row and is not pending yet (TestTombstonesAmidLongEntry).
+func attachedAgain(data *engine.Iterator, seek []byte, lease, since, applied int64) (bool, error) {
+	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
+		_, rev, err := splitDataKey(data.Key())
+		if err != nil || rev.Main < since {
+			return false, err
+		}
+		rec, err := data.ValueAndErr()
+		if err != nil {
+			return false, err
+		}
+		if len(rec) > 0 {
+			if h, _, err := splitRecord(rec, rev.Main); err != nil || h.Lease == lease {
+				return err == nil, err
+			}
+		}
+		if rev.Main <= applied {
+			return false, nil
+		}
+	}
+	return false, data.Error()
 }
 
 // TombstonesAtOnce is the recommended n for WriteTombstones. Writing that many tombstones blocks the applying
