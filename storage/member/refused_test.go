@@ -111,3 +111,20 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(leaves))
 	require.Positive(t, flushes.Load())
 }
+
+// TestRefusalReplacesAnother has a lagging group add one removed member and remove another in the same batch. The
+// number of refused members stays the same, but the second removal must still be durable before its refusal.
+func TestRefusalReplacesAnother(t *testing.T) {
+	r := newRemoval(t, func() {})
+	r.apply(1, []uint64{stays, leaves})
+	r.apply(0, []uint64{stays}, leaves, another)
+	observer{r.Member, 0}.Configured()
+	require.NoError(t, handler{r.Member}.Admit(leaves))
+	require.Error(t, handler{r.Member}.Admit(another))
+	r.apply(1, []uint64{stays, another})
+	observer{r.Member, 1}.Configured()
+	require.Error(t, handler{r.Member}.Admit(leaves))
+	durable, err := r.backend.replicas[1].store.DurableApplied()
+	require.NoError(t, err)
+	require.Equal(t, r.indexes[1], durable.Index)
+}

@@ -29,7 +29,7 @@ func (ms *membership) load() error {
 	maps.DeleteFunc(refused, func(id uint64, _ bool) bool { return needed[id] })
 	ms.mu.Lock()
 	news := len(removed) > len(ms.removed)
-	refuses := len(refused) > len(ms.refused)
+	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
 	// Flush only when another member is about to be refused. After a restart, a group that still needs a member
 	// can reach it only if core still has the member's row.
