@@ -56,6 +56,24 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.EqualValues(t, 20, l.Compacted(), "a compaction at a closed revision must take effect at once")
 }
 
+// A compaction does not wait for a later one that core has applied in the same batch.
+func TestCompactionsInOneBatch(t *testing.T) {
+	l := newLagging(t)
+	l.apply(0, 20, &mvcc.Outcome{})
+	e := mvcc.NewEffects(nil)
+	e.Compact(10)
+	e.Compact(20)
+	b := l.core.NewBatch()
+	require.NoError(t, b.Add(1, 1, e.Bytes()))
+	out, err := b.Commit()
+	require.NoError(t, err)
+	l.apply(0, 20, &out)
+	l.promise(14)
+	require.EqualValues(t, 10, l.Compacted())
+	l.promise(20)
+	require.EqualValues(t, 20, l.Compacted())
+}
+
 // The number of pending compactions is bounded, and the newest is never dropped.
 func TestCompactionsAreBounded(t *testing.T) {
 	l := newLagging(t)

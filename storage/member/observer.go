@@ -21,8 +21,8 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	if len(out.Bulk) > 0 {
 		o.m.tombstones.wake()
 	}
-	if out.Compacted > 0 {
-		o.m.compactions.decide(out.Compacted)
+	for _, rev := range out.Compactions {
+		o.m.compactions.decide(rev)
 		o.m.compactions.advance()
 	}
 }

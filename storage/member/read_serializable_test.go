@@ -19,6 +19,7 @@ import (
 // what the groups apply, and what the sequencer promises.
 type lagging struct {
 	*Member
+	core    *mvcc.Store
 	applied [2]mvcc.Applied
 	// publishing is called for each publication. May be nil.
 	publishing func(revision int64)
@@ -44,6 +45,7 @@ func newLagging(t *testing.T) *lagging {
 		l.applied[i] = mvcc.Applied{Index: 1, Revision: 1}
 		cfg.Groups, cfg.Applied = append(cfg.Groups, g.ID), append(cfg.Applied, l.applied[i])
 	}
+	l.core = stores[mvcc.CoreGroup]
 	l.backend.space, l.backend.line = keyspace.New(routes, stores), revline.New(cfg)
 	return l
 }
@@ -75,7 +77,7 @@ func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
 // decide makes core apply compactions.
 func (l *lagging) decide(revisions ...int64) {
 	for _, rev := range revisions {
-		l.apply(0, 0, &mvcc.Outcome{Compacted: rev})
+		l.apply(0, 0, &mvcc.Outcome{Compactions: []int64{rev}, Compacted: rev})
 	}
 }
 

@@ -98,8 +98,10 @@ type Outcome struct {
 	Leases []LeaseChange
 	// Records are the tables of records that were changed.
 	Records []string
-	// Compacted is the revision of the batch's last compaction, 0 for none.
-	Compacted int64
+	// Compactions are the revisions of the batch's compactions, in order. Compacted is the last of them, 0
+	// for none.
+	Compactions []int64
+	Compacted   int64
 	// Revision is the store's revision after the batch.
 	Revision int64
 }
@@ -204,7 +206,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 		if before := max(b.store.decided, b.out.Compacted); main <= before {
 			return fmt.Errorf("compaction at revision %d is out of order: the previous one was at %d", main, before)
 		}
-		b.out.Compacted = main
+		b.out.Compactions, b.out.Compacted = append(b.out.Compactions, main), main
 		return b.setMetaRevision(metaCompacted, main)
 	case effectJoin:
 		id, g := r.num(), GroupID(r.num())
