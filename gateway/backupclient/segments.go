@@ -135,7 +135,8 @@ func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error
 	}
 	defer changes.close()
 	head := changes.head
-	if head.To == head.After && head.To == s.last.To && head.StateSum == s.last.StateSum && s.cfg.Clock.Since(s.stored) < idleInterval {
+	// A mark also changes with the leases, so equal marks and sums mean that the set is empty.
+	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.stored) < idleInterval {
 		return head.To, nil
 	}
 	size, err := s.repository.AddSegment(ctx, from.line, head, changes)

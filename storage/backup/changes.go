@@ -19,13 +19,13 @@ import (
 //
 //	kind  payload (numbers are varints; a string is its length and its bytes)
 //	'h'   ChangesHead, as JSON
-//	'l'   a lease: ID, TTL, remaining TTL
+//	'l'   a lease: ID, TTL or RevokedTTL, remaining TTL
 //	'n'   a table of records: name, version
 //	'r'   a row of that table: key, value
 //	't'   a moment: revision, milliseconds since 1970
 //	'k'   a version up to After that still exists: main revision less the previous one, sub revision
 //	'v'   a version: main revision less the previous one, sub revision, create revision, version,
-//	      lease, key; the rest is the value. A tombstone has version 0.
+//	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
 // The kinds appear in this order. The format is part of the file format and of the protocol, and
@@ -53,13 +53,21 @@ type ChangesHead struct {
 	// Gap is true if a compaction has freed some of the changes, deletions among them. The set then
 	// lists the older versions that remain, and leads only to To.
 	Gap bool `json:"gap,omitempty"`
-	// StateSum is the Sum of the set's State.
-	StateSum uint32 `json:"state_sum"`
+	// AllLeases is true if State.Leases lists all leases, and not the changes since After.
+	AllLeases bool `json:"all_leases,omitempty"`
+	// TablesSum is the checksum of State.Tables.
+	TablesSum uint32 `json:"tables_sum"`
 }
 
-// State is the part of a store that has no revisions. Every change set has all of it.
+// RevokedTTL is the TTL of a lease that does not exist.
+const RevokedTTL = -1
+
+// State is the part of a store that has no revisions.
 type State struct {
+	// Leases has the new state of a lease for each grant, checkpoint and revocation, in order. A member
+	// that does not know these changes lists all leases instead: see ChangesHead.AllLeases.
 	Leases []mvcc.Lease
+	// Tables has all users, roles and alarms.
 	Tables []mvcc.Table
 }
 
@@ -83,9 +91,9 @@ type ChangesWriter struct {
 // changesBuffer is the size of the writes of a ChangesWriter.
 const changesBuffer = 128 << 10
 
-// NewChangesWriter begins a change set. It fills in head.StateSum.
+// NewChangesWriter begins a change set. It fills in head.TablesSum.
 func NewChangesWriter(out io.Writer, head ChangesHead, state *State, moments []mvcc.Moment) (*ChangesWriter, error) {
-	head.StateSum = state.Sum()
+	head.TablesSum = (&State{Tables: state.Tables}).Sum()
 	text, err := json.Marshal(head)
 	if err != nil {
 		return nil, err
@@ -123,10 +131,11 @@ func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
 	return w.err
 }
 
-// Version adds a change. Calls come in revision order, after those of Kept.
-func (w *ChangesWriter) Version(v *mvcc.Version) error {
+// Version adds a change, with the TTL of its lease.
+// REQUIRES: the calls are in revision order, and follow all calls of Kept.
+func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
-	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease)
+	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)
 	w.text(v.Key)
 	w.record(kindVersion, v.Value)
 	return w.err

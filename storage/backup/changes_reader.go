@@ -84,7 +84,7 @@ func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
 
 // Versions calls fn for every change, in revision order, and then checks the end of the set. The
 // version is valid only during the call.
-func (r *ChangesReader) Versions(fn func(*mvcc.Version) error) error {
+func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error) error {
 	var v mvcc.Version
 	for ; r.err == nil && r.kind == kindKept; r.advance() {
 		r.revision()
@@ -92,6 +92,7 @@ func (r *ChangesReader) Versions(fn func(*mvcc.Version) error) error {
 	for ; r.err == nil && r.kind == kindVersion; r.advance() {
 		v.Rev = r.revision()
 		v.Head = mvcc.Head{Mod: v.Rev.Main, Create: r.number(), Version: r.number(), Lease: r.number()}
+		leaseTTL := r.number()
 		v.Key = r.text()
 		v.Value, v.Tombstone = r.rest, v.Head.Version == 0
 		if v.Tombstone {
@@ -100,7 +101,7 @@ func (r *ChangesReader) Versions(fn func(*mvcc.Version) error) error {
 		if r.err != nil || v.Rev.Main <= r.Head.After.Revision || v.Rev.Main > r.Head.To.Revision {
 			return errMalformed
 		}
-		if err := fn(&v); err != nil {
+		if err := fn(&v, leaseTTL); err != nil {
 			return err
 		}
 	}

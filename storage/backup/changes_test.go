@@ -30,8 +30,8 @@ func sampleChanges(tb testing.TB) ([]byte, string) {
 		{Rev: mvcc.Revision{Main: 7}, Key: []byte("a"), Value: []byte("1"), Head: mvcc.Head{Mod: 7, Create: 2, Version: 4, Lease: -1}},
 		{Rev: mvcc.Revision{Main: 7, Sub: 1}, Key: []byte("b"), Tombstone: true},
 	} {
-		require.NoError(tb, w.Version(&v))
-		want += fmt.Sprint(v)
+		require.NoError(tb, w.Version(&v, 60))
+		want += fmt.Sprint(v, 60)
 	}
 	require.NoError(tb, w.Finish())
 	return out.Bytes(), want
@@ -47,8 +47,8 @@ func describeChanges(data []byte) (string, error) {
 		return "", err
 	}
 	text := fmt.Sprint(r.State, r.Moments, kept)
-	err = r.Versions(func(v *mvcc.Version) error {
-		text += fmt.Sprint(*v)
+	err = r.Versions(func(v *mvcc.Version, leaseTTL int64) error {
+		text += fmt.Sprint(*v, leaseTTL)
 		return nil
 	})
 	return text, err

@@ -93,10 +93,12 @@ type Restore struct {
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
 	// at is the revision that the state has reached. Its Lineage is not used.
-	at Mark
-	// state is that of the last complete change set, or nil. later are the leases of a partial one.
+	at     Mark
+	leases *leaseSet
+	// state is that of the last complete change set, or nil.
 	state *State
-	later []mvcc.Lease
+	// leasesSum is the checksum of the restored leases. Run sets it only if the plan has segments.
+	leasesSum uint32
 }
 
 // Run makes the state that of the plan's moment.
@@ -118,7 +120,12 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 			return err
 		}
 	}
-	return rs.adopt(ctx, rs.Bump)
+	if err := rs.adopt(ctx, rs.Bump); err != nil || len(p.Segments) == 0 {
+		return err
+	}
+	leases, err := storedLeases(rs.DB)
+	rs.leasesSum = (&State{Leases: leases}).Sum()
+	return err
 }
 
 // Source describes the restored state, after Run. Members refuse each other if it differs, so it names
@@ -128,12 +135,11 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	state := "backup " + p.Backup.ID
+	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
-		state = fmt.Sprintf("checksum %08x", rs.state.Sum())
+		users = fmt.Sprintf("%08x", (&State{Tables: rs.state.Tables}).Sum())
 	}
-	later := State{Leases: rs.later}
-	return fmt.Sprintf("line %s at revision %d, with the leases and users of %s/%08x", p.Line, p.Revision, state, later.Sum())
+	return fmt.Sprintf("line %s at revision %d, with leases %08x and users %s", p.Line, p.Revision, rs.leasesSum, users)
 }
 
 func (rs *Restore) adopt(ctx context.Context, bump int64) error {
@@ -147,6 +153,11 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 // advance applies the increments, and then the plan's segments.
 func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments []File, p *Plan) error {
 	r := rs.Repository
+	leases, err := storedLeases(rs.DB)
+	if err != nil {
+		return err
+	}
+	rs.leases, rs.state = newLeaseSet(leases), nil
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.at.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
@@ -158,8 +169,9 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		if err != nil {
 			return fmt.Errorf("backup %s: %w", p.Backup.ID, err)
 		}
+		clear(rs.leases.spare) // Increments are never partial, and never out of order.
 	}
-	err := r.eachSegment(ctx, p.Segments, func(i int, changes *ChangesReader) error {
+	err = r.eachSegment(ctx, p.Segments, func(i int, changes *ChangesReader) error {
 		rs.Progress(p.Segments[i].Size)
 		return rs.apply(ctx, changes, p.Revision, p.Partial && i == len(p.Segments)-1)
 	})
@@ -170,11 +182,11 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		return fmt.Errorf("the changes end at revision %d, and not at %d", rs.at.Revision, p.Revision)
 	}
 	if rs.state != nil {
-		if err := rs.replay.Replace(rs.state.Leases, rs.state.Tables); err != nil {
+		if err := rs.replay.Replace(leasesOf(rs.leases.live), rs.state.Tables); err != nil {
 			return err
 		}
 	}
-	return rs.replay.Finish(ctx, rs.later)
+	return rs.replay.Finish(ctx, leasesOf(rs.leases.spare))
 }
 
 // apply applies the changes that follow the reached revision. If partial is true, it stops at upTo.
@@ -198,18 +210,22 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 			}
 		}
 	}
+	for _, l := range changes.State.Leases {
+		rs.leases.mention(l)
+	}
 	// sum is the set's own ChangeSum of the reached revision.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
 	}
-	err := changes.Versions(func(v *mvcc.Version) error {
+	err := changes.Versions(func(v *mvcc.Version, leaseTTL int64) error {
 		if v.Rev.Main == from.Revision && !seen {
 			sum, seen = ChangeSum(v), true
 		}
 		if v.Rev.Main <= from.Revision || v.Rev.Main > upTo {
 			return nil
 		}
+		rs.leases.mention(mvcc.Lease{ID: v.Head.Lease, TTL: leaseTTL})
 		return rs.replay.Version(v)
 	})
 	if err != nil {
@@ -219,9 +235,10 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return fmt.Errorf("these changes do not continue the earlier ones: the two disagree about revision %d, so they come from different clusters, or from before and after a restore", from.Revision)
 	}
 	if partial {
-		rs.at, rs.later = Mark{Revision: upTo}, changes.State.Leases
+		rs.at = Mark{Revision: upTo}
 		return nil
 	}
+	rs.leases.apply(changes.State.Leases, head.AllLeases)
 	rs.at, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
 	return rs.replay.Compact(ctx, rs.Compacted)
 }

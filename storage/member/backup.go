@@ -29,6 +29,7 @@ type backups struct {
 	*env
 	backend *backend
 	reads   *readPath
+	leases  *leases
 
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// open counts the open checkpoints.

@@ -28,6 +28,8 @@ type lineage struct {
 	Origin  json.RawMessage `json:"origin"`
 	// Moment is the last revision up to the mark that has a recorded time, and that time in Unix milliseconds.
 	Moment [2]int64 `json:"moment"`
+	// Leases is the end of the member's leaseJournal. It is no part of the history, so checkMark ignores it.
+	Leases leaseCursor `json:"leases"`
 }
 
 // mark returns the mark of a closed revision. If the revision is compacted, it returns
@@ -35,7 +37,7 @@ type lineage struct {
 // REQUIRES: the databases are held.
 func (bk *backups) mark(ctx context.Context, rev int64) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
-	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode()}
+	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: bk.leases.journal.cursor()}
 	for _, s := range bk.backend.stores() {
 		at, ok, err := s.MomentOf(rev)
 		if err != nil {
@@ -133,11 +135,8 @@ var errCompactedMeanwhile = errors.New("member: a compaction has overtaken the c
 
 func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, allowGap bool, out io.Writer) error {
 	after, to := head.After.Revision, head.To.Revision
-	state, err := bk.backupState()
+	err := bk.checkMark(ctx, head.After, to)
 	if err != nil {
-		return err
-	}
-	if err := bk.checkMark(ctx, head.After, to); err != nil {
 		return err
 	}
 	from := after + 1
@@ -165,13 +164,18 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, al
 	if err != nil {
 		return err
 	}
+	// The state is read after head.To was made, so it has every change of a lease up to the new cursor.
+	state, err := bk.backupState(&head)
+	if err != nil {
+		return err
+	}
 	w, err := backup.NewChangesWriter(out, head, state, moments)
 	var v mvcc.Version
 	for err == nil && d.Next() {
 		if d.Revision().Main <= after {
 			err = w.Kept(d.Revision())
 		} else if err = d.Read(&v); err == nil {
-			err = w.Version(&v)
+			err = w.Version(&v, bk.leases.grantedTTL(v.Head.Lease))
 		}
 	}
 	if err = errors.Join(err, d.Err()); err != nil {
@@ -194,11 +198,14 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 }
 
 // backupState returns the leases, and the records that a restore keeps.
-func (bk *backups) backupState() (*backup.State, error) {
+// It sets head.AllLeases.
+func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
-	err := core.Leases(func(id, ttl, remaining int64) {
-		state.Leases = append(state.Leases, mvcc.Lease{ID: id, TTL: ttl, Remaining: remaining})
-	})
+	var after lineage
+	err := json.Unmarshal([]byte(head.After.Lineage), &after)
+	if err == nil {
+		state.Leases, head.AllLeases, err = bk.leases.changedSince(after.Leases)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -60,6 +62,8 @@ func addSegment(t *testing.T, m *member.Member, r *backup.Repository, mark *back
 	_, err = r.AddSegment(t.Context(), backup.LineName("test"), head, changes)
 	require.NoError(t, err)
 	*mark = head.To
+	// Segments with the same revision are ordered by their times, which have milliseconds.
+	<-clock.Real{}.NewTimer(time.Millisecond).C()
 	return nil
 }
 

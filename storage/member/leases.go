@@ -16,6 +16,7 @@ type leases struct {
 	backend *backend
 
 	*lease.Lessor
+	journal leaseJournal
 
 	mu     sync.RWMutex // guards joined; no lock is taken after it
 	joined map[int64][]mvcc.GroupID
@@ -23,6 +24,7 @@ type leases struct {
 
 // load reloads all leases from core's state.
 func (l *leases) load(core *mvcc.Store) error {
+	l.journal.reset()
 	there := map[int64]bool{}
 	err := core.Leases(func(id, ttl, remaining int64) {
 		there[id] = true
@@ -59,6 +61,7 @@ func (l *leases) applied(changes []mvcc.LeaseChange) {
 		case mvcc.LeaseJoined, mvcc.LeaseLeft:
 			l.note(c)
 		}
+		l.journalChange(c)
 	}
 }
 

@@ -1,0 +1,102 @@
+package member
+
+import (
+	"crypto/rand"
+	"slices"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// maxJournaledLeases bounds a leaseJournal. A full journal drops its older half.
+const maxJournaledLeases = 1 << 17
+
+// leaseJournal keeps the recent grants, checkpoints and revocations of leases in memory. Leases have no
+// revisions, so without the journal every change set would have to list them all. The journal starts with
+// the first call of cursor, and costs nothing before.
+type leaseJournal struct {
+	mu sync.Mutex // guards the fields below; no lock is taken after it
+	// id is random, so a journal never accepts another journal's cursor. It is "" before the start.
+	id string
+	// first is the position of changes[0].
+	first   int
+	changes []mvcc.Lease
+}
+
+// leaseCursor is a position in a leaseJournal. Its JSON is part of the file format.
+type leaseCursor struct {
+	Journal  string `json:"journal"`
+	Position int    `json:"position"`
+}
+
+// add appends the new state of a lease.
+// REQUIRES: core's store has the change.
+func (j *leaseJournal) add(l mvcc.Lease) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.id == "" {
+		return
+	}
+	if len(j.changes) == maxJournaledLeases {
+		j.first += maxJournaledLeases / 2
+		j.changes = slices.Delete(j.changes, 0, maxJournaledLeases/2)
+	}
+	j.changes = append(j.changes, l)
+}
+
+// reset invalidates all cursors, because a raft snapshot has replaced the leases.
+func (j *leaseJournal) reset() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.id, j.first, j.changes = "", 0, nil
+}
+
+// cursor returns the end of the journal.
+func (j *leaseJournal) cursor() leaseCursor {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.id == "" {
+		j.id = rand.Text()
+	}
+	return leaseCursor{j.id, j.first + len(j.changes)}
+}
+
+// since returns the changes after a cursor, in order. ok is false if the journal does not have them all.
+func (j *leaseJournal) since(c leaseCursor) (changes []mvcc.Lease, ok bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.id == "" || c.Journal != j.id || c.Position < j.first || c.Position > j.first+len(j.changes) {
+		return nil, false
+	}
+	return slices.Clone(j.changes[c.Position-j.first:]), true
+}
+
+// journalChange adds a change that the Lessor has just applied to the journal.
+func (l *leases) journalChange(c mvcc.LeaseChange) {
+	if c.Kind != mvcc.LeaseJoined && c.Kind != mvcc.LeaseLeft {
+		l.journal.add(mvcc.Lease{ID: c.ID, TTL: l.grantedTTL(c.ID), Remaining: c.Remaining})
+	}
+}
+
+// grantedTTL returns the TTL of a lease, or backup.RevokedTTL if the lease does not exist.
+func (l *leases) grantedTTL(id int64) int64 {
+	if id != 0 {
+		if ttl, ok := l.TTL(id); ok {
+			return ttl
+		}
+	}
+	return backup.RevokedTTL
+}
+
+// changedSince returns the changes of leases after a cursor. If the journal does not have them, it returns
+// all leases instead, and sets all.
+func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, all bool, err error) {
+	if changes, ok := l.journal.since(c); ok {
+		return changes, false, nil
+	}
+	err = l.backend.core.store.Leases(func(id, ttl, remaining int64) {
+		changes = append(changes, mvcc.Lease{ID: id, TTL: ttl, Remaining: remaining})
+	})
+	return changes, true, err
+}
