@@ -27,6 +27,8 @@ type Creation struct {
 	lock Lock
 	// stored has the sizes of the objects in files/.
 	stored map[string]int64
+	// generations has the generations of the files of Previous.
+	generations map[Sum]string
 	// next holds the files, the increments and the new bytes so far.
 	next Manifest
 }
@@ -37,7 +39,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Creation{Repository: r, lock: lock}
+	c := &Creation{Repository: r, lock: lock, generations: map[Sum]string{}}
 	err = r.writeError(r.store.Clean(ctx))
 	if err == nil {
 		c.stored, err = r.storedFiles(ctx)
@@ -48,7 +50,26 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
+	if c.Previous != nil {
+		for _, f := range c.Previous.Files {
+			c.generations[f.SHA] = f.Generation
+		}
+	}
 	return c, nil
+}
+
+// generationOf returns the generation in which the backup finds or stores a file. In a bucket that is the
+// file's generation in Previous, or else a generation that no Prune has removed files from.
+func (c *Creation) generationOf(f File) string {
+	switch generation, ok := c.generations[f.SHA]; {
+	case !c.store.LocksExpire():
+		return "" // Older versions read only these names.
+	case ok:
+		return generation
+	case c.Previous == nil:
+		return firstGeneration
+	}
+	return c.Previous.ID
 }
 
 // Close releases the lock.
@@ -89,6 +110,7 @@ func (c *Creation) has(f File) bool {
 
 // Has reports whether the repository has a file. If so, the file becomes part of the backup.
 func (c *Creation) Has(f File) (bool, error) {
+	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil || !c.has(f) {
 		return false, err
 	}
@@ -98,6 +120,7 @@ func (c *Creation) Has(f File) (bool, error) {
 
 // Write adds a file to the backup, and checks it against f.
 func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
+	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil {
 		return err
 	}
@@ -188,7 +211,7 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	if err != nil {
 		return err
 	}
-	// A bucket's lock is a lease. This catches a Prune that has wrongly thought it expired.
+	// If this process was frozen, its lock in a bucket has expired, and a Prune may have run.
 	if i := slices.IndexFunc(m.allFiles(), func(f File) bool { return !c.has(f) }); i >= 0 {
 		return fmt.Errorf("%s was removed during the backup", c.nameOf(m.allFiles()[i].object()))
 	}

@@ -209,6 +209,8 @@ func (d *directory) Lock(_ context.Context, use Use) (Lock, error) {
 	return &held, nil
 }
 
+func (*directory) LocksExpire() bool { return false }
+
 // flocks are locked files.
 type flocks []*os.File
 

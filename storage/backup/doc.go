@@ -17,7 +17,7 @@
 //
 //	REPOSITORY              the format (JSON)
 //	backups/<id>.json       a manifest: manifest.go
-//	files/<ab>/<abcd...>    a file of a checkpoint, named by its SHA-256
+//	files/<ab>/<abcd...>    a file of a checkpoint, named by its SHA-256 and, in a bucket, its generation
 //	files/increments/<name> an increment, compressed with zstd
 //	changes/<line>/<name>   a segment, compressed with zstd: segment.go
 //	lock, create.lock, tmp/ in a directory: locks, and objects that are being written
@@ -32,7 +32,8 @@
 //     the existing ones intact.
 //  2. A manifest exists only if all its files do. It is written last. Only Prune removes anything, and
 //     it removes manifests first.
-//  3. Prune does not run beside a Creation, which reuses files that no manifest may name yet.
+//  3. Prune does not begin to remove beside a Creation, whose files no manifest names yet. If Prune loses
+//     its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
 //  4. Segments need no lock. Those of two writers overlap, and a restore skips the changes it has.
 //  5. Retention does not read the clock: see steady in retention.go.
 //

@@ -122,7 +122,17 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
+	// Generation is part of the file's name in a bucket, and "" in a directory. It is the ID of the newest
+	// backup when the file was written, or firstGeneration. See Prune for the reason.
+	Generation string `json:"generation,omitempty"`
 }
+
+const (
+	// firstGeneration sorts before all IDs.
+	firstGeneration = "0"
+	// generationSeparator separates the checksum and the generation in a name.
+	generationSeparator = "_"
+)
 
 // incrementPrefix begins the name of an increment. The rest is random.
 const incrementPrefix = "increment-"
@@ -134,6 +144,9 @@ func (f File) object() string {
 		return path.Join(filesName, "increments", f.Name)
 	}
 	name := f.SHA.String()
+	if f.Generation != "" {
+		name += generationSeparator + f.Generation
+	}
 	return path.Join(filesName, name[:2], name)
 }
 
@@ -197,7 +210,7 @@ func (m *Manifest) check() error {
 
 // check refuses names that could lead out of a directory.
 func (f File) check() error {
-	if f.Name == "" || f.Name == "." || f.Name == ".." || strings.ContainsAny(f.Name, "/\\\x00") || f.Size < 0 {
+	if f.Name == "" || f.Name == "." || f.Name == ".." || strings.ContainsAny(f.Name+f.Generation, "/\\\x00") || f.Size < 0 {
 		return fmt.Errorf("bad file %q of %d bytes", f.Name, f.Size)
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Pruned is the result of Prune.
@@ -19,26 +20,29 @@ type Pruned struct {
 
 // Prune removes the backups that the rule does not keep, and then the files and segments that no
 // backup needs. If it is interrupted, the next Prune completes the work.
+//
+// A Prune may be frozen at any point until its lock in a bucket has expired, and then continue beside new
+// backups. That is safe without any clock:
+//
+//  1. It lists the content first, and takes the lock afterwards. It gives up if a backup was added in
+//     between. So every backup is either in its catalog, or begins after the listing.
+//  2. A backup that begins later uses only the files of the previous backup, and files of the current
+//     generation (Creation.generationOf). Prune keeps both: the newest backup, and the files of its generation.
+//
+// TestFrozenPrune freezes it before each request.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the retention must not be negative or empty: at least one is kept")
 	}
-	lock, err := r.Lock(ctx, ToPrune)
+	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	c, err := r.Catalog(ctx)
-	if err != nil {
-		return p, err
-	}
-	unneeded, err := r.storedFiles(ctx)
-	if err != nil {
-		return p, err
-	}
 	if err := c.checkPrunable(rule, unneeded); err != nil {
 		return p, fmt.Errorf("nothing was removed: %w", err)
 	}
+	maps.DeleteFunc(unneeded, func(name string, _ int64) bool { return c.isCurrent(name) })
 	kept := rule.keeps(c)
 	var removed, manifests []string
 	for _, id := range c.IDs {
@@ -71,11 +75,42 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	return p, r.writeError(r.store.Clean(ctx))
 }
 
+// listAndLock returns the catalog and the result of storedFiles, and locks the repository for a Prune.
+func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[string]int64, lock Lock, err error) {
+	before, err := r.IDs(ctx)
+	if err == nil {
+		stored, err = r.storedFiles(ctx)
+	}
+	if err == nil {
+		c, err = r.Catalog(ctx)
+	}
+	if err == nil {
+		lock, err = r.Lock(ctx, ToPrune)
+	}
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	after, err := r.IDs(ctx)
+	if err == nil && !slices.Equal(before, after) {
+		err = fmt.Errorf("repository %s: %w: another process has just added or removed a backup; try again", r, ErrInUse)
+	}
+	if err != nil {
+		return nil, nil, nil, errors.Join(err, lock.Close())
+	}
+	return c, stored, lock, nil
+}
+
+// isCurrent reports whether an object in files/ belongs to a generation that new backups may use.
+func (c *Catalog) isCurrent(name string) bool {
+	_, generation, ok := strings.Cut(name, generationSeparator)
+	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
+}
+
 // checkPrunable returns an error if a Prune might remove something that is needed. stored is the result of
 // storedFiles.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanished != nil {
-		// The lock excludes other prunes, so the manifest may still exist.
+		// The manifest is still listed, so it may exist and need its files.
 		return c.vanished
 	}
 	for _, id := range c.IDs {

@@ -50,17 +50,24 @@ func add(ctx context.Context, cfg backup.Config, c content, m *backup.Manifest, 
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
+	if err := addFiles(ctx, to, c); err != nil {
+		return nil, err
+	}
+	m.Routes, to.Interval = route.CoreOnly().String(), interval
+	return m, to.Finish(ctx, m)
+}
+
+func addFiles(ctx context.Context, to *backup.Creation, c content) error {
 	for _, name := range slices.Sorted(maps.Keys(c)) {
 		has, err := to.Has(c.file(name))
 		if err == nil && !has {
 			err = to.Write(ctx, c.file(name), strings.NewReader(c[name]))
 		}
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
-	m.Routes, to.Interval = route.CoreOnly().String(), interval
-	return m, to.Finish(ctx, m)
+	return nil
 }
 
 func prune(ctx context.Context, cfg backup.Config, keep int) (backup.Pruned, error) {

@@ -22,6 +22,8 @@ type Store interface {
 	Remove(ctx context.Context, names []string) error
 	// Lock locks the repository for a use, or returns ErrInUse. It does not wait.
 	Lock(ctx context.Context, use Use) (Lock, error)
+	// LocksExpire reports whether a process can lose its lock without noticing, because it was frozen.
+	LocksExpire() bool
 	// Clean tidies up after killed writers.
 	// REQUIRES: the repository is locked with ToCreate or ToPrune.
 	Clean(ctx context.Context) error

@@ -20,8 +20,8 @@ import (
 // the other. The age of a lock is measured between two times of the bucket, so the clocks of the
 // writers do not matter.
 //
-// Invariant: lockTrust + removeLimit < lockLife. So the last removal of a Prune has ended before
-// others think that its lock has expired.
+// A process that is frozen for longer than lockLife loses its lock. It usually notices that (Err), but
+// backup.Repository.Prune does not rely on it.
 const (
 	locksName = "locks"
 	// lockRefresh is the interval between two writes of a lock.
@@ -57,11 +57,15 @@ func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) 
 	if use == backup.ToRead {
 		return noLock{}, nil
 	}
-	l := &lock{b: b, name: path.Join(locksName, string(use)+"-"+rand.Text()), written: b.clock.Now()}
+	l := &lock{b: b, name: path.Join(locksName, string(use)+"-"+rand.Text())}
 	ctx, l.stop = context.WithCancel(ctx)
-	err := l.write(ctx)
+	before, err := b.listLocks(ctx)
 	if err == nil {
-		err = l.checkOthers(ctx, use)
+		l.written = b.clock.Now()
+		err = l.write(ctx)
+	}
+	if err == nil {
+		err = l.checkOthers(ctx, use, before)
 	}
 	if err != nil {
 		return nil, errors.Join(err, l.Close())
@@ -96,13 +100,22 @@ func (l *lock) write(ctx context.Context) error {
 	return nil
 }
 
-// checkOthers returns backup.ErrInUse if a living lock excludes this one. It removes expired locks.
-func (l *lock) checkOthers(ctx context.Context, use backup.Use) error {
+// LocksExpire implements backup.Store.
+func (*Bucket) LocksExpire() bool { return true }
+
+// listLocks returns when each lock was last written, by the bucket's clock.
+func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 	written := map[string]time.Time{}
-	err := l.b.list(ctx, locksName, func(name string, o minio.ObjectInfo) error {
+	return written, b.list(ctx, locksName, func(name string, o minio.ObjectInfo) error {
 		written[name] = o.LastModified
 		return nil
 	})
+}
+
+// checkOthers returns backup.ErrInUse if a valid lock excludes this one. It removes expired locks.
+// before lists the locks before this one was written.
+func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[string]time.Time) error {
+	written, err := l.b.listLocks(ctx)
 	if err != nil {
 		return err
 	}
@@ -113,7 +126,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use) error {
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		if now.Sub(at).Abs() > lockLife {
+		// A lock from the future has expired if the bucket's clock was set back. It is valid if it was written
+		// while this process was frozen, and then it differs from before.
+		if at.Equal(before[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
 			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockLife)

@@ -1,0 +1,181 @@
+package backup_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"io/fs"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+// memBucket is a Store in memory, for one goroutine. Like a bucket it lets creators run beside each other.
+// The lock of a Prune has always expired, and its holder never notices.
+type memBucket struct {
+	objects  map[string][]byte
+	creators int
+	// beforeRequest, if not nil, is called before each request.
+	beforeRequest func()
+}
+
+func (b *memBucket) request() {
+	if b.beforeRequest != nil {
+		b.beforeRequest()
+	}
+}
+
+func (*memBucket) String() string              { return "bucket" }
+func (*memBucket) LocksExpire() bool           { return true }
+func (*memBucket) Clean(context.Context) error { return nil }
+
+func (b *memBucket) List(_ context.Context, dir string, fn func(string, int64) error) error {
+	b.request()
+	for name, content := range b.objects {
+		if strings.HasPrefix(name, dir) {
+			if err := fn(name, int64(len(content))); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (b *memBucket) Get(_ context.Context, name string) (io.ReadCloser, error) {
+	b.request()
+	content, ok := b.objects[name]
+	if !ok {
+		return nil, fs.ErrNotExist
+	}
+	return io.NopCloser(bytes.NewReader(content)), nil
+}
+
+func (b *memBucket) Remove(_ context.Context, names []string) error {
+	for _, name := range names {
+		b.request()
+		delete(b.objects, name)
+	}
+	return nil
+}
+
+func (b *memBucket) Put(_ context.Context, name string) (backup.Upload, error) {
+	return &memUpload{bucket: b, name: name}, nil
+}
+
+type memUpload struct {
+	bytes.Buffer
+	bucket *memBucket
+	name   string
+}
+
+func (*memUpload) Abort() {}
+
+func (u *memUpload) Commit() error {
+	u.bucket.objects[u.name] = u.Bytes()
+	return nil
+}
+
+func (b *memBucket) Lock(_ context.Context, use backup.Use) (backup.Lock, error) {
+	b.request()
+	if use == backup.ToCreate {
+		b.creators++
+		return memLock(func() { b.creators-- }), nil
+	}
+	if b.creators > 0 {
+		return nil, backup.ErrInUse
+	}
+	return memLock(func() {}), nil
+}
+
+// memLock is the function that releases the lock.
+type memLock func()
+
+func (memLock) Err() error { return nil }
+
+func (l memLock) Close() error {
+	l()
+	return nil
+}
+
+// begin starts a full backup, and stores its files.
+func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
+	t.Helper()
+	to, err := open(t, cfg).Create(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, addFiles(t.Context(), to, c))
+	return to
+}
+
+// TestFrozenPrune freezes a Prune before each of its requests. Meanwhile a backup begins that contains the
+// files which the Prune is about to remove. The backup ends before the Prune continues, or afterwards.
+func TestFrozenPrune(t *testing.T) {
+	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
+	only := func(name string) content { return content{name: all[name]} }
+	for _, overlap := range []bool{false, true} {
+		completed := 0
+		for at, frozen := 0, true; frozen; at++ {
+			bucket := &memBucket{objects: map[string][]byte{}}
+			cfg := backup.Config{Store: bucket}
+			for _, names := range [][2]string{{"pruned", "of an old failure"}, {"kept", "of a recent failure"}} {
+				_, err := create(t.Context(), cfg, only(names[0]), 5, epoch)
+				require.NoError(t, err)
+				require.NoError(t, begin(t, cfg, only(names[1])).Close())
+			}
+			var to *backup.Creation
+			m := &backup.Manifest{Revision: 7, Routes: catalog(t, cfg).Backups[0].Routes}
+			finish := func() {
+				require.NoError(t, to.Finish(t.Context(), m), "frozen at request %d", at)
+				require.NoError(t, to.Close())
+			}
+			left := at
+			bucket.beforeRequest = func() {
+				if left--; left != -1 {
+					return
+				}
+				// A second writer ends the generation of the first.
+				to = begin(t, cfg, all)
+				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
+				require.NoError(t, err)
+				if !overlap {
+					finish()
+				}
+			}
+			p, err := prune(t.Context(), cfg, 1)
+			bucket.beforeRequest = nil
+			if err != nil {
+				require.ErrorIs(t, err, backup.ErrInUse)
+			}
+			if frozen = to != nil; !frozen {
+				require.Equal(t, 2, p.Files, "the file of the recent failure must stay for the next attempt")
+				break
+			}
+			if overlap {
+				finish()
+			}
+			check(t, cfg, m.ID, all)
+			require.EqualValues(t, 3, m.NewBytes, "the backup must reuse the two files that are safe")
+			if err == nil {
+				completed++
+			}
+		}
+		require.GreaterOrEqual(t, completed, 3, "the Prune was not frozen before each of its removals")
+	}
+}
+
+// TestPruneBeforeFirstBackup checks that a Prune keeps the files of a failed first backup, which the next attempt
+// reuses under the same names.
+func TestPruneBeforeFirstBackup(t *testing.T) {
+	cfg := backup.Config{Store: &memBucket{objects: map[string][]byte{}}}
+	_, err := backup.OpenOrMake(t.Context(), cfg)
+	require.NoError(t, err)
+	c := content{"x": "1"}
+	require.NoError(t, begin(t, cfg, c).Close())
+	_, err = prune(t.Context(), cfg, 1)
+	require.NoError(t, err)
+	m, err := create(t.Context(), cfg, c, 5, epoch)
+	require.NoError(t, err)
+	require.Zero(t, m.NewBytes)
+}
