@@ -34,6 +34,9 @@ func (r *release) archive(p *program) error {
 		for _, name := range []string{"pebbledash@.service", "pebbledash.sysusers", "m1.env", "README.md"} {
 			t.copy(folder+"/systemd/"+name, filepath.Join(r.root, "manifests/systemd", name), 0o644)
 		}
+		for _, name := range []string{"pebbledash-backup.service", "backup.env"} {
+			t.copy(folder+"/systemd/"+name, filepath.Join(r.root, "manifests/backup", name), 0o644)
+		}
 		return errors.Join(t.err, t.Close(), z.Close())
 	})
 }

@@ -92,6 +92,10 @@ func (r *release) contents(p *program) (files.Contents, error) {
 	if err != nil {
 		return nil, err
 	}
+	follower, err := r.followerUnit()
+	if err != nil {
+		return nil, err
+	}
 	sysusers, err := os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash.sysusers"))
 	if err != nil {
 		return nil, err
@@ -106,6 +110,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/bin/" + plugin, mode: 0o777, source: "pebbledash", kind: files.TypeSymlink},
 		{path: "/usr/lib/systemd/system/pebbledash.service", mode: 0o644, content: unit},
 		{path: "/usr/lib/systemd/system/pebbledash@.service", mode: 0o644, content: template},
+		{path: "/usr/lib/systemd/system/pebbledash-backup.service", mode: 0o644, content: follower},
 		{path: "/usr/lib/sysusers.d/pebbledash.conf", mode: 0o644, content: sysusers},
 		// Variables may hold secrets. systemd reads them as root.
 		{path: "/etc/pebbledash/pebbledash.env", mode: 0o600, content: variables, kind: files.TypeConfigNoReplace},
@@ -113,6 +118,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/share/bash-completion/completions/pebbledash", mode: 0o644, content: p.completions["bash"]},
 		{path: "/usr/share/fish/vendor_completions.d/pebbledash.fish", mode: 0o644, content: p.completions["fish"]},
 		{path: "/usr/share/zsh/site-functions/_pebbledash", mode: 0o644, content: p.completions["zsh"]},
+		{path: "/usr/share/pebbledash/backup.env", mode: 0o644, source: filepath.Join(r.root, "manifests/backup/backup.env")},
 		{path: "/usr/share/doc/pebbledash/copyright", mode: 0o644, source: filepath.Join(r.root, "LICENSE")},
 		{path: "/usr/share/doc/pebbledash/CHANGELOG.md", mode: 0o644, source: filepath.Join(r.root, "CHANGELOG.md")},
 	} {
@@ -143,6 +149,12 @@ func compressed(content []byte) ([]byte, error) {
 		return nil, err
 	}
 	return b.Bytes(), nil
+}
+
+// followerUnit returns manifests/backup/pebbledash-backup.service with the packaged path of the program.
+func (r *release) followerUnit() ([]byte, error) {
+	unit, err := os.ReadFile(filepath.Join(r.root, "manifests/backup/pebbledash-backup.service"))
+	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err
 }
 
 // units returns manifests/systemd/pebbledash@.service with the packaged path of the program, and

@@ -63,7 +63,7 @@ func TestRelease(t *testing.T) {
 		const folder = "pebbledash-v1.2.3-rc.1-linux-arm64/"
 		files := filesOf(t, unpack(t, open(t, r.out+"/"+names[4])))
 		require.EqualValues(t, 0o755, files[folder+"pebbledash"].Mode)
-		for _, name := range []string{"LICENSE", "README.md", "pebbledash.1", "completions/pebbledash.bash", "systemd/pebbledash@.service"} {
+		for _, name := range []string{"LICENSE", "README.md", "pebbledash.1", "completions/pebbledash.bash", "systemd/pebbledash@.service", "systemd/pebbledash-backup.service"} {
 			require.Contains(t, files, folder+name)
 		}
 	})
@@ -144,6 +144,7 @@ func checkDeb(t *testing.T, path string) {
 	require.Contains(t, control["control"], "Version: 1.2.3~rc.1-1\n")
 	require.Contains(t, control["control"], "Architecture: arm64\n")
 	require.Equal(t, "/etc/pebbledash/pebbledash.env\n", control["conffiles"], "an upgrade keeps what was changed")
+	require.NotContains(t, control["postinst"], "enable", "the operator enables the units")
 	require.NotContains(t, control["postrm"], "rm -", "the data stays")
 
 	files := filesOf(t, unpack(t, members["data.tar.gz"]))
@@ -151,6 +152,7 @@ func checkDeb(t *testing.T, path string) {
 		"usr/bin/pebbledash": 0o755, "usr/lib/systemd/system/pebbledash.service": 0o644, "etc/pebbledash/pebbledash.env": 0o600,
 		"usr/lib/sysusers.d/pebbledash.conf": 0o644, "usr/share/man/man1/pebbledash.1.gz": 0o644,
 		"usr/share/bash-completion/completions/pebbledash": 0o644,
+		"usr/lib/systemd/system/pebbledash-backup.service": 0o644, "usr/share/pebbledash/backup.env": 0o644,
 	} {
 		require.Contains(t, files, name)
 		require.Equal(t, mode, files[name].Mode&0o777, name)
@@ -171,6 +173,7 @@ func checkRPM(t *testing.T, path string) {
 	require.Equal(t, "1.2.3~rc.1-1.aarch64", lines[0])
 	require.Contains(t, lines, "/etc/pebbledash/pebbledash.env cn -rw-------", "an upgrade keeps what was changed")
 	require.Contains(t, lines, "/usr/bin/pebbledash  -rwxr-xr-x")
+	require.Contains(t, lines, "/usr/lib/systemd/system/pebbledash-backup.service  -rw-r--r--")
 }
 
 // checkImage reads the archive as podman, docker and containerd do, and holds the image to
@@ -253,6 +256,12 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 	require.Equal(t, nobody, data.Uid)
 	require.Contains(t, files, "/tmp/")
 	require.Positive(t, files["/etc/ssl/certs/ca-certificates.crt"].Size)
+}
+
+func TestFollowerUnit(t *testing.T) {
+	unit, err := (&release{root: "../.."}).followerUnit()
+	require.NoError(t, err)
+	require.Contains(t, string(unit), "\nExecStart=/usr/bin/pebbledash backup follow ")
 }
 
 func TestPackageVersion(t *testing.T) {

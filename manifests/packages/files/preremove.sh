@@ -5,6 +5,8 @@ set -e
 case "$1" in
 remove | 0)
 	if [ -d /run/systemd/system ]; then
+		# The follower stops first, so that it can store the last changes.
+		systemctl disable --now pebbledash-backup.service
 		systemctl disable --now pebbledash.service
 		systemctl stop 'pebbledash@*.service'
 	fi

@@ -37,7 +37,18 @@ echo 'ETCD_LISTEN_PEER_URLS=http://127.0.0.1:3380' >>/etc/pebbledash/m1.env
 systemctl start pebbledash@m1
 ETCDCTL_ENDPOINTS=http://127.0.0.1:3379 "$etcdctl" endpoint health
 
-# An upgrade starts it again, with its data and configuration.
+# The follower runs only after the operator has configured and enabled it.
+[[ $(systemctl is-enabled pebbledash-backup) == disabled ]]
+mkdir -p /var/backups/pebbledash
+chown pebbledash /var/backups/pebbledash
+echo 'PEBBLEDASH_REPOSITORY=/var/backups/pebbledash' >/etc/pebbledash/backup.env
+systemctl enable --now pebbledash-backup
+until compgen -G '/var/backups/pebbledash/backups/*.json'; do
+	systemctl is-active pebbledash-backup
+	sleep 0.2
+done
+
+# An upgrade restarts the member, with its data and configuration.
 before=$(property MainPID)
 install "$newer"
 [[ $(property MainPID) != "$before" ]]
@@ -47,6 +58,7 @@ grep ETCD_LOG_LEVEL=warn /etc/pebbledash/pebbledash.env
 
 # Removing the package stops the member, and keeps the data.
 remove
+[[ $(systemctl is-active pebbledash-backup) != active ]]
 ! systemctl is-active pebbledash
 ! "$etcdctl" --command-timeout=1s get k
 install "$newer"
