@@ -26,7 +26,7 @@ func markProto(m backup.Mark) *backuppb.Mark {
 	return &backuppb.Mark{Revision: m.Revision, Sum: m.Sum, Lineage: m.Lineage}
 }
 
-// call calls Changes, and returns the stream with its first message.
+// call starts the RPC Changes, and returns the stream with its first message.
 func call(ctx context.Context, client backuppb.BackupClient, r *backuppb.ChangesRequest) (backuppb.Backup_ChangesClient, *backuppb.ChangesResponse, error) {
 	stream, err := client.Changes(ctx, r)
 	if err != nil {
@@ -50,7 +50,7 @@ func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark)
 	return err
 }
 
-// changeStream reads a change set from a member. It returns io.EOF only if the call has succeeded.
+// changeStream reads a change set from a member. It returns io.EOF only if the RPC has succeeded.
 type changeStream struct {
 	source *backuppb.Head
 	head   backup.ChangesHead
@@ -79,7 +79,7 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 	if err := c.receive(); err != nil {
 		return nil, err
 	}
-	// The head is the first record, and far shorter than a chunk.
+	// The head is the first record and is short, so the first chunk contains all of it.
 	if c.head, err = backup.ReadChangesHead(bytes.NewReader(c.unread)); err != nil {
 		return nil, err
 	}

@@ -16,20 +16,20 @@ import (
 
 // Progress describes a running backup.
 type Progress struct {
-	// Bytes of Total were received or were stored already, and New of them were received. Total is 0
-	// for an incremental backup, whose size is not known in advance.
+	// Total is the size of the backup, or 0 for an incremental backup, whose size is not known in advance.
+	// Bytes counts the bytes that are in the repository so far, and New the ones that were transferred.
 	Bytes, Total, New int64
 }
 
-// Options are those of Run.
+// Options configures Run.
 type Options struct {
 	// Full asks for a full backup even if an incremental one is possible.
 	Full bool
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// begun, if not nil, is called before the transfer. It also makes Run refuse a member that cannot
-	// confirm a mark, instead of beginning a new line.
+	// begun, if not nil, is called before the transfer. Only a Follower sets it. Run then fails if the
+	// member cannot check a mark, instead of beginning a new line.
 	begun func(line string, mark backup.Mark)
 }
 
@@ -61,19 +61,19 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	return c.manifest, to.Finish(ctx, c.manifest)
 }
 
-// creator is one call of Run.
+// creator is the state of one call of Run.
 type creator struct {
 	Options
 	to *backup.Creation
 	// tip is the newest mark in the line of the previous backup, or zero.
 	tip backup.Mark
 
-	// begin sets these.
+	// manifest and transfer are set by begin.
 	manifest *backup.Manifest
 	transfer func(context.Context) error
 }
 
-// begin has a member begin an incremental or a full backup.
+// begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	if !c.Full && c.to.CanExtend() {
 		err := c.beginIncremental(ctx, backuppb.NewBackupClient(conn))
@@ -89,7 +89,8 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 }
 
 // isFatal reports whether an error of Changes ends the backup. A member without a quorum, a learner and
-// an older version still give a full backup, but a follower must not begin a new line for them.
+// an older version fail Changes but can send a full backup. That backup would begin a new line, which is
+// acceptable for "backup create" but not for a Follower.
 func (c *creator) isFatal(err error) bool {
 	return c.begun != nil && err != nil && !isDiverged(err)
 }
@@ -123,8 +124,8 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 	}
 }
 
-// chooseLine returns the line of a full backup: that of the previous one, if the member continues it.
-// It sets m.Unconfirmed if the member cannot tell.
+// chooseLine returns the line of a full backup. That is the previous backup's line if the member
+// continues it, and otherwise a new line. It sets m.Unconfirmed if the member cannot check the previous line.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Two writers that begin at the same time derive the same name.
 	seed := m.ClusterID
@@ -138,7 +139,7 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A backup that has failed may have left segments.
+		// A failed backup may have left segments in this line. Use the line only if the member continues them.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -8,7 +8,7 @@
 //     was restored or replaced begins a new line.
 //  2. A Follower keeps its position only in the repository, and buffers no changes. It may be killed at
 //     any time.
-//  3. Its schedule and its lag are measured by the monotonic clock.
+//  3. A Follower's schedule and lag are measured by the monotonic clock.
 //
 // Run may be called concurrently, each call with its own Creation.
 package backupclient

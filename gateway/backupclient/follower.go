@@ -18,8 +18,8 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is how many intervals a backup that ends a gap waits after the previous one. A client
-	// that compacts the newest revision all the time would otherwise cause a backup in each.
+	// minSpacing is the least number of intervals between a backup and the next one that ends a gap.
+	// Otherwise a client that keeps compacting the newest revision would cause a backup in every interval.
 	minSpacing = 5
 )
 
@@ -28,8 +28,7 @@ type FollowConfig struct {
 	// Dial is called for each connection, so it may load certificates that have changed.
 	Dial       func() (dial.Config, error)
 	Repository backup.Config
-	// Interval is the time between two segments, IncrementalEvery that between two backups, and FullEvery
-	// that between two full ones.
+	// Interval, IncrementalEvery and FullEvery are the periods of segments, of backups, and of full backups.
 	Interval, IncrementalEvery, FullEvery time.Duration
 	// Retention is applied after each backup. The zero value keeps everything.
 	Retention backup.Retention
@@ -40,17 +39,17 @@ type FollowConfig struct {
 }
 
 // Follower keeps a repository seconds behind a cluster. One goroutine adds backups and prunes, another
-// adds segments (segments.go). So segments go on during a long backup.
+// adds segments (segments.go). So segments continue during a long backup.
 type Follower struct {
 	cfg     FollowConfig
 	metrics *metrics
-	// wanted asks for a backup now.
+	// wanted receives a value when a backup is needed at once.
 	wanted chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// at is the end of the segments. It is nil if they cannot go on until a backup begins.
+	// at is the position from which the next segment starts. It is nil while segments wait for a backup.
 	at *position
-	// based is true if a stored backup leads to at.
+	// based is true if that position can be restored from a stored backup and the segments since.
 	based bool
 	// covered is the last time at which the repository had every write; backedUp is when the last backup
 	// began. Both have monotonic readings.
@@ -59,7 +58,7 @@ type Follower struct {
 	following bool
 }
 
-// position is a place in a line.
+// position is a mark and the line that it belongs to.
 type position struct {
 	line string
 	mark backup.Mark
@@ -80,8 +79,8 @@ func (f *Follower) Following() bool {
 	return f.following
 }
 
-// Run follows until ctx ends. It retries whatever fails, and returns an error only if the repository
-// does not fit the configuration.
+// Run follows until ctx ends. It retries all failures, and returns an error only if the repository
+// does not match the configuration.
 func (f *Follower) Run(ctx context.Context) error {
 	var repository *backup.Repository
 	var due time.Duration
@@ -112,7 +111,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.failed(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// The files of a failed backup shorten the next attempt, unless they fill the disk.
+		// Do not prune after a failure, because the next attempt reuses the files. Prune if the disk is full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -136,7 +135,7 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	return ctx.Err() == nil
 }
 
-// resume takes up the line of the newest backup, and returns when the next backup is due.
+// resume continues the line of the newest backup, and returns the time until the next backup is due.
 func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
 	c, err := r.Catalog(ctx)
 	if err != nil || len(c.Backups) == 0 {
@@ -156,7 +155,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// A restart does not hide the lag.
+	// Start from the repository's times, so that a restart does not reset the lag.
 	now := f.cfg.Clock.Now()
 	f.covered, f.backedUp = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
 	f.at, f.based = &position{newest.Line, tip}, end.Revision == tip.Revision
@@ -172,7 +171,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	if err != nil {
 		return err
 	}
-	// Again, because somebody may have emptied it.
+	// Open the repository again, because an operator may have emptied it.
 	r, err := backup.OpenOrMake(ctx, f.cfg.Repository)
 	if err != nil {
 		return err
@@ -185,7 +184,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{begun: f.begun}
 	if p := to.Previous; p != nil {
-		// Half an interval allows for backups that came a little early.
+		// Take a full backup if this one is the closest to FullEvery. The extra half interval allows for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -203,8 +202,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// begun makes the segments continue from a backup that has just begun, unless they are in its line.
-// If they waited for its end, its revision might be compacted by then.
+// begun makes the segments continue from a backup that has just begun, unless they are already in its line.
+// They cannot wait until the backup ends, because its revision might be compacted by then.
 func (f *Follower) begun(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

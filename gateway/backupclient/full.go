@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// beginFull has the member make a checkpoint. That takes as long as a flush.
+// beginFull asks the member for a checkpoint, and waits for it. That takes as long as a flush.
 func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	client := backuppb.NewBackupClient(conn)
 	stream, err := client.Create(ctx)
@@ -39,7 +39,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	} else if c.begun != nil {
 		return errOldMember
 	}
-	// Now, and not after the transfer: the revision may be compacted by then.
+	// Request the hash now, because the revision may be compacted by the end of the transfer.
 	hash := make(chan *backup.Hash, 1)
 	go func() { hash <- askHash(ctx, conn, head) }()
 	c.manifest = m
@@ -54,7 +54,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	return nil
 }
 
-// askHash returns the member's hash of the backup, or nil if it has none that a restore can reproduce.
+// askHash returns the member's hash of the backup, or nil if the request fails or a restore could not
+// reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
@@ -69,7 +70,8 @@ type receiver struct {
 	progress Progress
 	report   func(Progress)
 
-	// chunk is the unread part of a message, and left that of the current file, chunk included.
+	// chunk is the unread part of the last message. left counts the unread bytes of the current file,
+	// including chunk.
 	chunk []byte
 	left  int64
 }

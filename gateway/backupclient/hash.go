@@ -24,6 +24,6 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-	// Before the first compaction the answer has -1.
+	// CompactRevision is -1 before the first compaction.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err
 }

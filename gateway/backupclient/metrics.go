@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// The values of the labels task and kind. The other kinds are those of backups.
+// The values of the labels task and kind. The other kinds are backup.KindFull and backup.KindIncremental.
 const (
 	taskSegment = "segment"
 	taskBackup  = "backup"

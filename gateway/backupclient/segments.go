@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// idleInterval is the time between two segments without changes. They show that a time is covered.
+	// idleInterval is the time between two segments without changes. Empty segments record that the repository
+	// covers an idle period.
 	idleInterval = 10 * time.Second
 	// headLimit is how long a member may take to begin a segment, before the next endpoint is tried.
 	headLimit = 10 * time.Second
@@ -30,12 +31,12 @@ type segmenter struct {
 	*Follower
 	repository *backup.Repository
 
-	// conn is nil after a failure. token is the metadata of its calls.
+	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
-	// first counts the failures of members. It selects the endpoint to try first.
+	// first selects the endpoint to try first. It is incremented whenever a member fails.
 	first int
-	// last is the head of the last segment, which was stored at stored.
+	// last is the head of the last stored segment, and stored is the time when it was stored.
 	last   backup.ChangesHead
 	stored time.Time
 	// logged is when a failure was last logged. It is zero while segments succeed.
@@ -113,7 +114,7 @@ func (s *segmenter) failure(ctx context.Context, err error) {
 
 var errNoHead = errors.New("the member has not begun to send the changes in time")
 
-// add stores the changes after a position, and returns their end.
+// add stores the changes after a position, and returns the mark at which they end.
 func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error) {
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
@@ -128,7 +129,7 @@ func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error
 		err = errNoHead
 	}
 	if err != nil {
-		// A new connection also gets a new token.
+		// Reconnect, which also replaces an expired token.
 		s.disconnect()
 		s.first++
 		return backup.Mark{}, err

@@ -28,7 +28,7 @@ func TestInstalled(t *testing.T) {
 	require.NoError(t, err)
 	etcdctl := strings.TrimSpace(string(out))
 
-	// A newer version of the same program.
+	// Package the same program as a newer version.
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: "v99.0.0", time: time.Unix(1_900_000_000, 0)}
 	p := &program{arch: runtime.GOARCH, binary: programOf(t), manual: []byte(".TH"), completions: map[string][]byte{"bash": {'\n'}, "fish": {'\n'}, "zsh": {'\n'}}}
 	require.NoError(t, r.packages(p))
@@ -92,7 +92,7 @@ func boot(t *testing.T, args ...string) {
 	root := filepath.Join(top, "root")
 	mount("overlay", root, fmt.Sprintf("lowerdir=/,upperdir=%s/upper,workdir=%s/work", top, top))
 
-	// The machine's /tmp is not the copy's.
+	// The copy has its own /tmp, so the files must be copied into it.
 	command := "/files/installed.sh"
 	for _, path := range append([]string{"testdata/installed.sh"}, args...) {
 		content, err := os.ReadFile(path)

@@ -22,7 +22,7 @@ type release struct {
 	root, out, work string
 	// version is the output of "git describe".
 	version string
-	// ldflags tell the program its version.
+	// ldflags are the linker flags that set the program's version.
 	ldflags string
 	// time is the time of the commit, and of all files.
 	time  time.Time
@@ -83,7 +83,7 @@ func (r *release) make() error {
 	return r.checksums()
 }
 
-// check refuses an impossible release before anything is built.
+// check validates the configuration before anything is built.
 func (r *release) check() error {
 	if !slices.Contains(r.archs, runtime.GOARCH) {
 		return fmt.Errorf("-archs must include this machine's architecture, %s, because the program writes its own manual", runtime.GOARCH)
@@ -157,7 +157,7 @@ func (r *release) build(p *program) error {
 	return nil
 }
 
-// libc returns the version of the C library that a compiler links, as its headers say.
+// libc returns the version of the C library that a compiler links, according to its headers.
 func libc(compiler string) (string, error) {
 	cmd := exec.Command(compiler, "-E", "-P", "-")
 	cmd.Stdin, cmd.Stderr = strings.NewReader("#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n"), os.Stderr

@@ -34,7 +34,7 @@ type packaged struct {
 	// content is nil if source names the file.
 	content []byte
 	source  string
-	// kind is files.Type...; empty for a plain file.
+	// kind is one of the files.Type constants, or "" for a plain file.
 	kind string
 }
 
@@ -73,7 +73,7 @@ func (r *release) packages(p *program) error {
 	return nil
 }
 
-// write makes a file of the release.
+// write creates a file of the release.
 func (r *release) write(name string, fill func(*os.File) error) error {
 	f, err := os.Create(filepath.Join(r.out, name))
 	if err != nil {

@@ -176,7 +176,7 @@ func checkRPM(t *testing.T, path string) {
 	require.Contains(t, lines, "/usr/lib/systemd/system/pebbledash-backup.service  -rw-r--r--")
 }
 
-// checkImage reads the archive as podman, docker and containerd do, and holds the image to
+// checkImage reads the archive as podman, docker and containerd do, and compares the image with
 // manifests/Containerfile.
 func checkImage(t *testing.T, r *release, path string) {
 	t.Helper()

@@ -11,7 +11,7 @@ var (
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )
 
-// packageVersion is a version as packages have it. Versions are in order: 1.0.0~rc.1, 1.0.0,
+// packageVersion is a version in the form of deb and rpm. Versions sort as: 1.0.0~rc.1, 1.0.0,
 // 1.0.0+5.gabc, 1.0.1. Before the first tag they are 0.0.0~TIME.COMMIT.
 type packageVersion struct{ number, prerelease, metadata string }
 

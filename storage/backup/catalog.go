@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Point is a revision, and the member's time when it was the newest.
+// Point is a revision, and a time at which that revision was the newest, by the member's clock.
 type Point struct {
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time"`
@@ -19,8 +19,8 @@ type Point struct {
 
 // Catalog lists the content of a repository.
 type Catalog struct {
-	// IDs are those of all backups, the oldest first. Backups has those whose manifests are intact, and
-	// Damaged the errors of the others.
+	// IDs lists all backups, the oldest first. Backups has the intact manifests, and Damaged has the errors
+	// of the other manifests by ID.
 	IDs     []string
 	Backups []*Manifest
 	Damaged map[string]error
@@ -34,11 +34,11 @@ type Catalog struct {
 	vanished error
 }
 
-// Line is one history of a cluster. A cluster that was restored or replaced begins a new one. A backup
-// of an older version is a line by itself, named by its ID.
+// Line is one history of a cluster. A cluster that was restored or replaced begins a new line. A backup
+// that an older version wrote is a line by itself, named by the backup's ID.
 type Line struct {
 	Name string
-	// Backups are sorted by revision, Segments as Repository.Segments returns them. Backups is not empty.
+	// Backups is sorted by revision, and is not empty. Segments is sorted by To and then by Time.
 	Backups  []*Manifest
 	Segments []Segment
 }
@@ -123,7 +123,7 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// s joins every span that it touches. A backup may lie within a segment.
+		// Merge all spans that s overlaps. There may be several, because a backup may lie within a segment.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -144,10 +144,10 @@ func (l *Line) Spans() (spans []Span) {
 	return spans
 }
 
-// Hole is a gap after a span that is followed by segments which no backup leads to. Either a segment was
+// Hole is a gap between a span and later segments, which therefore cannot be restored. Either a segment was
 // lost, or the follower has fallen behind a compaction and its next backup has not finished.
 type Hole struct {
-	// From is the end of the span. Next is the first of the segments, and To the end of the last.
+	// From is the end of the span. Next is the first segment after the gap, and To is the end of the last.
 	From, To Point
 	Next     Segment
 	// Bridged is true if the line has a later backup.
@@ -161,7 +161,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// A segment that reaches the backup shows no hole: Prune keeps it, and removes those before it.
+		// Ignore segments that reach the backup. Prune keeps them while it removes earlier segments, so they
+		// are no sign of a loss.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {
@@ -172,7 +173,7 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	return h
 }
 
-// String is for messages.
+// String describes the hole in messages.
 func (h *Hole) String() string {
 	return fmt.Sprintf("the changes of revisions %d to %d are missing, so the later segments up to revision %d cannot be restored",
 		h.From.Revision+1, h.Next.After, h.To.Revision)

@@ -23,11 +23,12 @@ import (
 //	'n'   a table of records: name, version
 //	'r'   a row of that table: key, value
 //	't'   a moment: revision, milliseconds since 1970
-//	'k'   a version up to After that still exists: main revision less the previous one, sub revision
-//	'v'   a version: main revision less the previous one, sub revision, create revision, version,
+//	'k'   a version up to After that still exists: main revision as a delta, sub revision
+//	'v'   a version: main revision as a delta, sub revision, create revision, version,
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
+// A delta is the difference from the main revision of the previous 'k' or 'v' record.
 // The kinds appear in this order. The format is part of the file format and of the protocol, and
 // should not be changed.
 const (
@@ -50,8 +51,8 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the compacted revision at that time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has freed some of the changes, deletions among them. The set then
-	// lists the older versions that remain, and leads only to To.
+	// Gap is true if a compaction has freed some of the changes, which may include deletions. The set then
+	// also lists the older versions that still exist. It can restore To, but no earlier revision.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases lists all leases, and not the changes since After.
 	AllLeases bool `json:"all_leases,omitempty"`
@@ -124,7 +125,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// Kept lists a version up to After that still exists. Calls come in revision order.
+// Kept lists a version up to After that still exists.
+// REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) Kept(rev mvcc.Revision) error {
 	w.revision(rev)
 	w.record(kindKept, nil)

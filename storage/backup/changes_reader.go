@@ -16,7 +16,7 @@ import (
 )
 
 // ChangesReader reads a change set (changes.go). It holds the state, the moments and one record in
-// memory. The checksum comes last: nothing can be trusted until Versions has returned nil.
+// memory. The checksum comes last, so the content is unverified until Versions has returned nil.
 type ChangesReader struct {
 	Head    ChangesHead
 	State   State
@@ -27,7 +27,7 @@ type ChangesReader struct {
 	kind    byte
 	rest    []byte
 	payload bytes.Buffer
-	// sum covers all records before the current one, next also the current one.
+	// sum is the checksum of the records before the current one. next includes the current record.
 	sum, next uint32
 	main      int64
 	err       error
@@ -72,7 +72,7 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// Kept returns the next version up to After that still exists, and false after the last.
+// Kept returns the next version up to After that still exists, and ok is false after the last.
 func (r *ChangesReader) Kept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err
@@ -111,14 +111,14 @@ func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error)
 	if r.kind != kindEnd || r.number() != int64(r.sum) || r.err != nil {
 		return errors.New("the changes have a wrong checksum")
 	}
-	// The layers below check their own sums at the end.
+	// Read to the end, so that zstd and age verify their own checksums.
 	if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
 		return errors.Join(errMalformed, err)
 	}
 	return nil
 }
 
-// advance reads the next record. Memory grows with the bytes that arrive, whatever length it claims.
+// advance reads the next record. It allocates only for bytes that arrive, so a corrupt length is harmless.
 func (r *ChangesReader) advance() {
 	if r.err != nil {
 		return
@@ -136,7 +136,7 @@ func (r *ChangesReader) advance() {
 		var part []byte
 		part, err = r.in.Peek(min(left, r.in.Size()))
 		r.payload.Write(part)
-		n, _ := r.in.Discard(len(part)) // They are buffered.
+		n, _ := r.in.Discard(len(part)) // Discarding buffered bytes cannot fail.
 		left -= n
 	}
 	if errors.Is(err, io.EOF) {

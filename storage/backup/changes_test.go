@@ -54,7 +54,7 @@ func describeChanges(data []byte) (string, error) {
 	return text, err
 }
 
-// TestChanges reads a change set, and refuses each truncation and each changed bit.
+// TestChanges reads a change set, and checks that the reader rejects each truncation and each flipped bit.
 func TestChanges(t *testing.T) {
 	data, want := sampleChanges(t)
 	got, err := describeChanges(data)

@@ -13,10 +13,10 @@ import (
 	"time"
 )
 
-// Creation adds one backup to a repository. It must be closed, and is for one goroutine.
+// Creation adds one backup to a repository. It must be closed, and is not safe for concurrent use.
 //
 // For a full backup call Has for each file, and Write if the repository lacks it. For an incremental
-// one call WriteIncrement. Then call Finish.
+// backup call WriteIncrement. Then call Finish.
 type Creation struct {
 	*Repository
 	// Previous is the newest backup whose manifest is intact, or nil.
@@ -98,8 +98,8 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether a file is stored with its size. A file of another size is written again, which
-// also repairs older backups.
+// has reports whether a file is stored with its size. A file with a wrong size is written again,
+// which also repairs the older backups that use it. Encryption makes an object larger than its file.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
@@ -176,10 +176,10 @@ func (c *Creation) CanExtend() bool {
 		!slices.ContainsFunc(p.allFiles(), func(f File) bool { return !c.has(f) })
 }
 
-// WriteIncrement makes the backup consist of Previous and a change set that follows it.
+// WriteIncrement makes the backup consist of Previous and the change set that follows Previous.
 // REQUIRES: CanExtend.
 func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
-	// Its checksum is not known before it is written.
+	// The name is random, because the checksum is not known until the increment is written.
 	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
 	w, err := c.putChanges(ctx, f.object(), changes)
 	if err != nil {
@@ -191,7 +191,7 @@ func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error 
 	return nil
 }
 
-// Finish adds the backup to the repository, durably. It fills in m's name, times and files.
+// Finish adds the backup to the repository, durably. It fills in m's ID, times and files.
 func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	now := c.clock.Now().UTC()
 	m.Format, m.Time = fullFormat, now

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The names that only a directory has. Part of the file format.
+// The names that exist in a directory but not in a bucket. Part of the file format.
 const (
 	lockName       = "lock"
 	createLockName = "create.lock"
@@ -28,8 +28,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp begins the temporary name of a segment. Its writer holds no lock, so Clean leaves it
-	// for segmentTempLife.
+	// segmentTemp is the prefix of a segment's temporary file. The writer of a segment holds no lock, so
+	// Clean removes such a file only after segmentTempLife.
 	segmentTemp     = "segment-"
 	segmentTempLife = time.Hour
 )
@@ -39,7 +39,7 @@ type directory struct {
 	fs    engine.FS
 	root  string
 	clock clock.Clock
-	// flocks is false on file systems that only this process has.
+	// flocks enables file locks. It is false if no other process can access the file system.
 	flocks bool
 }
 
@@ -92,7 +92,7 @@ func (d *directory) Put(_ context.Context, name string) (Upload, error) {
 	return u, err
 }
 
-// makeDir makes a directory and its parents, durably.
+// makeDir creates a directory and its parents, durably.
 func (d *directory) makeDir(dir string) error {
 	parent := d.fs.PathDir(dir)
 	if _, err := d.fs.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
@@ -116,7 +116,7 @@ type fileUpload struct {
 }
 
 func (u *fileUpload) Write(p []byte) (int, error) {
-	u.buf = append(u.buf[:0], p...) // A File may change its argument.
+	u.buf = append(u.buf[:0], p...) // File.Write may modify its argument.
 	return u.out.Write(u.buf)
 }
 
@@ -131,7 +131,7 @@ func (u *fileUpload) Commit() error {
 		err = d.fs.Rename(u.temp, to)
 		u.renamed = err == nil
 	}
-	// All of them: a writer may have been killed after it made one, and before it synced the parent.
+	// Sync all parent directories. Another writer may have created one, and been killed before it synced it.
 	for name := u.name; err == nil && name != "."; {
 		name = path.Dir(name)
 		err = engine.SyncDir(d.fs, d.path(name))
@@ -181,7 +181,8 @@ func (d *directory) Clean(context.Context) error {
 			return err
 		}
 	}
-	// A killed writer may have renamed a file without syncing its directory. The next backup reuses it.
+	// A killed writer may have renamed a file without syncing its directory. Sync now, because the next
+	// backup may reuse the file.
 	dirs, err := d.fs.List(d.path(filesName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -192,7 +193,7 @@ func (d *directory) Clean(context.Context) error {
 	return err
 }
 
-// Lock uses flock, which ends with the process. ToPrune also excludes readers, and ToCreate excludes
+// Lock uses flock, so a lock is released when its process exits. ToPrune also excludes readers, and ToCreate excludes
 // other creators.
 func (d *directory) Lock(_ context.Context, use Use) (Lock, error) {
 	var held flocks

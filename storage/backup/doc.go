@@ -5,11 +5,12 @@
 //
 // # Terms
 //
-//   - A full backup is a Pebble checkpoint. Its files are stored by their content, each once.
-//   - An incremental backup is the previous backup and an increment: the change set (changes.go) since.
+//   - A full backup is a Pebble checkpoint. Its files are named by their content, so backups share them.
+//   - An incremental backup is the previous backup plus an increment, which is the change set
+//     (changes.go) from that backup to this one.
 //   - A segment is the change set of a few seconds. Segments cover the moments between backups.
-//   - A line is one history. Backups and segments combine only within a line, and a member confirms by a
-//     [Mark] that it continues one.
+//   - A line is one unbroken history of a cluster. Backups and segments combine only within a line. A member
+//     checks a [Mark] to confirm that its history continues a line.
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //
@@ -29,13 +30,13 @@
 // # Invariants
 //
 //  1. An object is visible only when it is complete and durable. So a killed writer or a full disk leaves
-//     the existing ones intact.
-//  2. A manifest exists only if all its files do. It is written last. Only Prune removes anything, and
-//     it removes manifests first.
+//     the existing objects intact.
+//  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
+//     objects, and it removes manifests first.
 //  3. Prune does not begin to remove beside a Creation, whose files no manifest names yet. If Prune loses
 //     its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
-//  4. Segments need no lock. Those of two writers overlap, and a restore skips the changes it has.
+//  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
 //  5. Retention does not read the clock: see steady in retention.go.
 //
-// A Repository may be used concurrently. A Creation and a Restore are for one goroutine.
+// A Repository may be used concurrently. A Creation and a Restore may not.
 package backup

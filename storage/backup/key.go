@@ -14,12 +14,12 @@ type Key struct {
 	recipient  age.Recipient
 }
 
-// ParseKey reads a file of age identities, as age-keygen writes it. The first identity encrypts,
-// and each may decrypt.
+// ParseKey reads a file of age identities, as age-keygen writes it. The first identity is used
+// to encrypt, and all are tried to decrypt.
 func ParseKey(in io.Reader) (*Key, error) {
 	identities, err := age.ParseIdentities(in)
 	if err != nil {
-		// The library's error may quote the file.
+		// Drop the library's error, because it may quote the secret key.
 		return nil, errors.New("it is not a file of age identities; make one with \"pebbledash backup keygen\" or age-keygen")
 	}
 	switch first := identities[0].(type) {
@@ -47,7 +47,7 @@ type encryptedUpload struct {
 	plain io.WriteCloser
 }
 
-// encrypt returns u unchanged if k is nil.
+// encrypt returns an Upload that encrypts into u. If k is nil, it returns u.
 func (k *Key) encrypt(u Upload) (Upload, error) {
 	if k == nil {
 		return u, nil
@@ -69,7 +69,7 @@ func (u *encryptedUpload) Commit() error {
 	return u.Upload.Commit()
 }
 
-// decrypt returns in unchanged if k is nil.
+// decrypt returns a reader that decrypts its argument. If k is nil, it returns the argument.
 func (k *Key) decrypt(in io.Reader) (io.Reader, error) {
 	if k == nil {
 		return in, nil

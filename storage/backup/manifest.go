@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The formats of manifests. A full backup has the first, so that older versions can restore it.
+// The formats of manifests. A full backup has fullFormat, so that older versions can restore it.
 const (
 	fullFormat        = 1
 	incrementalFormat = 2
@@ -30,12 +30,12 @@ type Manifest struct {
 	ID string `json:"id"`
 	// Time is the writer's time when the backup was added.
 	Time time.Time `json:"time"`
-	// ClusterID, MemberID, Member and Version describe the member that sent it.
+	// ClusterID, MemberID, Member and Version describe the member that sent the backup.
 	ClusterID string `json:"cluster_id"`
 	MemberID  string `json:"member_id"`
 	Member    string `json:"member"`
 	Version   string `json:"version"`
-	// Revision is that of the backup. Compacted is the compacted revision, or 0.
+	// Revision is the backup's revision. Compacted is the compacted revision, or 0.
 	Revision  int64 `json:"revision"`
 	Compacted int64 `json:"compacted"`
 	// Routes is the cluster's route.Table.
@@ -43,10 +43,10 @@ type Manifest struct {
 	// Alarms are the active alarms, for people to read. A restore takes them from the files.
 	Alarms []string `json:"alarms,omitempty"`
 	// BasedOn is the previous backup in the repository, or "". NewBytes counts the bytes that this
-	// one has added.
+	// backup has added.
 	BasedOn  string `json:"based_on,omitempty"`
 	NewBytes int64  `json:"new_bytes"`
-	// Files are those of a Pebble checkpoint, sorted by name.
+	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
 	// Line names the history that the backup belongs to. Mark identifies Revision in it, and MemberTime
@@ -54,13 +54,13 @@ type Manifest struct {
 	Line       string    `json:"line,omitempty"`
 	Mark       Mark      `json:"mark,omitzero"`
 	MemberTime time.Time `json:"member_time,omitzero"`
-	// Unconfirmed is true if the backup begins a line only because the member could not check the previous
-	// one, for example without a quorum. The member may have lagged.
+	// Unconfirmed is true if the backup begins a new line only because the member could not check the
+	// previous line, for example because it had no quorum. The member's data may be stale.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
-	// Hash is the member's HashKV at Revision, if it was asked.
+	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
-	// SteadyTime is Time without jumps of the clock, and Interval the difference to the Time of the
-	// previous backup. See steady in retention.go.
+	// SteadyTime is Time without jumps of the clock, and Interval is the time since the previous
+	// backup. See steady in retention.go.
 	SteadyTime time.Time     `json:"steady_time,omitzero"`
 	Interval   time.Duration `json:"interval,omitempty"`
 
@@ -70,7 +70,7 @@ type Manifest struct {
 	Increments []File      `json:"increments,omitempty"`
 }
 
-// Checkpoint describes the state in a backup's Files. Newer versions in the files do not count.
+// Checkpoint describes the state in a backup's Files. A restore drops versions that are newer than Mark.
 type Checkpoint struct {
 	Mark       Mark      `json:"mark"`
 	Compacted  int64     `json:"compacted"`
@@ -111,7 +111,7 @@ func (m *Manifest) steadyTime() time.Time { return cmp.Or(m.SteadyTime, m.Time) 
 
 // Point returns the moment of the backup.
 func (m *Manifest) Point() Point {
-	// The names of segments have milliseconds.
+	// Truncate to the precision of the times in the names of segments.
 	return Point{m.Revision, cmp.Or(m.MemberTime, m.Time).Truncate(time.Millisecond)}
 }
 
@@ -137,8 +137,8 @@ const (
 // incrementPrefix begins the name of an increment. The rest is random.
 const incrementPrefix = "increment-"
 
-// object returns the file's name in the repository. The first digits of a checksum are a directory, so
-// that none grows too large.
+// object returns the file's name in the repository. The first two digits of the checksum name a
+// subdirectory, so that no directory grows too large.
 func (f File) object() string {
 	if strings.HasPrefix(f.Name, incrementPrefix) {
 		return path.Join(filesName, "increments", f.Name)
@@ -208,7 +208,7 @@ func (m *Manifest) check() error {
 	return nil
 }
 
-// check refuses names that could lead out of a directory.
+// check rejects a negative size, and names that could escape from a directory.
 func (f File) check() error {
 	if f.Name == "" || f.Name == "." || f.Name == ".." || strings.ContainsAny(f.Name+f.Generation, "/\\\x00") || f.Size < 0 {
 		return fmt.Errorf("bad file %q of %d bytes", f.Name, f.Size)

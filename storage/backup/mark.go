@@ -8,13 +8,13 @@ import (
 )
 
 // Mark identifies a revision of one history. A cluster that was restored, rolled back or replaced
-// uses the same revision numbers for other changes, so a number alone does not. Its JSON is part of
+// uses the same revision numbers for other changes, so a revision number is not enough. Its JSON is part of
 // the file format.
 type Mark struct {
 	Revision int64 `json:"revision"`
-	// Sum is the ChangeSum of the revision's first change, or 0 if it has none.
+	// Sum is the ChangeSum of the revision's first change, or 0 if the revision has no changes.
 	Sum uint32 `json:"sum"`
-	// Lineage is made and checked by members. It is opaque to all others.
+	// Lineage is created and checked by members. It is opaque to clients.
 	Lineage string `json:"lineage"`
 }
 

@@ -12,14 +12,14 @@ import (
 // Latest stands for the newest moment of a repository that has one cluster.
 const Latest = "latest"
 
-// Plan says how to restore a moment.
+// Plan describes how to restore a moment.
 type Plan struct {
-	// Point is the moment. Its Time is that of the leases, users and roles.
+	// Point is the moment. Its Time is the time at which the leases, users and roles were read.
 	Point
 	Line   string
 	Backup *Manifest
 	// Segments follow the backup. They may overlap. If Partial is true, the last one ends after the
-	// moment: only its changes up to Revision count.
+	// moment: only its changes up to Revision are applied.
 	Segments []Segment
 	Partial  bool
 }
@@ -29,7 +29,7 @@ func (m *Manifest) Plan() *Plan {
 	return &Plan{Point: m.Point(), Line: cmp.Or(m.Line, m.ID), Backup: m}
 }
 
-// Bytes returns how much the plan reads.
+// Bytes returns how many bytes a restore of the plan reads.
 func (p *Plan) Bytes() int64 {
 	n := p.Backup.Bytes()
 	for _, s := range p.Segments {
@@ -74,8 +74,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no line %q; see \"pebbledash backup list\"", c.repository, name)
 }
 
-// Now returns the plan for the newest moment of a line. "" is the line with the newest backup, unless the
-// same cluster has come further in another one. Now fails if that moment lies behind a hole.
+// Now returns the plan for the newest moment of a line. "" selects the line with the newest backup,
+// unless another line has a later state of the same cluster. Now fails if a hole precedes that moment.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; it may have begun a new line, so name a moment or a line", c.Damaged[c.IDs[n-1]])
@@ -97,7 +97,8 @@ func (c *Catalog) Now(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// lineEnd is the newest point of a line. plan leads to it, or to the hole before it.
+// lineEnd is the newest point of a line. plan restores that point or, if hole is not nil, the last point
+// before the hole.
 type lineEnd struct {
 	Point
 	plan *Plan
@@ -151,7 +152,7 @@ func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) 
 
 // lineAt returns nil if the line does not cover the moment.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// Of the pairs of steps around a time the closest counts. Others enclose a jump of the clock.
+	// After a jump of the clock, several pairs of steps may enclose a time. Choose the closest pair.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -183,11 +184,11 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the greatest time between two steps that is never taken for a jump of the clock.
+// minJump is the time by which two steps must differ before jumpsOver suspects a jump of the clock.
 const minJump = time.Minute
 
 // jumpsOver reports whether a time lies between a step and the next one only because a clock has jumped.
-// Then an earlier step is after the time, or a later one before it.
+// The evidence is an earlier step that is after the time, or a later step that is before it.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
@@ -197,7 +198,7 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
-// revisionAt returns the newest revision at a time between a step and the next one, as the history does.
+// revisionAt returns the newest revision at time t, which lies between the step before and the next step.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, before int, t time.Time) (int64, error) {
 	from := span.steps[before]
 	s := span.covering(before)
@@ -227,7 +228,7 @@ func (span *Span) covering(i int) *Segment {
 	return nil
 }
 
-// plan returns the plan for a revision between the step last and the next one.
+// plan returns the plan for a revision between steps[last] and the next step.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {
@@ -236,7 +237,7 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// With two writers a segment may follow a hole that only a longer one fills.
+		// Skip a segment that begins after the reached revision. A longer segment of a second writer covers it.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}
@@ -247,7 +248,7 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	return p
 }
 
-// notCovered names the nearest moments that are covered.
+// notCovered returns an error that names the nearest moments that are covered.
 func notCovered(lines []*Line, at Point) error {
 	compare := func(a, b Point) int {
 		if at.Revision != 0 {
@@ -276,7 +277,7 @@ func notCovered(lines []*Line, at Point) error {
 	return fmt.Errorf("%s; see \"pebbledash backup list\"", text)
 }
 
-// String is for messages.
+// String describes the point in messages.
 func (p Point) String() string {
 	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format(time.RFC3339))
 }

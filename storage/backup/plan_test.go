@@ -90,7 +90,7 @@ func TestPlans(t *testing.T) {
 		{Revision: 75}:     "nearest before it is revision 60 (2026-01-02T03:05:05Z); the nearest after it is revision 90",
 		{Revision: 96}:     "96 from 90,99 partial=true",
 		{Revision: 99}:     "set --line",
-		{Time: second(-1)}: "does not cover", // Only a jump encloses these two.
+		{Time: second(-1)}: "does not cover", // Only a jump of the clock encloses this time and the next.
 		{Time: second(75)}: "does not cover",
 		{Time: second(1)}:  "10 from 10 partial=false",
 		{Time: second(5)}:  "15 from 10,20 partial=true",
@@ -104,7 +104,7 @@ func TestPlans(t *testing.T) {
 	require.Equal(t, "99 from 90,99 partial=false", describe(c.Now(backup.LineName("a"))))
 }
 
-// TestRetention follows for weeks, and prunes after each backup.
+// TestRetention adds hourly backups for ten days, and prunes after each.
 func TestRetention(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	rule := backup.Retention{Within: 3 * time.Hour, Hourly: 5, Daily: 2, Weekly: 2}
@@ -123,7 +123,8 @@ func TestRetention(t *testing.T) {
 		hour(now)
 		now = now.Add(time.Hour)
 	}
-	// The last of the previous week, of the previous day, five hours, and three of them without gaps.
+	// Kept are the last backups of the previous week and the previous day, five hourly backups, and every
+	// moment of the last three hours.
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2240-2240 a:2250-2290 ", coverage(t, cfg))
 
 	hour(now.AddDate(10, 0, 0))
@@ -138,7 +139,8 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of a line stays")
 }
 
-// TestRetentionWithoutSchedule: one "backup create" with a wrong clock ages the others by one interval.
+// TestRetentionWithoutSchedule checks that a "backup create" with a wrong clock ages the other backups by
+// only one interval.
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
@@ -150,8 +152,8 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine: a member without a quorum, or an older version, adds a backup of
-// another line, and the follower goes on in its own.
+// TestRetentionKeepsTheFollowedLine checks that the follower's line stays restorable when a member without
+// a quorum, or an older version, adds a backup to another line.
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -168,7 +170,7 @@ func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	require.Equal(t, "b:40-40 ", coverage(t, cfg))
 }
 
-// TestNowBehindDamage: the end of an older line is not the newest moment.
+// TestNowBehindDamage checks that Now does not fall back to an older line if the newest manifest is damaged.
 func TestNowBehindDamage(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -182,12 +184,13 @@ func TestNowBehindDamage(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestHoles: the changes of revisions 21 to 30 are lost, or were compacted before they were stored.
+// TestHoles checks Find and Verify when the changes of revisions 21 to 30 are lost, or were compacted before
+// they were stored.
 func TestHoles(t *testing.T) {
 	const hole = "revisions 21 to 30 are missing, so the later segments up to revision 50"
 	for _, compacted := range []int64{5, 25} {
 		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-		// The files are no store, so Verify always finds other damage too.
+		// The files are not a real checkpoint, so Verify always finds other damage too.
 		damage := func() (text string) {
 			c := catalog(t, cfg)
 			scratch := backup.Scratch{FS: engine.NewMem(), Dir: "s", Progress: func(int64) {}}
@@ -221,7 +224,8 @@ func TestHoles(t *testing.T) {
 	}
 }
 
-// TestLatestOfTwoLines: the followed line ends at revision 30, and a later backup begins another one.
+// TestLatestOfTwoLines checks which moment is Latest if the followed line ends at revision 30, and a later
+// backup begins another line.
 func TestLatestOfTwoLines(t *testing.T) {
 	for name, c := range map[string]struct {
 		revision, want int64

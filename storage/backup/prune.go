@@ -13,7 +13,7 @@ import (
 type Pruned struct {
 	// Removed are the IDs of the removed backups.
 	Removed []string
-	// Files counts the removed files and segments, Bytes their size.
+	// Files counts the removed files and segments, and Bytes is their total size.
 	Files int
 	Bytes int64
 }
@@ -60,7 +60,7 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	for _, s := range c.unneededSegments(kept) {
 		unneeded[s.object()] = s.Size
 	}
-	// Manifests go first, and durably: none may return after a loss of power when its files are gone.
+	// Remove the manifests first, and durably. Otherwise a power failure could leave a manifest without files.
 	if err := r.remove(ctx, lock, manifests); err != nil {
 		return p, err
 	}
@@ -115,7 +115,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	}
 	for _, id := range c.IDs {
 		// A manifest that looks damaged may only need another key or a newer version. Its time and its files
-		// are unknown, so it may go only by a rule that counts, and if enough newer ones are intact.
+		// are unknown, so only a rule with Last alone may remove it, and only if Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to give up this backup, remove its manifest and prune again", err)
@@ -124,7 +124,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if len(c.Backups) == 0 {
 		return nil
 	}
-	// The older backups may be the only ones that can be restored.
+	// If the newest backup lacks a file, the older ones may be the only backups that can be restored.
 	newest := c.Backups[len(c.Backups)-1]
 	for _, f := range newest.allFiles() {
 		if _, ok := stored[f.object()]; !ok {
@@ -134,9 +134,10 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments before the first backup of each line that keeps its segments.
+// unneededSegments returns the segments that no kept backup needs. In each line these are the segments
+// before the first backup whose entry in kept is true.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// The next backup of a line without one has a later revision than these segments.
+	// Orphans are useless, because the next backup of their line will be newer than they are.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })

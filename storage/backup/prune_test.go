@@ -13,7 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestPruneWithoutOneKey: a key file that has lost an identity makes backups look damaged.
+// TestPruneWithoutOneKey checks that Prune keeps backups that only look damaged, because the key file lacks
+// their identity.
 func TestPruneWithoutOneKey(t *testing.T) {
 	first, err := backup.NewKeyFile()
 	require.NoError(t, err)
@@ -42,7 +43,7 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	require.Equal(t, []string{m.ID}, p.Removed)
 }
 
-// TestPruneWithHiddenManifest: a manifest that is listed, and then not found, still needs its files.
+// TestPruneWithHiddenManifest checks that Prune keeps the files of a manifest that is listed but not found.
 func TestPruneWithHiddenManifest(t *testing.T) {
 	mem := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: mem}
@@ -59,7 +60,7 @@ func TestPruneWithHiddenManifest(t *testing.T) {
 	check(t, cfg, m.ID, content{"x": "1"})
 }
 
-// TestPruneWithIncompleteBackup: a backup that lacks a file does not replace one that can be restored.
+// TestPruneWithIncompleteBackup checks that Prune keeps the older backups while the newest lacks a file.
 func TestPruneWithIncompleteBackup(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	one, two := content{"x": "1"}, content{"x": "2"}

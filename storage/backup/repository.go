@@ -29,19 +29,19 @@ const (
 	manifestSuffix = ".json"
 )
 
-// maxManifestBytes bounds a manifest. A million files take less.
+// maxManifestBytes bounds the size of a manifest. It is enough for a million files.
 const maxManifestBytes = 256 << 20
 
-// Config says where a repository is.
+// Config describes the location and the key of a repository.
 type Config struct {
-	// Store holds the repository. If it is nil, the directory Dir of FS does. A nil FS is the operating
-	// system's, and only that one is locked.
+	// Store holds the repository. If Store is nil, the repository is the directory Dir on FS. FS defaults
+	// to the operating system's file system. Directories on other file systems are not locked.
 	Store Store
 	Dir   string
 	FS    engine.FS
 	// Key is nil for a repository that is not encrypted.
 	Key *Key
-	// Clock is the real one if it is nil.
+	// Clock defaults to the system clock.
 	Clock clock.Clock
 }
 
@@ -50,7 +50,7 @@ type Repository struct {
 	store Store
 	key   *Key
 	clock clock.Clock
-	// encoders and decoders hold those of zstd, which take megabytes to set up.
+	// encoders and decoders pool zstd's encoders and decoders, which allocate megabytes each.
 	encoders, decoders sync.Pool
 }
 
@@ -67,13 +67,13 @@ const (
 	maxLabelBytes   = 64 << 10
 )
 
-// MismatchError means that the store holds something else than the Config expects. Retrying does not help.
+// MismatchError means that the store's content does not match the Config. Retrying does not help.
 type MismatchError struct{ error }
 
 // Open opens an existing repository.
 func Open(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, false) }
 
-// OpenOrMake opens a repository, and makes it if the store is empty.
+// OpenOrMake opens a repository, and creates it if the store is empty.
 func OpenOrMake(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, true) }
 
 func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
@@ -147,12 +147,12 @@ func (r *Repository) checkLabel(content []byte) error {
 	return nil
 }
 
-// make writes the label, unless the store holds something else.
+// make writes the label, unless the store contains foreign objects.
 func (r *Repository) make(ctx context.Context) error {
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		top, _, _ := strings.Cut(name, "/")
 		if slices.Contains([]string{labelName, lockName, createLockName, backupsName, filesName, changesName, tempName}, top) {
-			return nil // Another writer is making it, or was killed.
+			return nil // Another writer is creating the repository, or was killed while doing so.
 		}
 		return MismatchError{fmt.Errorf("it has no %s, and is not empty either (%s): choose a place of its own", labelName, top)}
 	})
@@ -178,8 +178,8 @@ func (r *Repository) make(ctx context.Context) error {
 	return nil
 }
 
-// Lock locks the repository, or returns ErrInUse. A reader takes ToRead to keep Prune away from a
-// directory.
+// Lock locks the repository, or returns ErrInUse. A reader takes ToRead to keep Prune from running in a
+// directory meanwhile.
 func (r *Repository) Lock(ctx context.Context, use Use) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {
@@ -217,7 +217,7 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 	return err
 }
 
-// watchedReader remembers an error of the store, which the layers above may report as damage.
+// watchedReader records a read error of the store. Decryption and decompression would report it as damage.
 type watchedReader struct {
 	io.Reader
 	err error
@@ -231,7 +231,7 @@ func (w *watchedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// damagedError says that an object could be read, and makes no sense. Reading it again does not help.
+// damagedError means that an object was read, but its content is invalid. Reading it again does not help.
 type damagedError struct{ error }
 
 func (e damagedError) Unwrap() error { return e.error }

@@ -92,7 +92,7 @@ func catalog(t *testing.T, cfg backup.Config) *backup.Catalog {
 	return c
 }
 
-// check reads a backup again.
+// check requires that a backup has the given content.
 func check(t *testing.T, cfg backup.Config, id string, c content) {
 	t.Helper()
 	r := open(t, cfg)
@@ -112,11 +112,11 @@ func check(t *testing.T, cfg backup.Config, id string, c content) {
 	}
 }
 
-// whole reads all backups.
+// whole requires that all backups can be read.
 func whole(t *testing.T, cfg backup.Config) {
 	t.Helper()
 	if _, err := cfg.FS.Stat("r/REPOSITORY"); err != nil {
-		return // not made yet
+		return // The repository was not created yet.
 	}
 	r := open(t, cfg)
 	ids, err := r.IDs(t.Context())
@@ -165,7 +165,7 @@ func TestRepository(t *testing.T) {
 	require.ErrorContains(t, err, "at least one is kept")
 }
 
-// TestLocks checks that a prune excludes everything, and a create only other creates.
+// TestLocks checks that a prune excludes everything, and that a backup excludes other backups.
 func TestLocks(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
 	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -187,7 +187,7 @@ func TestLocks(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestLatest refuses "latest" if the repository has several clusters.
+// TestLatest checks that "latest" is refused if the repository has several clusters.
 func TestLatest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	first, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -245,7 +245,7 @@ func TestEncryption(t *testing.T) {
 	require.NotContains(t, err.Error(), "HUNTER")
 }
 
-// TestRefuses covers other directories, newer formats, and unsafe file names.
+// TestRefuses checks that foreign directories, newer formats and unsafe file names are refused.
 func TestRefuses(t *testing.T) {
 	dir := t.TempDir()
 	cfg := backup.Config{Dir: dir}
@@ -291,7 +291,7 @@ func TestPruneKeepsWhatItCantRead(t *testing.T) {
 }
 
 // history adds backups and prunes until the first error, and returns the backups that must exist then.
-// One whose creation has failed may exist too.
+// A backup whose creation has failed may exist too.
 func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, of map[string]content, err error) {
 	of = map[string]content{}
 	for i := range steps {
@@ -303,7 +303,7 @@ func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, 
 		kept = append(kept, m.ID)
 		of[m.ID] = c
 		if i%3 == 2 {
-			// Whether it fails or not: at most the older ones are gone.
+			// The two newest backups must survive, even if the prune fails.
 			kept = kept[len(kept)-2:]
 			if _, err := prune(ctx, cfg, 2); err != nil {
 				return kept, of, err
@@ -313,7 +313,7 @@ func history(ctx context.Context, cfg backup.Config, steps int) (kept []string, 
 	return kept, of, nil
 }
 
-// TestCrashes loses the power, or fills the disk, at each write to the file system. Every acknowledged
+// TestCrashes simulates a power failure, and a full disk, at each write to the file system. Every acknowledged
 // backup must be intact, and the next one must succeed.
 func TestCrashes(t *testing.T) {
 	const steps = 7

@@ -17,7 +17,7 @@ import (
 )
 
 // Copy writes the checkpoint of a backup into an existing directory, durably, and checks it. It reports
-// the bytes that it reads to progress. It makes no links, which would let a member damage the backup.
+// the bytes that it reads to progress. It never uses hard links, through which a member could damage the backup.
 func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir string, progress func(n int64)) error {
 	buf := make([]byte, 256<<10)
 	for _, f := range m.Files {
@@ -84,10 +84,10 @@ type Restore struct {
 	Keep func(table, row string) bool
 	// Bump is added to the revision. If it is not 0, the new revision is compacted.
 	Bump int64
-	// Progress is called with the bytes that are read.
+	// Progress is called with the number of bytes of each read.
 	Progress func(n int64)
 
-	// Revision and Compacted are those of the new state, after Run.
+	// Run sets Revision and Compacted to the revision and the compacted revision of the new state.
 	Revision, Compacted int64
 
 	groups []mvcc.GroupID
@@ -95,13 +95,13 @@ type Restore struct {
 	// at is the revision that the state has reached. Its Lineage is not used.
 	at     Mark
 	leases *leaseSet
-	// state is that of the last complete change set, or nil.
+	// state is the State of the last complete change set, or nil.
 	state *State
 	// leasesSum is the checksum of the restored leases. Run sets it only if the plan has segments.
 	leasesSum uint32
 }
 
-// Run makes the state that of the plan's moment.
+// Run advances the checkpoint in DB to the plan's moment.
 func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	routes, err := route.Decode(p.Backup.Routes)
 	if err != nil {
@@ -128,9 +128,9 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	return err
 }
 
-// Source describes the restored state, after Run. Members refuse each other if it differs, so it names
-// the leases and records by their content, and not by the segment that had them. Part of the protocol
-// between members.
+// Source describes the restored state, after Run. Members with different sources refuse each other. So
+// Source identifies leases and records by their content, which several segments may share. It is part of the
+// protocol between members.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
@@ -213,7 +213,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.mention(l)
 	}
-	// sum is the set's own ChangeSum of the reached revision.
+	// sum is the ChangeSum of revision from according to this set. It must equal from.Sum.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -5,25 +5,27 @@ import (
 	"time"
 )
 
-// Retention says which backups Prune keeps: each that one of the rules names, and always the newest.
+// Retention selects the backups that Prune keeps. A backup is kept if any field selects it. The newest
+// backup is always kept.
 type Retention struct {
-	// Last keeps the newest backups, and every moment since the oldest of them.
+	// Last keeps this many of the newest backups, and every moment since the oldest of them.
 	Last int
-	// Within keeps every moment of that long a time before the newest backup, and since.
+	// Within keeps every moment that is at most this much older than the newest backup.
 	Within time.Duration
-	// Hourly, Daily and Weekly keep the last backup of that many hours, days and weeks that have one.
+	// Hourly, Daily and Weekly keep the last backup of each of this many hours, days and weeks. Periods
+	// without a backup do not count.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is the time by which steady always lets a backup follow the previous one.
+// minInterval is the least limit that steady puts on the time between two unscheduled backups.
 const minInterval = time.Hour
 
 // steady returns the SteadyTime and the Interval of a backup that is added now.
 //
-// Retention reads only steady times, and never the clock. From one backup to the next they advance as
-// the clock does, but never backwards, and by no more than was to be expected: by the scheduled interval,
-// or without a schedule by the previous one. So a clock that jumps ages the backups no more than an
-// ordinary backup does, and a time without backups does not age them at all.
+// Retention reads only steady times, and never the clock. From one backup to the next, steady time
+// advances with the clock, but never backwards, and by at most the expected interval. That is the scheduled
+// interval or, without a schedule, the previous interval. So neither a jump of the clock nor a long pause
+// makes the backups more than one interval older.
 func steady(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -62,13 +64,14 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], first = true, m
 	}
-	// The end of a line is the last moment before a disaster. It stays as long as older backups do.
+	// The end of a line may be the last moment before a disaster. Keep it as long as any older backup is kept.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// A follower may have gone on in this line while another writer added first to another one.
+		// A follower may have continued this line while another writer added the backup first to another line.
+		// Keep the backup on which the follower's segments are based.
 		if n := len(l.Segments); l.Name != first.Line && n > 0 && l.Segments[n-1].Time.After(first.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < first.ID {

@@ -20,9 +20,9 @@ const (
 // Scratch is a directory into which moments are restored for reading.
 type Scratch struct {
 	FS engine.FS
-	// Dir is made for each restore, and removed with all its content afterwards.
+	// Dir is created for each restore, and removed with all its content afterwards.
 	Dir string
-	// Progress is called with the bytes that are read from the repository.
+	// Progress is called with the number of bytes of each read from the repository.
 	Progress func(n int64)
 }
 
@@ -86,7 +86,7 @@ func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 // Compacted returns the compacted revision, or 0.
 func (r *Restored) Compacted() int64 { return r.restore.Compacted }
 
-// Hash returns what etcd's HashKV would at the restored revision, after a compaction at compacted.
+// Hash returns etcd's HashKV at the restored revision, as if the store were compacted at compacted.
 func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	stores, err := r.stores()
 	if err != nil {
@@ -96,7 +96,7 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	return sum, err
 }
 
-// Keys calls fn for the keys of a span that exist and that wanted accepts, group by group. The version
+// Keys calls fn for each existing key in span that wanted accepts, group by group. The version
 // is valid only during the call.
 func (r *Restored) Keys(ctx context.Context, span mvcc.Span, wanted func(key []byte) bool, fn func(*mvcc.Version) error) error {
 	stores, err := r.stores()

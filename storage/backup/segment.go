@@ -18,10 +18,10 @@ import (
 // Segment is a change set without a gap, which a follower has stored between backups.
 type Segment struct {
 	Line string
-	// After, To and Time are those of its ChangesHead.
+	// After, To and Time are copied from the segment's ChangesHead.
 	After, To int64
 	Time      time.Time
-	// Size is that of the stored object.
+	// Size is the size of the stored object.
 	Size int64
 }
 
@@ -70,8 +70,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the mark of the greatest revision in a line's segments and in a backup, which may be nil.
-// It returns the zero Mark if there is neither. It skips segments that are damaged.
+// Tip returns the newest mark among a line's intact segments and the backup m, which may be nil. It returns
+// the zero Mark if there is neither a segment nor a backup.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -133,7 +133,7 @@ func (r *Repository) putChanges(ctx context.Context, name string, changes io.Rea
 	return w, r.writeError(u.Commit())
 }
 
-// decodeChanges calls fn with the change set that is compressed in stored.
+// decodeChanges decompresses stored, and calls fn with the change set.
 func (r *Repository) decodeChanges(name string, stored io.Reader, fn func(*ChangesReader) error) (err error) {
 	z, ok := r.decoders.Get().(*zstd.Decoder)
 	if !ok {

@@ -24,7 +24,7 @@ type Store interface {
 	Lock(ctx context.Context, use Use) (Lock, error)
 	// LocksExpire reports whether a process can lose its lock without noticing, because it was frozen.
 	LocksExpire() bool
-	// Clean tidies up after killed writers.
+	// Clean removes the unfinished uploads of killed writers.
 	// REQUIRES: the repository is locked with ToCreate or ToPrune.
 	Clean(ctx context.Context) error
 }
@@ -32,7 +32,7 @@ type Store interface {
 // Upload is an object that is being written.
 type Upload interface {
 	io.Writer
-	// Commit makes the object visible, whole and durable. It replaces an object of the same name.
+	// Commit makes the object visible, atomically and durably. It replaces an object of the same name.
 	Commit() error
 	// Abort drops the object. It does nothing after a successful Commit.
 	Abort()
@@ -41,16 +41,16 @@ type Upload interface {
 // Use is the purpose of a lock. ToPrune excludes every other writer.
 type Use string
 
-// The uses. Segments are added without a lock.
+// The purposes of locks. Segments are added without a lock.
 const (
 	ToRead   Use = "read"
 	ToCreate Use = "create"
 	ToPrune  Use = "prune"
 )
 
-// Lock is a lock of a repository.
+// Lock is a held lock on a repository.
 type Lock interface {
-	// Err returns an error if the lock may have been lost. The holder checks it before it adds a
+	// Err returns an error if the lock may have been lost. The holder calls Err before it adds a
 	// manifest or removes anything.
 	Err() error
 	io.Closer

@@ -12,17 +12,17 @@ import (
 type Verified struct {
 	ID       string
 	Revision int64
-	// Rows are those of all groups.
+	// Rows counts the rows of all groups.
 	Rows mvcc.Rows
 	// Hash is etcd's HashKV of the keys at Revision, without their history.
 	Hash uint32
 	// EqualsMember is true if the restored backup has the hash that the member reported. EqualsChanges is
 	// true if the previous backup and the segments lead to the same hash.
 	EqualsMember, EqualsChanges bool
-	// Segments is the number of segments that were applied, and Reached the revision after them.
+	// Segments is the number of segments that were applied, and Reached is the revision after them.
 	Segments int
 	Reached  int64
-	// Damage is empty if all is well.
+	// Damage describes each problem that was found.
 	Damage []string
 }
 
@@ -31,7 +31,7 @@ type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
 	next *Manifest
-	// hole is the one at which the plan ends, or nil.
+	// hole is the hole at which the plan ends, or nil.
 	hole *Hole
 }
 
@@ -59,11 +59,11 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 	return checks
 }
 
-// Verify restores each backup into the scratch directory, compares its rows with each other as
+// Verify restores each backup into the scratch directory, checks the consistency of its rows as
 // "pebbledash verify" does, and compares hashes. It calls done with each result, and returns an error
 // only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, done func(Verified)) error {
-	// replayed has the hashes that segments have led to, by the ID of the backup that must equal them.
+	// replayed maps the ID of a backup to the hash that the previous backup and its segments produced.
 	replayed := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup

@@ -34,7 +34,7 @@ S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web iden
 	return cmd
 }
 
-// repositoryFlags say where a repository is, and how to reach it.
+// repositoryFlags are the flags that locate a repository and give access to it.
 type repositoryFlags struct {
 	environ                           []string
 	location, keyFile                 string
@@ -124,7 +124,7 @@ func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, b
 	return open(ctx, cfg)
 }
 
-// A reader waits up to readLockWait for the prune of a follower, and looks every readLockPause.
+// A reader waits up to readLockWait for a prune to end, and tries the lock every readLockPause.
 const (
 	readLockWait  = time.Minute
 	readLockPause = 100 * time.Millisecond
@@ -182,7 +182,7 @@ repository: without it the backups cannot be read.`
 	return cmd
 }
 
-// addRetentionFlags adds the flags of a retention, whose fields are their defaults.
+// addRetentionFlags adds the --keep flags, which set the fields of r. The current values are the defaults.
 func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
 	fs.IntVar(&r.Last, "keep", r.Last, "Keep this many of the newest backups, and every moment since the oldest of them.")
 	fs.DurationVar(&r.Within, "keep-within", r.Within, "Keep every moment of this time before the newest backup.")

@@ -30,7 +30,7 @@ type backupReport struct {
 	Alarms     []string  `json:"alarms"`
 	Kind       string    `json:"kind"`
 	Line       string    `json:"line"`
-	// Damage says why the other fields are empty.
+	// Damage is the error of a damaged manifest. If it is set, all fields except ID are empty.
 	Damage string `json:"damage,omitempty"`
 }
 
@@ -46,7 +46,7 @@ func reportOf(m *backup.Manifest) backupReport {
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
-	// Covered is false for a gap. Its ends are covered, except the To of a gap that ends a line.
+	// Covered is false for a gap. From and To of a gap can be restored, except To if the gap ends a line.
 	Covered bool         `json:"covered"`
 	From    backup.Point `json:"from"`
 	To      backup.Point `json:"to"`
@@ -122,7 +122,7 @@ func (r spanReport) row() []string {
 	if !r.Covered {
 		moments = "gap"
 	}
-	// With milliseconds, so that --at accepts both ends.
+	// Print milliseconds, so that both times can be passed to --at. A rounded time might not be covered.
 	const layout = "2006-01-02T15:04:05.000Z"
 	return []string{
 		r.Line, r.ClusterID, moments, r.From.Time.UTC().Format(layout), r.To.Time.UTC().Format(layout),

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// backupRestoreFlags are those of "backup restore".
+// backupRestoreFlags are the flags of "backup restore".
 type backupRestoreFlags struct {
 	restoreFlags
 	at, line, namespace string

@@ -128,7 +128,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	if err != nil {
 		return err
 	}
-	// First, because the revision may be compacted after the restore.
+	// Request the hash first, because the revision may be compacted by the end of the restore.
 	want, err := backupclient.Hash(cmd.Context(), cfg, p.Revision)
 	if err != nil {
 		return fmt.Errorf("cannot get the cluster's hash at revision %d: %w", p.Revision, err)
@@ -137,7 +137,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// As etcd, a member answers for the compacted revision with the hash from before the compaction.
+				// For the compacted revision a member returns the hash from before the compaction, as etcd does.
 				return fmt.Errorf("the cluster was compacted at revision %d, the newest in the repository; try again after a write", p.Revision)
 			}
 			got, err = restored.Hash(cmd.Context(), want.Compacted)

@@ -21,14 +21,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// The bucket of a Bucket, and its credentials.
+// The name and the credentials of the bucket that RunBucket creates.
 const (
 	BucketName = "backups"
 	AccessKey  = "test-access-key"
 	SecretKey  = "test-secret-key"
 )
 
-// patience bounds what only a hang exceeds. It is longer than the life of a killed writer's lock.
+// patience is the time after which a test assumes a hang. It is longer than a killed writer's lock lasts.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.
@@ -109,7 +109,7 @@ func RunBucket(tb testing.TB) *Bucket {
 	return b
 }
 
-// Eventually calls try until it succeeds. It is for states of other processes that no event announces.
+// Eventually calls try until it succeeds. It polls the state of another process, which sends no events.
 func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), patience)

@@ -23,7 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestWithBucket shares one S3 server among its parts.
+// TestWithBucket shares one S3 server among its subtests.
 func TestWithBucket(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts an S3 server")
@@ -66,7 +66,7 @@ func list(ctx context.Context, store backup.Store) (map[string]int64, error) {
 	})
 }
 
-// testObjects moves objects of no, one and two parts through TLS, while half of the requests fail.
+// testObjects writes and reads an empty, a small and a multipart object over TLS, while half of the requests fail.
 func testObjects(t *testing.T, b *Bucket) {
 	t.Helper()
 	proxy := b.NewProxy(t)
@@ -83,7 +83,7 @@ func testObjects(t *testing.T, b *Bucket) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(large) // It never fails.
 	sizes := map[string]int64{}
 	for name, content := range map[string][]byte{"empty": {}, "a/small": []byte("small"), "a/b/large": large} {
-		// The answer that completes a multipart upload may be lost. The caller then starts again.
+		// The response that completes a multipart upload may be lost. The caller then starts again.
 		Eventually(t, "an object is stored", func(ctx context.Context) error { return put(ctx, store, name, content) })
 		for range 3 {
 			in, err := store.Get(t.Context(), name)
@@ -111,7 +111,7 @@ func testObjects(t *testing.T, b *Bucket) {
 	require.Greater(t, proxy.Failed(), 5)
 }
 
-// testPages lists more objects than a page has. A list that is cancelled must not look complete.
+// testPages lists more objects than fit in a page. A list that is cancelled must not look complete.
 func testPages(t *testing.T, b *Bucket) {
 	t.Helper()
 	const n = 1010
@@ -162,8 +162,8 @@ func testLocks(t *testing.T, b *Bucket) {
 	require.Empty(t, left)
 }
 
-// testCredentials runs the command with each source of credentials. A mock stands for the services of
-// roles.
+// testCredentials runs the command with each source of credentials. A mock replaces the services that
+// issue the credentials of roles.
 func testCredentials(t *testing.T, b *Bucket) {
 	t.Helper()
 	roles := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -115,7 +115,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	defer stopLoad()
 	loading.Go(func() { load(ctx, witness) })
 
-	// The lock of a killed prune would hold up backups for minutes.
+	// The lock of a killed prune would block backups for minutes.
 	noPrune := []string{"--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0"}
 	first, second := follow(noPrune...), follow(noPrune...)
 	goesOn()
@@ -198,7 +198,7 @@ func TestGapsAndLines(t *testing.T) {
 	red := object("shop", "red")
 	r.WaitFor(t, red)
 	green := object("shop", "green")
-	f.End(t, syscall.SIGTERM) // It stores the last changes.
+	f.End(t, syscall.SIGTERM) // The follower stores the last changes before it exits.
 	lost := object("shop", "blue")
 	object("shop", "black")
 	compacted := object("shop", "white")
@@ -245,7 +245,8 @@ func TestGapsAndLines(t *testing.T) {
 	require.NotContains(t, log, "yellow")
 }
 
-// TestFullDisk: the lag grows while the disk is full, and the follower then catches up without a gap.
+// TestFullDisk checks that the lag grows while the disk is full, and that the follower then catches up
+// without a gap.
 func TestFullDisk(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: program(t)})
 	c, dir, registry := connect(t, clientv3.Config{}, member), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()

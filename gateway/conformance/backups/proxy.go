@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// Proxy passes requests to a Bucket, and makes a share of them fail.
+// Proxy passes requests to a Bucket, and makes a fraction of them fail.
 type Proxy struct {
 	*httptest.Server
 	bucket http.Handler
@@ -52,7 +52,7 @@ func (b *Bucket) NewProxy(tb testing.TB) *Proxy {
 	return p
 }
 
-// Fail sets the share of requests that fail.
+// Fail sets the fraction of requests that fail.
 func (p *Proxy) Fail(share float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -53,7 +53,7 @@ func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// Try runs a subcommand, and returns its output. An error has its messages.
+// Try runs a subcommand, and returns its output. An error includes the command's messages.
 func (r Repository) Try(ctx context.Context, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -79,7 +79,7 @@ type Follower struct {
 	log    string
 }
 
-// Follow starts a follower, until the test ends.
+// Follow starts a follower, which runs until the test ends.
 func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	tb.Helper()
 	f := &Follower{cmd: r.Command(context.WithoutCancel(tb.Context()), append([]string{"follow"}, args...)...), log: filepath.Join(tb.TempDir(), "follower.log")}
@@ -87,8 +87,8 @@ func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	return f
 }
 
-// End sends a signal, and waits for the follower's end. It checks that the follower was running, and that
-// its log has no secret. It returns the log.
+// End sends a signal, and waits for the follower to exit. It checks that the follower was running, and that
+// its log contains no secret. It returns the log.
 func (f *Follower) End(tb testing.TB, signal os.Signal) string {
 	tb.Helper()
 	require.NoError(tb, f.cmd.Process.Signal(signal))
@@ -127,8 +127,8 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 // WholeHistory is the flag with which a member keeps the history of all resources, as CompareMoments needs.
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
-// CompareMoments restores n random covered moments, every other one by its time. Each must equal what the
-// history of the source says of that moment.
+// CompareMoments restores n random covered moments, alternately by revision and by time. Each must have
+// the keys that the source's history has for that moment.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))
@@ -145,12 +145,12 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
 		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
-		// Leases may end once the member runs, so the moment is read at its revision.
+		// Leases may expire once the member runs, so read the keys at the restored revision.
 		var restoredAt int64
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)
 		if i%2 == 1 {
-			// Times are known to a second.
+			// The times of revisions are accurate to about a second.
 			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.Add(-2 * time.Second).UnixMilli()}})
 			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.UnixMilli()}})
 			require.LessOrEqual(tb, earliest, restoredAt, at)
@@ -166,7 +166,7 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether a description is that of the one key that the history never keeps.
+// lacksHistory reports whether a result of describe is for compact_rev_key, which the history never keeps.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 #
 # installed.sh ETCDCTL FILE NEWER installs a package, and later a newer one, on a machine with
-# systemd, and looks whether the member serves and keeps its data. TestInstalled runs it.
+# systemd, and checks that the member serves and keeps its data. TestInstalled runs it.
 
 set -euxo pipefail
 

@@ -24,9 +24,9 @@ import (
 const Scheme = "s3://"
 
 const (
-	// maxAttempts bounds the attempts of one request. If half of them fail, one request in a million does.
+	// maxAttempts bounds the attempts of one request. If half of all attempts fail, one request in a million fails.
 	maxAttempts = 20
-	// silenceLimit is how long the bucket may take to begin or to continue an answer.
+	// silenceLimit is how long the bucket may take to begin or to continue a response.
 	silenceLimit = 30 * time.Second
 	// requestLimit bounds a request with all its attempts, except for a download.
 	requestLimit = 5 * time.Minute
@@ -36,7 +36,7 @@ const (
 	uploadLife = 24 * time.Hour
 )
 
-// Config says where a bucket is.
+// Config describes the location of a bucket and how to reach it.
 type Config struct {
 	// Location is s3://bucket or s3://bucket/prefix.
 	Location string
@@ -44,7 +44,7 @@ type Config struct {
 	Endpoint string
 	// Region is looked up if it is "".
 	Region string
-	// RootCAs verify the endpoint. nil means the system's.
+	// RootCAs verify the endpoint. nil means the system's roots.
 	RootCAs *x509.CertPool
 	// PathStyle puts the bucket's name into the path. Without it the library decides by the endpoint.
 	PathStyle bool
@@ -65,7 +65,7 @@ type Bucket struct {
 // New returns the store at a location. It sends no request.
 func New(cfg Config) (*Bucket, error) {
 	name, prefix, _ := strings.Cut(strings.TrimPrefix(cfg.Location, Scheme), "/")
-	// The errors do not quote URLs, which may have been given with a password.
+	// The errors do not quote the URLs, because they may contain a password.
 	if s3utils.CheckValidBucketName(name) != nil || strings.ContainsAny(name, ":@") || strings.Contains(prefix, "@") {
 		return nil, errors.New("--repository must be s3://bucket or s3://bucket/prefix, without credentials")
 	}
@@ -124,7 +124,7 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 			}
 			alive.Reset(requestLimit)
 			options.StartAfter, attempt = o.Key, 1
-			// Consoles make objects that stand for folders.
+			// Skip the empty objects that web consoles create to represent folders.
 			if !strings.HasSuffix(o.Key, "/") {
 				if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
 					return err
@@ -138,13 +138,13 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 	}
 }
 
-// isBrokenOff reports whether the body of an answer has broken off, which the library does not retry.
+// isBrokenOff reports whether the body of a response was cut short. The library does not retry that.
 func isBrokenOff(err error) bool {
 	_, ofRequest := errors.AsType[*url.Error](err)
 	return !ofRequest && (errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET))
 }
 
-// regionRetries repeats the request for the bucket's region if its connection fails. The library does not.
+// regionRetries retries the lookup of the bucket's region if the connection fails, because the library does not.
 type regionRetries struct{ http.RoundTripper }
 
 func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -159,7 +159,7 @@ func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
 
 var errSilent = errors.New("the bucket has stopped answering")
 
-// cancelWhenSilent cancels ctx when the returned timer fires.
+// cancelWhenSilent cancels ctx when the returned timer fires. The caller resets the timer on each response.
 func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
 	timer := b.clock.NewTimer(limit)
 	go func() {
@@ -197,7 +197,7 @@ func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio
 func (b *Bucket) Clean(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
-	// One page: the next Clean takes the next.
+	// Process only one page. Later calls abort the remaining uploads.
 	page, err := b.client.ListMultipartUploads(ctx, b.name, b.prefix, "", "", "", 1000)
 	if status := minio.ToErrorResponse(err).StatusCode; status == http.StatusForbidden || status == http.StatusNotImplemented || status == http.StatusNotFound {
 		return nil

@@ -15,9 +15,9 @@ import (
 // roleLimit bounds a request for the credentials of a role.
 const roleLimit = 10 * time.Second
 
-// chain finds credentials in the order of Amazon's SDKs: variables, web identity, shared files, the role
-// of the container, that of the instance. The library's own chain drops all errors, and goes on without
-// credentials.
+// chain finds credentials in the order of Amazon's SDKs: variables, web identity, shared files, the
+// container's role, the instance's role. The library's own chain is not used, because it drops all errors
+// and continues without credentials.
 type chain struct {
 	getenv  func(string) string
 	current credentials.Provider
@@ -52,7 +52,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 	}
 	c.current = nil
 	if cmp.Or(c.getenv("AWS_PROFILE"), c.getenv("AWS_SHARED_CREDENTIALS_FILE")) != "" {
-		// Other errors may quote the file.
+		// Return only errors of the file system. A parse error may quote a secret.
 		if _, ok := errors.AsType[*fs.PathError](err); ok {
 			return value, err
 		}

@@ -14,7 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestMissingCredentialsFile: the repository takes fs.ErrNotExist for an object that does not exist.
+// TestMissingCredentialsFile checks that a missing credentials file is not reported as fs.ErrNotExist, which
+// would mean that the object is missing.
 func TestMissingCredentialsFile(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()

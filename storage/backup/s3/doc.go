@@ -3,11 +3,11 @@
 //
 // It needs these operations below the prefix: GetObject, PutObject, DeleteObject, ListBucket,
 // AbortMultipartUpload and, optionally, ListBucketMultipartUploads. Reads and lists must reflect
-// completed writes, as those of Amazon S3 do.
+// completed writes, as they do in Amazon S3.
 //
 // # Invariants
 //
 //  1. An upload holds one part in memory. The bucket checks the MD5 of each part.
-//  2. Every request is retried with a backoff, and has a time limit. A download resumes where it broke.
+//  2. Every request is retried with a backoff, and has a time limit. An interrupted download is resumed.
 //  3. Errors and names contain no credentials.
 package s3

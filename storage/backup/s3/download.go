@@ -12,14 +12,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// download reads an object. If the answer breaks off, it asks for the rest.
+// download reads an object. If the response is cut short, it requests the rest.
 type download struct {
 	ctx          context.Context //nolint:containedctx // Read has no context.
 	b            *Bucket
 	key          string
 	offset, size int64
 
-	// body is the current answer, or nil. silence cancels its request.
+	// body is the current response, or nil. The timer silence cancels the request if the bucket stops sending.
 	body    io.ReadCloser
 	silence clock.Timer
 	cancel  context.CancelCauseFunc
@@ -50,7 +50,7 @@ func (d *download) request() error {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			// A file of credentials is missing. The caller must not conclude that the object is.
+			// A credentials file is missing. Hide fs.ErrNotExist, which would mean that the object is missing.
 			return errors.New(err.Error())
 		}
 		return err

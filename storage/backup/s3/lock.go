@@ -15,10 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// A lock is an object locks/<use>-<random> that its holder writes again and again. A process first
-// writes its own lock, and then lists the others. So of two that exclude each other at least one sees
-// the other. The age of a lock is measured between two times of the bucket, so the clocks of the
-// writers do not matter.
+// A lock is an object locks/<use>-<random> that its holder rewrites periodically. A process first
+// writes its own lock, and then lists the others. So if two locks conflict, at least one process sees both.
+// The age of a lock is measured by the bucket's clock, so the clocks of the writers do not matter.
 //
 // A process that is frozen for longer than lockLife loses its lock. It usually notices that (Err), but
 // backup.Repository.Prune does not rely on it.
@@ -26,11 +25,11 @@ const (
 	locksName = "locks"
 	// lockRefresh is the interval between two writes of a lock.
 	lockRefresh = 15 * time.Second
-	// lockTrust is how long the holder relies on a write.
+	// lockTrust is how long the holder considers its lock valid after writing it.
 	lockTrust = time.Minute
 	// removeLimit bounds a call of Remove.
 	removeLimit = time.Minute
-	// lockLife is how long others respect a write.
+	// lockLife is how long other processes consider a lock valid after it was written.
 	lockLife = 3 * time.Minute
 )
 
@@ -78,7 +77,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) 
 			case <-ctx.Done():
 				return
 			case <-ticker.C():
-				_ = l.write(ctx) // Err reports it if writes keep failing.
+				_ = l.write(ctx) // Err returns an error if the writes keep failing.
 			}
 		}
 	})
@@ -90,7 +89,7 @@ func (l *lock) write(ctx context.Context) error {
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
 	}
-	// A lock that has lapsed stays lost: another process may have held it meanwhile.
+	// An expired lock cannot be renewed, because another process may have locked the repository meanwhile.
 	if err := l.Err(); err != nil {
 		return err
 	}
@@ -134,14 +133,15 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[strin
 			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockLife)
 		}
 	}
-	_ = l.b.Remove(ctx, expired) // They do no harm.
+	_ = l.b.Remove(ctx, expired) // An expired lock that remains is harmless.
 	return nil
 }
 
 func (l *lock) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The monotonic clock stands still while the machine is suspended, and the wall clock may be set back.
+	// Check both clocks. The monotonic clock stops while the machine is suspended, and the wall clock may be
+	// set back.
 	now := l.b.clock.Now()
 	if l.lost = l.lost || max(now.Sub(l.written), now.Round(0).Sub(l.written.Round(0))) > lockTrust; l.lost {
 		return fmt.Errorf("the lock of %s could not be renewed in time", l.b)

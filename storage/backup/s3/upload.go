@@ -26,7 +26,7 @@ type upload struct {
 	b    *Bucket
 	key  string
 	part []byte
-	// id is that of the multipart upload, or "".
+	// id identifies the multipart upload. It is "" until the first part is sent.
 	id    string
 	parts []minio.CompletePart
 }
@@ -106,6 +106,6 @@ func (u *upload) Abort() {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(u.ctx), abortLimit)
 	defer cancel()
-	_ = u.b.client.AbortMultipartUpload(ctx, u.b.name, u.key, u.id) // Clean aborts what remains.
+	_ = u.b.client.AbortMultipartUpload(ctx, u.b.name, u.key, u.id) // If this fails, Clean aborts the upload later.
 	u.id = ""
 }
