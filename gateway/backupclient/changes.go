@@ -84,7 +84,7 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 		return nil, err
 	}
 	if c.source == nil || c.head.After != after {
-		return nil, errors.New("the server has sent other changes than it was asked for")
+		return nil, errors.New("the server sent changes that do not start at the requested revision")
 	}
 	return c, nil
 }

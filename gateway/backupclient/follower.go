@@ -151,7 +151,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	}
 	spans := c.Lines[len(c.Lines)-1].Spans()
 	end := spans[len(spans)-1].To
-	f.cfg.Logger.Info("continuing the repository", "line", newest.Line, "revision", tip.Revision)
+	f.cfg.Logger.Info("resuming from the last stored revision", "line", newest.Line, "revision", tip.Revision)
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -230,7 +230,7 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository) {
 	switch {
 	case errors.Is(err, backup.ErrInUse):
 		f.metrics.failures.WithLabelValues(taskPrune).Inc()
-		f.cfg.Logger.Info("pruning waits for the next backup", "error", err)
+		f.cfg.Logger.Info("cannot prune now; will try again after the next backup", "error", err)
 	case err != nil:
 		f.failed(ctx, taskPrune, err)
 	case p.Files > 0 || len(p.Removed) > 0:
@@ -241,6 +241,6 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository) {
 func (f *Follower) failed(ctx context.Context, task string, err error) {
 	if ctx.Err() == nil {
 		f.metrics.failures.WithLabelValues(task).Inc()
-		f.cfg.Logger.Warn("a task has failed, and will be tried again", "task", task, "error", err)
+		f.cfg.Logger.Warn("a task failed; will try again", "task", task, "error", err)
 	}
 }

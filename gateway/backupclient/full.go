@@ -27,7 +27,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	}
 	head := msg.GetHead()
 	if head == nil {
-		return errors.New("the server has not sent the head of the backup")
+		return errors.New("the server's first message does not describe a backup")
 	}
 	m := manifestOf(head)
 	if mark := head.Mark; mark != nil {
@@ -84,7 +84,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 		}
 		files := msg.GetFiles().GetFiles()
 		if len(files) == 0 || uint64(len(files)) > left {
-			return fmt.Errorf("the server announces %d files where %d are left", len(files), left)
+			return fmt.Errorf("the server announced %d files, but %d remain", len(files), left)
 		}
 		left -= uint64(len(files))
 		if err := r.receive(ctx, files); err != nil {
@@ -92,7 +92,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 		}
 	}
 	if _, err := r.stream.Recv(); !errors.Is(err, io.EOF) {
-		return fmt.Errorf("the server has not ended the backup: %w", err)
+		return fmt.Errorf("the server did not end the stream after the last file: %w", err)
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (r *receiver) recv() (*backuppb.CreateResponse, error) {
 		err = io.ErrUnexpectedEOF
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the backup has broken off: %w", err)
+		return nil, fmt.Errorf("the backup was interrupted: %w", err)
 	}
 	return msg, nil
 }
@@ -114,7 +114,7 @@ func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) erro
 	files := make([]backup.File, len(announced))
 	for i, f := range announced {
 		if len(f.Sha256) != sha256.Size {
-			return fmt.Errorf("the server announces file %q with a checksum of %d bytes", f.Name, len(f.Sha256))
+			return fmt.Errorf("the server announced file %q with an invalid checksum of %d bytes", f.Name, len(f.Sha256))
 		}
 		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
 		switch has, err := r.to.Has(files[i]); {
@@ -153,7 +153,7 @@ func (r *receiver) Read(p []byte) (int, error) {
 			return 0, err
 		}
 		if r.chunk = msg.GetChunk(); len(r.chunk) == 0 || int64(len(r.chunk)) > r.left {
-			return 0, fmt.Errorf("the server sends %d bytes of a file where %d are left", len(r.chunk), r.left)
+			return 0, fmt.Errorf("the server sent %d bytes of a file, but %d remain", len(r.chunk), r.left)
 		}
 		r.progress.Bytes += int64(len(r.chunk))
 		r.progress.New += int64(len(r.chunk))

@@ -46,9 +46,9 @@ func newMetrics(f *Follower) *metrics {
 		gaps: auto.NewCounter(prometheus.CounterOpts{
 			Name: "pebbledash_backup_gaps_total", Help: "Times that changes could not be followed: they were compacted, or the cluster was replaced.",
 		}),
-		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed attempts."}, []string{"task"}),
+		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed attempts to add a segment, add a backup, or prune."}, []string{"task"}),
 		count:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_total", Help: "Backups and segments that were added."}, []string{"kind"}),
-		bytes:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_bytes_total", Help: "Bytes that they have added."}, []string{"kind"}),
+		bytes:    auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_bytes_total", Help: "Bytes that backups and segments have added."}, []string{"kind"}),
 	}
 	for _, task := range []string{taskSegment, taskBackup, taskPrune} {
 		m.failures.WithLabelValues(task)

@@ -76,7 +76,7 @@ func (s *segmenter) step(ctx context.Context) {
 	}
 	if !s.logged.IsZero() && err == nil {
 		s.logged = time.Time{}
-		s.cfg.Logger.Info("changes are stored again", "revision", to.Revision)
+		s.cfg.Logger.Info("resumed storing changes", "revision", to.Revision)
 	}
 
 	s.mu.Lock()
@@ -92,9 +92,9 @@ func (s *segmenter) step(ctx context.Context) {
 		s.at, s.based = nil, false
 		s.metrics.gaps.Inc()
 		if isDiverged(err) {
-			s.cfg.Logger.Warn("the cluster was restored or replaced; a full backup begins a new line", "line", from.line, "revision", from.mark.Revision)
+			s.cfg.Logger.Warn("the cluster was restored or replaced; starting a new line with a full backup", "line", from.line, "revision", from.mark.Revision)
 		} else {
-			s.cfg.Logger.Warn("changes were compacted before they were stored; a backup ends the gap", "line", from.line, "revision", from.mark.Revision)
+			s.cfg.Logger.Warn("changes were compacted before they were stored; taking a backup to end the gap", "line", from.line, "revision", from.mark.Revision)
 		}
 		select {
 		case s.wanted <- struct{}{}:
@@ -112,7 +112,7 @@ func (s *segmenter) failure(ctx context.Context, err error) {
 	}
 }
 
-var errNoHead = errors.New("the member has not begun to send the changes in time")
+var errNoHead = errors.New("timed out waiting for the member to send changes")
 
 // add stores the changes after a position, and returns the mark at which they end.
 func (s *segmenter) add(ctx context.Context, from *position) (backup.Mark, error) {

@@ -91,7 +91,7 @@ func (r *release) check() error {
 	for _, arch := range r.archs {
 		c, known := compilers[arch]
 		if !known {
-			return fmt.Errorf("there are packages for amd64 and arm64, and not for %q", arch)
+			return fmt.Errorf("architecture %q is not supported: use amd64 or arm64", arch)
 		}
 		if arch == runtime.GOARCH {
 			continue

@@ -167,7 +167,7 @@ func (r *release) units() (template, unit []byte, err error) {
 	// replace requires that old occurs exactly once.
 	replace := func(in []byte, old, by string) []byte {
 		if n := bytes.Count(in, []byte(old)); n != 1 && err == nil {
-			err = fmt.Errorf("pebbledash@.service has %q %d times, and not once", old, n)
+			err = fmt.Errorf("pebbledash@.service contains %q %d times, expected once", old, n)
 		}
 		return bytes.Replace(in, []byte(old), []byte(by), 1)
 	}

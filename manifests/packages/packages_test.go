@@ -145,7 +145,7 @@ func checkDeb(t *testing.T, path string) {
 	require.Contains(t, control["control"], "Architecture: arm64\n")
 	require.Equal(t, "/etc/pebbledash/pebbledash.env\n", control["conffiles"], "an upgrade keeps what was changed")
 	require.NotContains(t, control["postinst"], "enable", "the operator enables the units")
-	require.NotContains(t, control["postrm"], "rm -", "the data stays")
+	require.NotContains(t, control["postrm"], "rm -", "removing the package must keep the data")
 
 	files := filesOf(t, unpack(t, members["data.tar.gz"]))
 	for name, mode := range map[string]int64{
@@ -233,7 +233,7 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 	t.Helper()
 	layers, err := img.Layers()
 	require.NoError(t, err)
-	require.Len(t, layers, 2, "the program is in one of its own, which alone changes with each version")
+	require.Len(t, layers, 2, "the program must have its own layer, so that the other layer is shared between versions")
 	files := map[string]*tar.Header{}
 	for _, l := range layers {
 		content, err := l.Uncompressed()
@@ -250,7 +250,7 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 		}
 	}
 	slices.Sort(executable)
-	require.Equal(t, []string{program}, executable, "there is no shell")
+	require.Equal(t, []string{program}, executable, "the image must contain no other program")
 	data := files["/var/lib/pebbledash/"]
 	require.EqualValues(t, 0o700, data.Mode)
 	require.Equal(t, nobody, data.Uid)

@@ -134,7 +134,7 @@ func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 		return err
 	}
 	if got := w.sum(); w.size != f.Size || got != f.SHA {
-		return fmt.Errorf("file %s has come damaged: %d bytes with checksum %s, and not %d with %s", f.Name, w.size, got, f.Size, f.SHA)
+		return fmt.Errorf("file %s was damaged in transit: received %d bytes with checksum %s, expected %d bytes with checksum %s", f.Name, w.size, got, f.Size, f.SHA)
 	}
 	if err := u.Commit(); err != nil {
 		return c.writeError(err)
@@ -237,7 +237,7 @@ func (c *Creation) name(ctx context.Context, m *Manifest) error {
 	}
 	last, err := time.Parse(idLayout, m.BasedOn)
 	if err != nil {
-		return fmt.Errorf("repository %s has a backup %q, and no ID sorts after it: rename its manifest", c, m.BasedOn)
+		return fmt.Errorf("cannot name the backup: repository %s has a backup %q whose ID is not a time; rename its manifest", c, m.BasedOn)
 	}
 	m.ID = last.Add(time.Millisecond).Format(idLayout)
 	return nil

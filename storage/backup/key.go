@@ -20,7 +20,7 @@ func ParseKey(in io.Reader) (*Key, error) {
 	identities, err := age.ParseIdentities(in)
 	if err != nil {
 		// Drop the library's error, because it may quote the secret key.
-		return nil, errors.New("it is not a file of age identities; make one with \"pebbledash backup keygen\" or age-keygen")
+		return nil, errors.New("the file does not contain age identities; create a key with \"pebbledash backup keygen\" or age-keygen")
 	}
 	switch first := identities[0].(type) {
 	case *age.X25519Identity:

@@ -162,7 +162,7 @@ func (s Sum) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (s *Sum) UnmarshalText(text []byte) error {
 	if len(text) != hex.EncodedLen(len(s)) {
-		return fmt.Errorf("a checksum of %d digits", len(text))
+		return fmt.Errorf("a checksum has the wrong length of %d digits", len(text))
 	}
 	_, err := hex.Decode(s[:], text)
 	return err
@@ -182,13 +182,13 @@ func sizeOf(files []File) (n int64) {
 func (m *Manifest) check() error {
 	switch {
 	case m.Format > incrementalFormat:
-		return fmt.Errorf("it has format %d, and this binary knows %d: use a newer pebbledash", m.Format, incrementalFormat)
+		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: use a newer pebbledash", m.Format, incrementalFormat)
 	case m.Format < fullFormat || (m.Format == incrementalFormat) != (m.Full != nil) || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("it has format %d and %d increments", m.Format, len(m.Increments))
+		return fmt.Errorf("its format %d does not match its %d increments", m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
-		return fmt.Errorf("it has line %q, and a mark of revision %d", m.Line, m.Mark.Revision)
+		return fmt.Errorf("its line %q or its mark of revision %d is invalid", m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
-		return fmt.Errorf("revision %d, compacted at %d", m.Revision, m.Compacted)
+		return fmt.Errorf("its revision %d or its compacted revision %d is invalid", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
 		return errors.New("it has no files")
 	}
@@ -201,7 +201,7 @@ func (m *Manifest) check() error {
 			return err
 		}
 		if seen[f.Name] {
-			return fmt.Errorf("file %q is there twice", f.Name)
+			return fmt.Errorf("it lists file %q twice", f.Name)
 		}
 		seen[f.Name] = true
 	}
@@ -211,7 +211,7 @@ func (m *Manifest) check() error {
 // check rejects a negative size, and names that could escape from a directory.
 func (f File) check() error {
 	if f.Name == "" || f.Name == "." || f.Name == ".." || strings.ContainsAny(f.Name+f.Generation, "/\\\x00") || f.Size < 0 {
-		return fmt.Errorf("bad file %q of %d bytes", f.Name, f.Size)
+		return fmt.Errorf("file %q of %d bytes has an invalid name or size", f.Name, f.Size)
 	}
 	return nil
 }
@@ -240,10 +240,10 @@ func decodeManifest(content []byte) (*Manifest, error) {
 	text, ok := strings.CutPrefix(string(last), sumPrefix)
 	var sum Sum
 	if !ok || sum.UnmarshalText([]byte(text)) != nil {
-		return nil, errors.New("it is cut short: its last line is no checksum")
+		return nil, errors.New("it is cut short: its last line is not a checksum")
 	}
 	if sum != sha256.Sum256(body) {
-		return nil, errors.New("its content does not have the checksum that its last line says")
+		return nil, errors.New("its content does not match the checksum in its last line")
 	}
 	m := new(Manifest)
 	if err := json.Unmarshal(body, m); err != nil {

@@ -78,7 +78,7 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // unless another line has a later state of the same cluster. Now fails if a hole precedes that moment.
 func (c *Catalog) Now(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; it may have begun a new line, so name a moment or a line", c.Damaged[c.IDs[n-1]])
+		return nil, fmt.Errorf("%w; this backup may have begun a new line, so set --line, or give --at a time or a revision", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {
@@ -147,7 +147,7 @@ func (c *Catalog) At(ctx context.Context, line string, at Point) (*Plan, error) 
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("the lines %s cover that moment: set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
+	return nil, fmt.Errorf("several lines cover that moment (%s): set --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
 // lineAt returns nil if the line does not cover the moment.

@@ -128,15 +128,15 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2240-2240 a:2250-2290 ", coverage(t, cfg))
 
 	hour(now.AddDate(10, 0, 0))
-	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2300 ", coverage(t, cfg), "ten years count as one hour")
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2300 ", coverage(t, cfg), "a jump of ten years must count as one hour")
 	hour(now.AddDate(-10, 0, 0))
-	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2310 ", coverage(t, cfg), "and going back as none")
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2250-2250 a:2260-2310 ", coverage(t, cfg), "a jump backwards must not count")
 
 	line = "b"
 	for i := range 10 {
 		hour(now.Add(time.Duration(i) * time.Hour))
 	}
-	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of a line stays")
+	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of the old line must be kept")
 }
 
 // TestRetentionWithoutSchedule checks that a "backup create" with a wrong clock ages the other backups by

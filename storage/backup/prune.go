@@ -32,7 +32,7 @@ type Pruned struct {
 // TestFrozenPrune freezes it before each request.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
-		return p, errors.New("the retention must not be negative or empty: at least one is kept")
+		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
@@ -118,7 +118,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		// are unknown, so only a rule with Last alone may remove it, and only if Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
-			return fmt.Errorf("%w; to give up this backup, remove its manifest and prune again", err)
+			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
 		}
 	}
 	if len(c.Backups) == 0 {

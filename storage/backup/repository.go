@@ -101,7 +101,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	case mayMake:
 		err = r.make(ctx)
 	default:
-		err = fmt.Errorf("%s is no repository of backups (it has no %s)", r, labelName)
+		err = fmt.Errorf("%s is not a backup repository: the file %s is missing", r, labelName)
 	}
 	if err != nil {
 		return nil, err
@@ -133,7 +133,7 @@ func (r *Repository) checkLabel(content []byte) error {
 		return fmt.Errorf("%s is damaged: replace it with {\"format\":%d}, or with {\"format\":%d} if the repository is encrypted",
 			r.nameOf(labelName), plainFormat, encryptedFormat)
 	case l.Format > encryptedFormat:
-		return fmt.Errorf("repository %s has format %d, and this binary knows %d: use a newer pebbledash", r, l.Format, encryptedFormat)
+		return fmt.Errorf("repository %s has format %d, but this binary supports only formats up to %d: use a newer pebbledash", r, l.Format, encryptedFormat)
 	case l.Format == plainFormat && r.key != nil:
 		return fmt.Errorf("repository %s is not encrypted: leave out --encryption-key-file, or use a new repository", r)
 	case l.Format == encryptedFormat && r.key == nil:
@@ -154,7 +154,7 @@ func (r *Repository) make(ctx context.Context) error {
 		if slices.Contains([]string{labelName, lockName, createLockName, backupsName, filesName, changesName, tempName}, top) {
 			return nil // Another writer is creating the repository, or was killed while doing so.
 		}
-		return MismatchError{fmt.Errorf("it has no %s, and is not empty either (%s): choose a place of its own", labelName, top)}
+		return MismatchError{fmt.Errorf("it has no %s file, but contains %s: choose an empty directory or prefix", labelName, top)}
 	})
 	l := label{Format: plainFormat}
 	if r.key != nil && err == nil {
@@ -173,7 +173,7 @@ func (r *Repository) make(ctx context.Context) error {
 		err = r.plain().write(ctx, labelName, append(content, '\n'))
 	}
 	if err != nil {
-		return fmt.Errorf("cannot make repository %s: %w", r, err)
+		return fmt.Errorf("cannot create repository %s: %w", r, err)
 	}
 	return nil
 }

@@ -123,7 +123,7 @@ func whole(t *testing.T, cfg backup.Config) {
 	require.NoError(t, err)
 	for _, id := range ids {
 		m, err := r.Manifest(t.Context(), id)
-		require.NoError(t, err, "no manifest is half there")
+		require.NoError(t, err, "a manifest is incomplete")
 		out := engine.NewMem()
 		require.NoError(t, out.MkdirAll("out", 0o700))
 		require.NoError(t, r.Copy(t.Context(), m, out, "out", func(int64) {}))
@@ -162,7 +162,7 @@ func TestRepository(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, p)
 	_, err = prune(t.Context(), cfg, 0)
-	require.ErrorContains(t, err, "at least one is kept")
+	require.ErrorContains(t, err, "at least one must be positive")
 }
 
 // TestLocks checks that a prune excludes everything, and that a backup excludes other backups.
@@ -251,20 +251,20 @@ func TestRefuses(t *testing.T) {
 	cfg := backup.Config{Dir: dir}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "precious"), nil, 0o600))
 	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
-	require.ErrorContains(t, err, "not empty either (precious)")
+	require.ErrorContains(t, err, "but contains precious")
 	_, err = backup.Open(t.Context(), backup.Config{Dir: filepath.Join(dir, "none")})
-	require.ErrorContains(t, err, "is no repository of backups")
+	require.ErrorContains(t, err, "is not a backup repository")
 	_, err = backup.Open(t.Context(), backup.Config{})
 	require.ErrorContains(t, err, "--repository")
 
 	cfg.Dir = filepath.Join(dir, "r")
 	for _, name := range []string{"", ".", "..", "../x", "a/b", "a\x00"} {
 		_, err = create(t.Context(), cfg, content{name: "1"}, 5, epoch)
-		require.ErrorContains(t, err, "bad file", name)
+		require.ErrorContains(t, err, "invalid name", name)
 	}
 	to, err := open(t, cfg).Create(t.Context())
 	require.NoError(t, err)
-	require.ErrorContains(t, to.Write(t.Context(), content{"x": "1"}.file("x"), strings.NewReader("2")), "has come damaged")
+	require.ErrorContains(t, to.Write(t.Context(), content{"x": "1"}.file("x"), strings.NewReader("2")), "damaged in transit")
 	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Routes: route.CoreOnly().String()}), "it has no files")
 	require.NoError(t, to.Close())
 	require.Empty(t, list(t, cfg))
@@ -338,7 +338,7 @@ func TestCrashes(t *testing.T) {
 			kept, of, err := history(t.Context(), backup.Config{Dir: "r", FS: fs}, steps)
 			if done = err == nil; done {
 				require.Len(t, kept, 3)
-				require.Greater(t, at, 100, "it did fail")
+				require.Greater(t, at, 100, "too few faults were injected")
 				break
 			}
 			require.ErrorIs(t, err, errorfs.ErrInjected)
@@ -363,7 +363,7 @@ func TestCrashes(t *testing.T) {
 					require.NoError(t, err)
 					files += len(names)
 				}
-				require.Equal(t, 2, files, "nothing else is left")
+				require.Equal(t, 2, files, "the prune left unneeded files")
 			}
 		}
 	}

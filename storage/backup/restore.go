@@ -60,9 +60,9 @@ func (r *Repository) readFile(ctx context.Context, f File, progress func(int64),
 		case err != nil:
 			return err
 		case size != f.Size:
-			return fmt.Errorf("%s is damaged: it has %d bytes, and not %d", name, size, f.Size)
+			return fmt.Errorf("%s is damaged: it has %d bytes, expected %d", name, size, f.Size)
 		case Sum(sum.Sum(nil)) != f.SHA:
-			return fmt.Errorf("%s is damaged: its content does not have the checksum that its name says", name)
+			return fmt.Errorf("%s is damaged: its content does not match its checksum", name)
 		}
 		return nil
 	})
@@ -179,7 +179,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		return err
 	}
 	if rs.at.Revision != p.Revision {
-		return fmt.Errorf("the changes end at revision %d, and not at %d", rs.at.Revision, p.Revision)
+		return fmt.Errorf("the changes end at revision %d, expected %d", rs.at.Revision, p.Revision)
 	}
 	if rs.state != nil {
 		if err := rs.replay.Replace(leasesOf(rs.leases.live), rs.state.Tables); err != nil {
@@ -232,7 +232,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return err
 	}
 	if sum != from.Sum {
-		return fmt.Errorf("these changes do not continue the earlier ones: the two disagree about revision %d, so they come from different clusters, or from before and after a restore", from.Revision)
+		return fmt.Errorf("the changes do not continue the restored history: revision %d differs, so the cluster was replaced or restored in between", from.Revision)
 	}
 	if partial {
 		rs.at = Mark{Revision: upTo}

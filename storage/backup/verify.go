@@ -120,7 +120,7 @@ func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, 
 	}
 	if want, ok := replayed[m.ID]; ok {
 		if v.EqualsChanges = want == v.Hash; !v.EqualsChanges {
-			v.damage("its hash is %d, and the previous backup with the changes since has %d", v.Hash, want)
+			v.damage("its hash is %d, but the previous backup and its segments give %d", v.Hash, want)
 		}
 	}
 	if m.Hash == nil {
@@ -128,7 +128,7 @@ func (v *Verified) backup(ctx context.Context, restored *Restored, m *Manifest, 
 	}
 	got, err := restored.Hash(ctx, m.Hash.Compacted)
 	if v.EqualsMember = got == m.Hash.Sum; !v.EqualsMember && err == nil {
-		v.damage("its hash with the history is %d, and the member's was %d", got, m.Hash.Sum)
+		v.damage("its hash including old versions is %d, but the member reported %d", got, m.Hash.Sum)
 	}
 	return err
 }
@@ -149,7 +149,7 @@ func (v *Verified) rows(ctx context.Context, restored *Restored) (all mvcc.Rows,
 			}
 		})
 		if more := damaged - maxDamage; more > 0 {
-			v.damage("group %s: and %d more", g.Name, more)
+			v.damage("group %s: %d more problems are not shown", g.Name, more)
 		}
 		if err != nil {
 			return all, fmt.Errorf("group %s: %w", g.Name, err)

@@ -156,7 +156,7 @@ func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command,
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !slices.Contains(formats, *format) {
-			return usageError{fmt.Errorf("--write-out: there is no format %q for %s, only %s", *format, cmd.Name(), strings.Join(formats, ", "))}
+			return usageError{fmt.Errorf("--write-out: format %q is not supported by %s; use one of %s", *format, cmd.Name(), strings.Join(formats, ", "))}
 		}
 		return run(cmd, args, *format)
 	}
@@ -165,7 +165,7 @@ func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command,
 func newBackupKeygen() *cobra.Command {
 	cmd := newOffline("keygen <filename>", "Write a new key for --encryption-key-file")
 	cmd.Long = `Writes a new age identity to a file that must not exist. Keep a copy outside of the cluster and of the
-repository: without it the backups cannot be read.`
+repository: the backups cannot be read without the key.`
 	cmd.Args = oneFile
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		content, err := backup.NewKeyFile()
@@ -185,7 +185,7 @@ repository: without it the backups cannot be read.`
 // addRetentionFlags adds the --keep flags, which set the fields of r. The current values are the defaults.
 func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
 	fs.IntVar(&r.Last, "keep", r.Last, "Keep this many of the newest backups, and every moment since the oldest of them.")
-	fs.DurationVar(&r.Within, "keep-within", r.Within, "Keep every moment of this time before the newest backup.")
+	fs.DurationVar(&r.Within, "keep-within", r.Within, "Keep every moment that is at most this much older than the newest backup.")
 	fs.IntVar(&r.Hourly, "keep-hourly", r.Hourly, "Keep one backup for each of this many hours.")
 	fs.IntVar(&r.Daily, "keep-daily", r.Daily, "Keep one backup for each of this many days.")
 	fs.IntVar(&r.Weekly, "keep-weekly", r.Weekly, "Keep one backup for each of this many weeks.")
@@ -193,8 +193,8 @@ func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
 
 func newBackupPrune(environ []string) *cobra.Command {
 	cmd := newOffline("prune", "Delete old backups and changes from a repository")
-	cmd.Long = `Deletes the backups that none of the --keep flags names, and the files and changes that only they need.
-The newest backup always stays. Hours, days and weeks without a backup do not count.`
+	cmd.Long = `Deletes the backups that no --keep flag selects, with the files and changes that only they need.
+The newest backup is always kept. Hours, days and weeks without a backup do not count.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
 	var retention backup.Retention

@@ -16,14 +16,14 @@ import (
 func newBackupCreate(environ []string) *cobra.Command {
 	cmd := newOffline("create", "Add a backup of a running cluster to a repository")
 	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains
-everything at one revision, with all writes that were acknowledged before. Writes go on
-meanwhile.
+everything at one revision, with all writes that were acknowledged before. Writes are not
+blocked.
 
-The backup is incremental if the cluster continues the previous one: it adds only what has
-changed. It is full if the increments have grown as large as the last full backup.`
+The backup is incremental if the cluster's history continues the previous backup: it adds only
+the changes. It is full once the increments are as large as the last full backup.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
-	full := cmd.Flags().Bool("full", false, "Take a full backup. It still reuses the member's files that the repository has.")
+	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
 	var f clientFlags
 	f.add(cmd.Flags())
 	writeOut(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) (err error) {

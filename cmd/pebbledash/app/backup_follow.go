@@ -26,8 +26,8 @@ const minFollowInterval = 10 * time.Millisecond
 func newBackupFollow(environ []string) *cobra.Command {
 	cmd := newOffline("follow", "Keep a repository seconds behind a cluster")
 	cmd.Long = `Runs until it is stopped. It takes full and incremental backups by schedule, stores every change
-between them, and deletes what the --keep flags do not name. If all of these are 0, it deletes
-nothing. It retries whatever fails, and has no state outside of the repository.
+between them, and deletes the backups that no --keep flag selects. If all --keep flags are 0, it
+deletes nothing. It retries all failures, and has no state outside of the repository.
 
 Name all members in --endpoints. With users enabled, only root may follow.`
 	cmd.Args = noArguments
@@ -35,14 +35,14 @@ Name all members in --endpoints. With users enabled, only root may follow.`
 	var client clientFlags
 	client.add(fs)
 	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.Retention{Within: 24 * time.Hour, Hourly: 48, Daily: 7, Weekly: 4}}
-	fs.DurationVar(&cfg.Interval, "interval", 2*time.Second, "Time between two uploads of changes. A disaster loses about this much.")
-	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Time between two backups. A restore applies at most this much of changes.")
+	fs.DurationVar(&cfg.Interval, "interval", 2*time.Second, "Time between two uploads of changes. A disaster loses the writes of about one interval.")
+	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Time between two backups. A restore replays the changes of at most this period.")
 	fs.DurationVar(&cfg.FullEvery, "full-every", 24*time.Hour, "Time between two full backups.")
 	addRetentionFlags(fs, &cfg.Retention)
 	address := fs.String("listen-metrics", "", "Address, as host:port, that serves /metrics, /livez and /readyz over HTTP.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if cfg.Interval < minFollowInterval || cfg.IncrementalEvery < cfg.Interval || cfg.FullEvery < cfg.IncrementalEvery {
-			return usageError{fmt.Errorf("--interval, --incremental-every and --full-every must be at least %v, and must not decrease in this order", minFollowInterval)}
+			return usageError{fmt.Errorf("--interval, --incremental-every and --full-every must be at least %v, and each must be at least as long as the one before", minFollowInterval)}
 		}
 		if r := cfg.Retention; min(r.Last, r.Hourly, r.Daily, r.Weekly) < 0 || r.Within < 0 {
 			return usageError{errors.New("the --keep flags must not be negative")}

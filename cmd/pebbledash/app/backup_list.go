@@ -58,7 +58,7 @@ func newBackupList(environ []string) *cobra.Command {
 between them. A line is one history: a cluster that was restored or replaced begins a new one.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
-	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the covered moments and the gaps. Without it, simple and json list only the backups.")
+	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the covered moments and the gaps. Without this flag, the formats simple and json list only the backups.")
 	writeOut(cmd, []string{formatTable, formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) error {
 		return where.read(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
 			out := cmd.OutOrStdout()

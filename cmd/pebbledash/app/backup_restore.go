@@ -29,10 +29,10 @@ type backupRestoreFlags struct {
 func newBackupRestore(environ []string) *cobra.Command {
 	cmd := newOffline("restore --at=MOMENT | <ID> | latest", "Make the data directory of a member of a new cluster from a backup or a moment")
 	cmd.Long = `Makes the data directory of a member of a new cluster. It contains the keys with their revisions
-and history, leases, users and roles. The raft groups are those of the backup. "latest" is the
+and history, leases, users and roles. It has the same raft groups as the backup. "latest" is the
 newest moment, if the repository has only one cluster.
 
-For a cluster restore each member to the same revision, absolute time or ID, with the same
+For a cluster, restore each member to the same revision, absolute time or ID, with the same
 --initial-cluster and --initial-cluster-token. "now" and "10 minutes ago" differ from call to
 call, and members that were restored to different moments refuse each other.
 
@@ -44,8 +44,8 @@ history manifests" does:
 	f := backupRestoreFlags{scratch: scratchFlag(cmd)}
 	f.add(fs)
 	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" is the newest in the repository.")
-	fs.StringVar(&f.line, "line", "", "Line of --at, if several cover the moment; see \"backup list\".")
-	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print this namespace as manifests, and make no data directory.")
+	fs.StringVar(&f.line, "line", "", "Line to restore from, if several lines cover the moment of --at; see \"backup list\".")
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print this namespace as manifests, instead of creating a data directory.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix, for --namespace.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 || (len(args) == 1) == (f.at != "") || f.line != "" && f.at == "" {

@@ -138,7 +138,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 		return r.Visit(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
 				// For the compacted revision a member returns the hash from before the compaction, as etcd does.
-				return fmt.Errorf("the cluster was compacted at revision %d, the newest in the repository; try again after a write", p.Revision)
+				return fmt.Errorf("cannot compare hashes: the cluster was compacted at the repository's newest revision, %d; try again after a write", p.Revision)
 			}
 			got, err = restored.Hash(cmd.Context(), want.Compacted)
 			return err

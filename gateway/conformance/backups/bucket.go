@@ -119,7 +119,7 @@ func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	for err := try(ctx); err != nil; err = try(ctx) {
 		select {
 		case <-ctx.Done():
-			tb.Fatalf("waited in vain until %s: %v", what, err)
+			tb.Fatalf("timed out waiting until %s: %v", what, err)
 		case <-ticker.C():
 		}
 	}

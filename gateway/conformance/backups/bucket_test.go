@@ -184,7 +184,7 @@ func testCredentials(t *testing.T, b *Bucket) {
 		require.NoError(t, os.WriteFile(filepath.Join(home, name), []byte(content), 0o600))
 		return filepath.Join(home, name)
 	}
-	const noInstance, accepted = "AWS_EC2_METADATA_DISABLED=true", "is no repository of backups"
+	const noInstance, accepted = "AWS_EC2_METADATA_DISABLED=true", "is not a backup repository"
 	r := Repository{program(t), []string{"--repository=s3://" + BucketName + "/none", "--s3-endpoint=" + b.URL}}
 	for _, c := range []struct {
 		want string

@@ -36,7 +36,7 @@ func program(t *testing.T) string {
 	b, err := server.Resolve(t.Context())
 	require.NoError(t, err)
 	if b.Target != server.Pebbledash {
-		t.Skip("is about Pebbledash alone")
+		t.Skip("applies only to Pebbledash")
 	}
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	return b.Path
@@ -131,7 +131,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	proxy.Fail(0)
 	third := follow()
 	spans := goesOn()
-	require.Equal(t, spans[0].Line, spans[len(spans)-1].Line, "all followers continue one line")
+	require.Equal(t, spans[0].Line, spans[len(spans)-1].Line, "a follower began a new line")
 	r.CompareMoments(t, witness, spans, 6)
 	stopLoad()
 	loading.Wait()

@@ -187,7 +187,7 @@ func history(tb testing.TB, source *clientv3.Client, at *historypb.Moment) (revi
 		require.NoError(tb, err)
 		if head := msg.Head; head != nil {
 			revision = head.To
-			require.LessOrEqual(tb, head.Since, max(revision, 1), "the member's history begins later")
+			require.LessOrEqual(tb, head.Since, max(revision, 1), "the member's history does not reach back to the moment")
 		}
 		for _, v := range msg.Versions {
 			keys = append(keys, describe(v.Key, v.CreateRevision, v.Revision, v.Version, v.Lease, v.Value))

@@ -486,10 +486,10 @@ func TestBackupDamage(t *testing.T) {
 	flip := func(b []byte) []byte { b[len(b)/2] ^= 1; return b }
 	cut := func(b []byte) []byte { return b[:len(b)/2] }
 	none := func([]byte) []byte { return nil }
-	damage(largest, flip, "is damaged: its content does not have the checksum that its name says", filepath.Base(largest))
+	damage(largest, flip, "is damaged: its content does not match its checksum", filepath.Base(largest))
 	damage(largest, cut, "is damaged: it has ", filepath.Base(largest))
 	damage(largest, none, "is missing", filepath.Base(largest))
-	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "its content does not have the checksum that its last line says")
+	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "its content does not match the checksum in its last line")
 	damage(manifest, cut, "the manifest of backup "+made.ID+" is damaged", "it is cut short")
 
 	// A missing file is fetched again.
@@ -498,5 +498,5 @@ func TestBackupDamage(t *testing.T) {
 	backup(t, binary, ps[0].client, repository)
 	stop(t, source)
 	require.Contains(t, fails(t, binary, "backup", "restore", "x", "--repository="+repository), "has no backup \"x\"")
-	require.Contains(t, fails(t, binary, "backup", "list", "--repository="+folder), "is no repository of backups")
+	require.Contains(t, fails(t, binary, "backup", "list", "--repository="+folder), "is not a backup repository")
 }

@@ -157,7 +157,7 @@ func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-var errSilent = errors.New("the bucket has stopped answering")
+var errSilent = errors.New("the bucket has stopped responding")
 
 // cancelWhenSilent cancels ctx when the returned timer fires. The caller resets the timer on each response.
 func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {

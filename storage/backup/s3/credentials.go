@@ -75,7 +75,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 func (c *chain) use(cc *credentials.CredContext, p credentials.Provider) (credentials.Value, error) {
 	value, err := p.RetrieveWithCredContext(cc)
 	if err != nil {
-		return credentials.Value{}, fmt.Errorf("get S3 credentials: %w", err)
+		return credentials.Value{}, fmt.Errorf("cannot get S3 credentials: %w", err)
 	}
 	c.current = p
 	return value, nil

@@ -85,7 +85,7 @@ func (d *download) Read(p []byte) (int, error) {
 			return n, nil
 		}
 		if attempt == maxAttempts || d.ctx.Err() != nil {
-			return 0, fmt.Errorf("the download has broken off: %w", err)
+			return 0, fmt.Errorf("the download was interrupted: %w", err)
 		}
 	}
 }

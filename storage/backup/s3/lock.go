@@ -120,7 +120,7 @@ func (l *lock) checkOthers(ctx context.Context, use backup.Use, before map[strin
 	}
 	now, ok := written[l.name]
 	if !ok {
-		return errors.New("the bucket does not list an object that was just written, so it cannot be locked")
+		return errors.New("cannot lock the bucket: it does not list the lock that was just written")
 	}
 	delete(written, l.name)
 	var expired []string
