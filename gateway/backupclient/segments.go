@@ -54,7 +54,9 @@ func (s *segmenter) run(ctx context.Context) {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
 			defer cancel()
-			s.step(last)
+			if s.step(last); last.Err() != nil {
+				s.cfg.Logger.Warn("timed out storing the last changes before stopping", "limit", lastSegmentLimit)
+			}
 			return
 		}
 	}

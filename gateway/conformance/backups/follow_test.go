@@ -198,7 +198,11 @@ func TestGapsAndLines(t *testing.T) {
 	red := object("shop", "red")
 	r.WaitFor(t, red)
 	green := object("shop", "green")
-	f.End(t, syscall.SIGTERM) // The follower stores the last changes before it exits.
+	// The follower stores the last changes before it exits, unless the machine stalls beyond its time limit.
+	stored := green
+	if strings.Contains(f.End(t, syscall.SIGTERM), "timed out storing the last changes") {
+		stored = r.WaitFor(t, red)[0].To.Revision
+	}
 	lost := object("shop", "blue")
 	object("shop", "black")
 	compacted := object("shop", "white")
@@ -208,10 +212,10 @@ func TestGapsAndLines(t *testing.T) {
 	spans := r.WaitFor(t, compacted)
 	require.Len(t, spans, 3)
 	require.Equal(t, Span{spans[0].Line, false, spans[0].To, spans[2].From}, spans[1])
-	require.Equal(t, green, spans[1].From.Revision)
+	require.Equal(t, stored, spans[1].From.Revision)
 	require.Contains(t, r.Run(t, "list"), backup.KindIncremental)
 	_, err = r.Try(t.Context(), "restore", fmt.Sprint("--at=", lost), "-n", "shop")
-	require.ErrorContains(t, err, fmt.Sprintf("the nearest before it is revision %d ", green))
+	require.ErrorContains(t, err, fmt.Sprintf("the nearest before it is revision %d ", stored))
 	require.Equal(t, "---\napiVersion: v1\ndata:\n  colour: red\nkind: ConfigMap\nmetadata:\n  name: settings\n  namespace: shop\n",
 		r.Run(t, "restore", fmt.Sprint("--at=", red), "-n", "shop"))
 
@@ -291,10 +295,15 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	r.WaitFor(t, during)
+	// A backup may store the write before a segment does. Until then the coverage has a gap.
+	Eventually(t, "the coverage has no gap", func(context.Context) error {
+		if spans := r.WaitFor(t, during); len(spans) != 1 {
+			return fmt.Errorf("the coverage is %v", spans)
+		}
+		return nil
+	})
 	stop()
 	require.NoError(t, <-done)
-	require.Len(t, r.WaitFor(t, during), 1)
 	r.Run(t, "verify")
 	left, err := os.ReadDir(filepath.Join(dir, "tmp"))
 	require.NoError(t, err)

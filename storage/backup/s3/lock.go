@@ -86,6 +86,9 @@ func (b *Bucket) Lock(ctx context.Context, use backup.Use) (backup.Lock, error) 
 
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
+	if err := l.Err(); err != nil {
+		return err // Writing a lost lock again would only block other processes.
+	}
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
 	}
