@@ -85,7 +85,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	}
 	err := withScratch(cmd, scratch, total, func(s backup.Scratch, bar *progress) error {
 		return r.Verify(cmd.Context(), checks, s, func(v backup.Verified) {
-			bar.end()
+			bar.line.erase()
 			if writeVerified(out, v); len(v.Damage) > 0 {
 				bad = append(bad, v.ID)
 			}

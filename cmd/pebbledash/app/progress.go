@@ -3,8 +3,11 @@ package app
 import (
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"time"
+
+	"golang.org/x/term"
 
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
@@ -19,7 +22,11 @@ type liveLine struct {
 }
 
 const (
-	barWidth = 30
+	// A bar has minBarWidth to maxBarWidth columns. It leaves at least barTextWidth columns for the text, so
+	// that its width does not change with the numbers.
+	minBarWidth  = 10
+	maxBarWidth  = 30
+	barTextWidth = 52
 	// The intervals between updates.
 	barInterval  = 100 * time.Millisecond
 	lineInterval = 5 * time.Second
@@ -45,12 +52,39 @@ func (l *liveLine) show(now time.Time, share float64, text string) {
 		return
 	}
 	if share >= 0 {
-		full := int(min(1, share) * barWidth)
-		text = "[" + strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full) + "] " + text
+		text = withBar(share, text, columnsOf(l.out))
 	}
 	// \x1b[K clears the rest of the line.
 	_, _ = fmt.Fprintf(terminal.Raw(l.out), "\r%s\x1b[K", terminal.Text(text))
 	l.drawn = true
+}
+
+// columnsOf returns the width of a terminal, or 80 if it is unknown.
+func columnsOf(out io.Writer) int {
+	if f, ok := terminal.Raw(out).(*os.File); ok {
+		if columns, _, err := term.GetSize(int(f.Fd())); err == nil && columns > 0 {
+			return columns
+		}
+	}
+	return 80
+}
+
+// withBar returns a bar followed by an ASCII text. The result is shorter than columns, because a line that
+// wraps cannot be redrawn.
+func withBar(share float64, text string, columns int) string {
+	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
+		full := int(min(1, share) * float64(width))
+		return "[" + strings.Repeat("=", full) + strings.Repeat(" ", width-full) + "] " + text
+	}
+	return text[:min(len(text), columns-1)]
+}
+
+// erase removes the line from the terminal, to make room for other output. The next update draws it again.
+func (l *liveLine) erase() {
+	if l.drawn {
+		_, _ = fmt.Fprint(terminal.Raw(l.out), "\r\x1b[K")
+	}
+	l.drawn = false
 }
 
 // end finishes the line.
