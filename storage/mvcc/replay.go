@@ -31,11 +31,7 @@ func (r *Replay) Version(v *Version) error {
 		return err
 	}
 	r.revision = v.Rev.Main
-	if v.Head.Lease == 0 {
-		return nil
-	}
-	// If a later version detaches the key, Finish removes this row.
-	return r.rows.set(r.rows.of(v.Key).attachKey(nil, v.Head.Lease, v.Key), nil)
+	return nil
 }
 
 // Moment records when a revision was made.
@@ -75,14 +71,7 @@ func (r *Replay) remove(w *walk) error {
 	}
 	g := w.at.store.group
 	r.rows.written[g] -= versionBytes(w.key, len(rec))
-	return errors.Join(r.delete(g.dataKey(nil, w.key, w.rev)), r.delete(g.revsKey(nil, w.rev)))
-}
-
-func (r *Replay) delete(key []byte) error {
-	if err := r.rows.batch.Delete(key, nil); err != nil || r.rows.batch.Len() < restoreBatchBytes {
-		return err
-	}
-	return r.rows.commit()
+	return errors.Join(r.rows.delete(g.dataKey(nil, w.key, w.rev)), r.rows.delete(g.revsKey(nil, w.rev)))
 }
 
 // replayScrubRows is how many rows Compact deletes in one batch.
@@ -179,16 +168,7 @@ func (r *Replay) Finish(ctx context.Context, later []Lease) error {
 		candidates[l.ID] = l
 	}
 	for _, s := range stores {
-		lower, upper := s.group.bounds(tableAttach)
-		err := s.each(lower, upper, func(row, _ []byte) error {
-			id, key := splitAttachKey(row)
-			h, live, err := s.Head(key)
-			if err = errors.Join(err, ctx.Err()); err != nil {
-				return err
-			}
-			if !live || h.Lease != id {
-				return r.delete(row)
-			}
+		err := r.rows.settleAttachments(ctx, s, func(id int64) error {
 			l, ok := candidates[id]
 			if !ok {
 				return nil

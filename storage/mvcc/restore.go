@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -60,6 +61,13 @@ func (r *Restore) Version(v *Version) error {
 	if err := r.set(r.keyBuf, r.valueBuf); err != nil {
 		return err
 	}
+	if !v.Tombstone && v.Head.Lease != 0 {
+		// If a later version detaches the key, settleAttachments deletes this row.
+		r.keyBuf = g.attachKey(r.keyBuf[:0], v.Head.Lease, v.Key)
+		if err := r.set(r.keyBuf, nil); err != nil {
+			return err
+		}
+	}
 	r.keyBuf = g.revsKey(r.keyBuf[:0], rev)
 	return r.set(r.keyBuf, v.Key)
 }
@@ -81,6 +89,13 @@ func (r *Restore) set(key, value []byte) error {
 		return fmt.Errorf("mvcc: restore: %w", err)
 	}
 	return nil
+}
+
+func (r *Restore) delete(key []byte) error {
+	if err := r.batch.Delete(key, nil); err != nil || r.batch.Len() < restoreBatchBytes {
+		return err
+	}
+	return r.commit()
 }
 
 func (r *Restore) commit() error {
@@ -131,51 +146,37 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach attaches a group's keys to the leases of their newest versions.
+// attach settles the 'a' rows of a group, and joins the group to the leases of its keys.
 func (r *Restore) attach(g GroupID) error {
-	lower, upper := g.bounds(tableData)
-	it, err := r.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	s, err := Open(r.db, g)
 	if err != nil {
-		return fmt.Errorf("mvcc: restore: %w", err)
+		return err
 	}
-	defer func() { _ = it.Close() }()
-	joined := map[int64]bool{}
-	for ok := it.First(); ok; ok = it.NextPrefix() {
-		key, rev, err := splitDataKey(it.Key())
-		if err != nil {
+	var joined int64 // The rows are sorted by lease.
+	return r.settleAttachments(context.Background(), s, func(lease int64) error {
+		if g == CoreGroup || lease == joined || !r.leases[lease] {
+			return nil
+		}
+		joined = lease
+		return r.set(CoreGroup.joinKey(nil, lease, g), nil)
+	})
+}
+
+// settleAttachments deletes the 'a' rows of keys that a later version has detached or deleted, and calls attached
+// with the lease of each other row. It reads only the keys that had a lease. REQUIRES: the rows are committed.
+func (r *Restore) settleAttachments(ctx context.Context, s *Store, attached func(lease int64) error) error {
+	lower, upper := s.group.bounds(tableAttach)
+	return s.each(lower, upper, func(row, _ []byte) error {
+		lease, key := splitAttachKey(row)
+		h, live, err := s.Head(key)
+		if err = errors.Join(err, ctx.Err()); err != nil {
 			return err
 		}
-		rec, err := it.ValueAndErr()
-		if err != nil {
-			return fmt.Errorf("mvcc: restore: %w", err)
+		if !live || h.Lease != lease {
+			return r.delete(row)
 		}
-		if len(rec) == 0 {
-			continue
-		}
-		h, _, err := splitRecord(rec, rev.Main)
-		if err != nil {
-			return err
-		}
-		if h.Lease == 0 {
-			continue
-		}
-		r.keyBuf = g.attachKey(r.keyBuf[:0], h.Lease, key)
-		if err := r.set(r.keyBuf, nil); err != nil {
-			return err
-		}
-		if g == CoreGroup || joined[h.Lease] || !r.leases[h.Lease] {
-			continue
-		}
-		joined[h.Lease] = true
-		r.keyBuf = CoreGroup.joinKey(r.keyBuf[:0], h.Lease, g)
-		if err := r.set(r.keyBuf, nil); err != nil {
-			return err
-		}
-	}
-	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: restore: %w", err)
-	}
-	return nil
+		return attached(lease)
+	})
 }
 
 // Drop releases the restore's resources, whether or not it has finished.
