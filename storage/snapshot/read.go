@@ -104,6 +104,7 @@ func openPages(path string, size int64) (f *File, err error) {
 			return err
 		}
 		f = &File{path: path, db: db}
+		enableReadahead(db, size)
 		return f.view(func(tx *bbolt.Tx) error {
 			if tx.Bucket([]byte(bucketKey)) == nil {
 				return fmt.Errorf("it has no bucket %q", bucketKey)

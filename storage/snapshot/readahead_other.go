@@ -1,0 +1,7 @@
+//go:build !linux
+
+package snapshot
+
+import "go.etcd.io/bbolt"
+
+func enableReadahead(*bbolt.DB, int64) {}
