@@ -41,7 +41,7 @@ var (
 	}
 )
 
-// runAPIServer measures a store below a real kube-apiserver.
+// runAPIServer measures a store through a real kube-apiserver.
 func runAPIServer(ctx context.Context, t *turn) (err error) {
 	store, stop, err := t.start(ctx)
 	if err != nil {
@@ -66,7 +66,7 @@ func runAPIServer(ctx context.Context, t *turn) (err error) {
 	return err
 }
 
-// callAt sends calls at a rate, and returns their number.
+// callAt repeats call at the given rate per second, and returns the number of calls.
 func callAt(ctx context.Context, rate float64, length time.Duration, call apiserver.Call) (int, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

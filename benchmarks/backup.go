@@ -20,14 +20,14 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery selects one in this many keys for rewriting, about 1%. It is coprime to the numbers of
-// families and namespaces, so all of them are affected.
+// backupEvery is the distance between the keys that are rewritten, so about 1% change. It is coprime to the numbers
+// of families and namespaces, so all of them are affected.
 const backupEvery = 101
 
 // followEvery is like backupEvery for the measurement of "backup follow". It selects about 10% of the keys.
 const followEvery = 11
 
-// The columns of backups. Each step is a row.
+// The columns of the backup table. Each step of the benchmark is a row.
 var (
 	tookSeconds = &metric{"took s"}
 	theirCPU    = &metric{"server CPU s"}
@@ -38,17 +38,17 @@ var (
 	backupColumns = []*metric{tookSeconds, theirCPU, beforeMiB, aboveMiB, commandCPU, commandMiB, writtenMiB}
 )
 
-// backupSheet is the table of backups.
+// backupSheet describes the table of backup results.
 func backupSheet(p *plan) sheet {
 	return sheet{"backup", "backups of " + p.filling(), "what", backupColumns}
 }
 
-// backupRun is one turn of the mode backup.
+// backupRun holds the state of one server's run in the benchmark mode "backup".
 type backupRun struct {
 	*turn
 	server process.Cluster
 	kv     pb.KVClient
-	// out holds everything that the commands write.
+	// out is the directory for all files that the commands write.
 	out string
 }
 
@@ -78,7 +78,7 @@ func runBackups(ctx context.Context, t *turn) (err error) {
 	return r.following(ctx)
 }
 
-// snapshots measures "etcdctl snapshot save" and the peer's restore.
+// snapshots measures "etcdctl snapshot save", and a restore with the measured server's own tool.
 func (r backupRun) snapshots(ctx context.Context) error {
 	i := slices.IndexFunc(r.peers, func(p peer) bool { return process.IsEtcd(p.binary) })
 	if i < 0 {
@@ -135,7 +135,7 @@ func (r backupRun) backups(ctx context.Context) error {
 	return errors.Join(err, os.RemoveAll(data))
 }
 
-// following measures the same writes with a follower, and without one.
+// following measures the same writes twice: while "backup follow" runs, and without it.
 func (r backupRun) following(ctx context.Context) error {
 	write := func() error { return r.fillStore(ctx, r.server, followEvery) }
 	follower := r.backup(ctx, "follow")

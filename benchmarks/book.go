@@ -13,10 +13,10 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// metric is a column.
+// metric identifies a column of a results table.
 type metric struct{ title string }
 
-// The columns that several sheets share.
+// The columns that several tables share.
 var (
 	serverCPU  = &metric{"CPU µs/op"}
 	perKey     = &metric{"CPU µs/key"}
@@ -33,7 +33,8 @@ var (
 	perByte    = &metric{"written B/B"}
 )
 
-// sample holds the measurements of one cell or turn. Missing metrics were not measured.
+// sample holds the measurements for one table row from one run of one server. A metric that was not measured has no
+// entry.
 type sample map[*metric]float64
 
 // sheet describes a table: its subject and its columns.
@@ -45,7 +46,7 @@ type sheet struct {
 	columns []*metric
 }
 
-// book holds all measurements by sheet, row and peer, with one sample for each turn.
+// book holds all measurements by table, row and server. Each repetition of a measurement adds one sample.
 type book struct {
 	peers []peer
 	pages []*page
@@ -58,7 +59,7 @@ type page struct {
 
 type row struct {
 	name    string
-	samples [][]sample // by peer
+	samples [][]sample // indexed by server, then by repetition
 }
 
 func newBook(p *plan) *book { return &book{peers: p.peers} }
@@ -107,7 +108,8 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each peer, and then each peer's ratio to the last. It skips peers without samples.
+// writeRow prints a line for each server, and then the ratio of each server to the last one. It skips servers without
+// samples.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {
@@ -133,7 +135,7 @@ func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	}
 }
 
-// records returns the same data in machine-readable form.
+// records returns all measurements in machine-readable form.
 func (b *book) records() []record.Row {
 	var rows []record.Row
 	for _, p := range b.pages {

@@ -26,21 +26,20 @@ const (
 	// leases that expire together.
 	bulkRanges = 100
 	bulkLeases = 1000
-	// bulkTTL is the leases' TTL in seconds. Until the keys are written, they are renewed every
-	// bulkKeepAlive.
+	// bulkTTL is the leases' TTL in seconds. The leases are renewed every bulkKeepAlive until all keys are written.
 	bulkTTL       = 10
 	bulkKeepAlive = 2 * time.Second
 	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
-	// besideInterval is how often another client puts a key that it watches.
+	// besideInterval is how often the background client (see beside) puts the key that it watches.
 	besideInterval = 5 * time.Millisecond
-	// bulkBeside is how long the other client runs before the deletion, and again after it to cover
-	// background work.
+	// bulkBeside is how long the background client runs before the deletion. It runs as long again afterwards, to
+	// cover the server's deferred work.
 	bulkBeside  = 5 * time.Second
 	bulkTimeout = time.Hour
 )
 
-// The columns of bulk.
+// The columns of the bulk deletion table.
 var (
 	bulkSeconds = &metric{"took s"}
 	quietPause  = &metric{"longest put before ms"}
@@ -61,7 +60,8 @@ type bulk struct {
 	// leases is the number of leases that the keys are attached to.
 	leases int
 	run    func(ctx context.Context, kv pb.KVClient, keys int) error
-	// watched is set if a client watches the keys, as kube-apiserver does. The run waits for its events.
+	// watched is set if a client watches the keys, as kube-apiserver does. The benchmark then waits until that client
+	// has received all events.
 	watched bool
 }
 
@@ -96,7 +96,8 @@ func bulkKey(i int) []byte {
 // flag returns the command-line name of b.
 func (b bulk) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
 
-// runBulk measures each way of deleting with t.least keys, ten times as many, and so on up to t.keys.
+// runBulk measures each way of deleting keys. It starts with t.least keys, and multiplies the number by ten up to
+// t.keys.
 func runBulk(ctx context.Context, t *turn) error {
 	for keys := min(t.least, t.keys); keys <= t.keys; keys *= 10 {
 		for _, b := range t.ways {
@@ -176,7 +177,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 		profile()
 		if err = b.run(ctx, kv, keys); isLate(err) {
 			late++
-			err = waitGone(ctx, kv) // The deletion continues after the timeout.
+			err = waitGone(ctx, kv) // The server continues to delete after the request has timed out.
 		}
 		err = errors.Join(err, told())
 	} else if err = letEnd(); err == nil {
@@ -241,7 +242,7 @@ func isLate(err error) bool {
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }
 
-// waitGone waits until there are no keys.
+// waitGone waits until no key with bulkPrefix is left.
 func waitGone(ctx context.Context, kv pb.KVClient) error {
 	for {
 		r, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(bulkPrefix), RangeEnd: []byte(bulkEnd), CountOnly: true})
@@ -254,7 +255,7 @@ func waitGone(ctx context.Context, kv pb.KVClient) error {
 	}
 }
 
-// grantBulk grants leases.
+// grantBulk grants n leases concurrently, and returns their IDs.
 func grantBulk(ctx context.Context, client pb.LeaseClient, n int) ([]int64, error) {
 	ids, errs := make([]int64, n), make([]error, n)
 	var all sync.WaitGroup
@@ -341,7 +342,7 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, begins func()) 
 type beside struct {
 	stop context.CancelFunc
 	all  sync.WaitGroup
-	// puts and watches are the longest waits since reset.
+	// puts is the longest put since the last reset. watches is the longest gap between two events since then.
 	puts, watches atomic.Int64
 	// late counts the puts that were not answered in time.
 	late           int
@@ -404,13 +405,13 @@ func (b *beside) end() (puts, watches time.Duration, err error) {
 	return time.Duration(b.puts.Load()), time.Duration(b.watches.Load()), errors.Join(b.putErr, b.gotErr)
 }
 
-// reset returns the longest put so far, and starts over.
+// reset returns the duration of the longest put so far, and clears both maximums.
 func (b *beside) reset() time.Duration {
 	b.watches.Store(0)
 	return time.Duration(b.puts.Swap(0))
 }
 
-// longest raises v to d if d is greater. Only reset may run concurrently.
+// longest raises v to d if d is greater. It is not atomic, so the only other writer of v must be beside.reset.
 func longest(v *atomic.Int64, d time.Duration) {
 	if int64(d) > v.Load() {
 		v.Store(int64(d))

@@ -24,13 +24,13 @@ const (
 	compactedValue = 1 << 10
 	// compactionWrites is the number of puts per second during a compaction.
 	compactionWrites = 500
-	// steadyClients clients write over steadyConns connections in the long run. steadyInterval is the
-	// number of compactions, which are evenly spaced among the puts.
+	// In runSteady, steadyClients clients write over steadyConns connections. steadyInterval is the number of
+	// compactions, which are evenly spaced among the puts.
 	steadyClients, steadyConns = 64, 8
 	steadyInterval             = 10
 )
 
-// The tables of compactions.
+// The tables of the compaction benchmark.
 var (
 	compactSeconds = &metric{"compaction s"}
 
@@ -46,7 +46,8 @@ var (
 	}
 )
 
-// runCompaction measures a writer during a compaction, and the write amplification in the long run.
+// runCompaction measures a writer's latency during a compaction. It then measures the write amplification over many
+// puts and compactions.
 func runCompaction(ctx context.Context, t *turn) error {
 	if err := runCompacted(ctx, t); err != nil {
 		return err
@@ -104,7 +105,7 @@ func runCompacted(ctx context.Context, t *turn) (err error) {
 			return err
 		}
 		took = time.Since(began)
-		// Work that is deferred until after the response counts too.
+		// Keep measuring after the response, to include work that the server defers.
 		return openloop.Sleep(ctx, max(0, t.measure-took))
 	})
 	if err != nil {
@@ -115,7 +116,7 @@ func runCompacted(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// compactAll compacts all but the latest versions and returns when they are gone.
+// compactAll compacts at the current revision, and returns when the old versions are deleted.
 func compactAll(ctx context.Context, kv pb.KVClient) error {
 	r, err := kv.Range(ctx, &pb.RangeRequest{Key: compactedKey(0), CountOnly: true})
 	if err != nil {

@@ -28,8 +28,8 @@ import (
 )
 
 const (
-	// podsPerNode is the number of pods per node, and podNamespaces the number of namespaces that
-	// they are spread over.
+	// podsPerNode is the number of pods per node. podNamespaces is the number of namespaces that the pods are spread
+	// over.
 	podsPerNode   = 20
 	podNamespaces = 50
 	// pageRequests is the number of requests for each page.
@@ -38,7 +38,7 @@ const (
 	pagePuts = 500
 )
 
-// The columns of pages.
+// The tables of the console benchmark.
 var (
 	consoleSheet = sheet{
 		"console", "pages of the console, on a store of pods and nodes", "page", []*metric{firstMs, worst, aboveMiB},
@@ -237,7 +237,7 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	return first, err
 }
 
-// putBeside measures puts at a fixed rate while other runs.
+// putBeside measures puts at a fixed rate while the function other runs.
 func (t *turn) putBeside(ctx context.Context, server process.Cluster, other func(context.Context) error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {

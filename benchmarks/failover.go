@@ -28,7 +28,7 @@ const (
 	calm = time.Second
 )
 
-// The columns of failovers.
+// The columns of the failover table.
 var (
 	nextMedian = &metric{"next write ms"}
 	nextLeast  = &metric{"least ms"}
@@ -76,8 +76,8 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// killLeader kills a member, and returns the time until a later put is acknowledged. Puts go to the other
-// members at a fixed rate, so that one put's timeout does not delay the next.
+// killLeader kills the leader, and returns the time until a later put is acknowledged. Puts go to the other members
+// at a fixed rate, so that one put's timeout does not delay the next.
 func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Server) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()

@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// fanoutShape is the total number of watchers, the watchers per stream, and the puts per second.
+// fanoutShape describes one fan-out load: the total number of watchers, the watchers per stream, and the puts per
+// second.
 type fanoutShape struct{ watchers, perStream, rate int }
 
 func (s fanoutShape) String() string {
@@ -34,7 +35,7 @@ var fanoutShapes = []fanoutShape{
 	{10_000, 1, 1000},
 }
 
-// The columns of the fan-out.
+// The columns of the fan-out table.
 var (
 	perEvent     = &metric{"CPU µs/event"}
 	putRate      = &metric{"puts/s"}
@@ -50,8 +51,7 @@ var fanoutSheet = sheet{
 	"watchers, puts", fanoutColumns,
 }
 
-// runFanouts starts a server for each number of watchers, so that each begins with the
-// same memory.
+// runFanouts measures each fanoutShape on a new server, so that all begin with the same memory use.
 func runFanouts(ctx context.Context, t *turn) error {
 	for _, shape := range fanoutShapes {
 		if t.watchers != 0 && shape.watchers != t.watchers {

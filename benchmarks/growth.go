@@ -29,7 +29,7 @@ const (
 	watchersPerConn = 100
 )
 
-// The columns of growth.
+// The columns of the growth tables.
 var (
 	putCPU = &metric{"put CPU µs/op"}
 	put50  = &metric{"put p50 ms"}
@@ -43,7 +43,7 @@ func growthSheet(of, title string) sheet {
 	return sheet{"growth-" + of, "puts and gets at " + growthShape.String() + ", by " + title, of, growthColumns}
 }
 
-// growing is a named dimension of growth.
+// growing is a quantity that the growth benchmark increases, such as the number of keys.
 type growing struct {
 	name string
 	run  func(context.Context, *turn) error
@@ -63,7 +63,7 @@ func runGrowth(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// grown measures puts and gets on a server that already holds the population.
+// grown measures puts and gets on a server that already holds the keys of p.
 func (t *turn) grown(ctx context.Context, server process.Cluster, s sheet, row string, p workload.Population) error {
 	put, get := p.Loads()
 	one := sample{}
@@ -96,7 +96,7 @@ func (t *turn) grownAfresh(ctx context.Context, s sheet, row string, p workload.
 	return t.grown(ctx, server, s, row, p)
 }
 
-// populate puts a population's keys, starting at index from.
+// populate puts the keys of p, starting with key number from.
 func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.Population, from int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, From: from, To: p.Keys, Key: p.Key, Stride: max(1, p.Resources),

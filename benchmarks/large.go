@@ -20,7 +20,7 @@ const (
 	etcdMostKeys = 4_000_000
 )
 
-// The columns of a large store.
+// The columns of the table for large stores.
 var (
 	loadSeconds  = &metric{"load s"}
 	loadPeak     = &metric{"load RSS MiB"}
@@ -35,7 +35,7 @@ var (
 	}
 )
 
-// runLarge loads a server with many keys, kills it, and waits for its first answer.
+// runLarge loads a server with many keys. It then kills and restarts the server, and waits for its first response.
 func runLarge(ctx context.Context, t *turn) (err error) {
 	if process.IsEtcd(t.peer().binary) && t.keys > etcdMostKeys {
 		fmt.Fprintf(t.progress, "skipping %s: %d keys exceed its maximum quota\n", t.peer().name, t.keys)

@@ -27,7 +27,7 @@ const (
 	leaseStreams = 32
 )
 
-// The tables of leases.
+// The tables of the lease benchmark.
 var (
 	idleCores = &metric{"idle CPU ms/s"}
 
@@ -119,7 +119,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb
 // requests.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
-	mu     sync.Mutex // guards sending, so that due has the same order
+	mu     sync.Mutex // guards sends, so that the times in due are in the order of the requests
 	due    chan time.Time
 }
 

@@ -27,7 +27,7 @@ const (
 	listRepeats = 5
 )
 
-// The columns of lists.
+// The columns of the list table.
 var (
 	listMs    = &metric{"list ms"}
 	firstMs   = &metric{"first answer ms"}
@@ -61,8 +61,8 @@ func listSets(most int) []listSet {
 	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > most })
 }
 
-// runLists uses a separate server for each set, and restarts it for each method, so that one list's
-// memory does not count against the next.
+// runLists measures each listSet on a separate server. It restarts the server for each list method, so that one
+// list's memory does not count against the next.
 func runLists(ctx context.Context, t *turn) error {
 	for _, set := range listSets(t.keys) {
 		if err := runListSet(ctx, t, set); err != nil {
@@ -104,12 +104,12 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 	return nil
 }
 
-// lister lists one set.
+// lister measures the lists of one listSet.
 type lister struct {
 	t      *turn
 	set    listSet
 	server process.Cluster
-	// idle is the resident memory without any list.
+	// idle is the server's resident memory while no list is running.
 	idle int64
 }
 
@@ -117,7 +117,7 @@ func (l *lister) key(i int) []byte {
 	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listed, i%50, i)
 }
 
-// run repeats concurrent lists for a while, beside puts at a fixed rate.
+// run repeatedly runs atOnce lists concurrently, while another client puts at a fixed rate.
 func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
 	conn, err := process.Dial(l.server[0].Address)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// The columns of a load, and of whole turns.
+// The columns of the tables for single loads, and of the table of totals.
 var (
 	leaderCPU = &metric{"of it leader"}
 	written   = &metric{"written B/op"}
@@ -30,7 +30,7 @@ var (
 	wholeColumns = []*metric{wholeStart, cpuSeconds, wholeBytes, disk}
 )
 
-// wholeSheet is the table of whole turns.
+// wholeSheet describes the table of totals over all loads.
 func wholeSheet(p *plan) sheet {
 	name := "whole"
 	if p.members > 1 {
@@ -39,7 +39,7 @@ func wholeSheet(p *plan) sheet {
 	return sheet{name, "whole turns, idle again at the end", "", wholeColumns}
 }
 
-// loadSheet is a load's table.
+// loadSheet describes the results table of a load.
 func loadSheet(p *plan, l workload.Load) sheet {
 	columns := loadColumns
 	if p.members > 1 {
@@ -52,7 +52,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 func runLoads(ctx context.Context, t *turn) (err error) {
 	loads, args := t.loads, []string{t.roomy()} // Many puts of 16 KiB exceed etcd's default quota.
 	for _, l := range loads {
-		t.book.page(loadSheet(t.plan, l)) // Keep this order, whichever servers take part.
+		t.book.page(loadSheet(t.plan, l)) // Create the tables now, so that their order is the same for any set of servers.
 	}
 	if process.IsKine(t.peer().binary) {
 		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.Full), nil
@@ -82,7 +82,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 			c.profile = t.profileName(cellName(load, shape))
 			s, err := c.run(ctx)
 			if process.IsKine(t.peer().binary) && err != nil && ctx.Err() == nil {
-				// With many writers, some wait for SQLite's lock until they time out.
+				// With many writers, some of kine's requests time out while they wait for SQLite's lock.
 				fmt.Fprintf(t.progress, "kine is left out of %s at %s: %v\n", load.Name, shape, err)
 				t.add(loadSheet(t.plan, load), shape.String(), sample{})
 				leftOut = true
@@ -105,7 +105,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	if leftOut {
-		delete(one, wholeBytes) // The bytes include writes that were not counted.
+		delete(one, wholeBytes) // The total would include the bytes of a load that failed.
 	}
 	t.add(wholeSheet(t.plan), "", one)
 	return nil
@@ -135,7 +135,7 @@ func whole(server process.Cluster, before process.Usage, writes int) (sample, er
 	}, nil
 }
 
-// cell is one load in one shape on one server.
+// cell holds the state of one measurement: one load, with one workload.Shape, on one server.
 type cell struct {
 	p       *plan
 	server  process.Cluster
@@ -145,7 +145,7 @@ type cell struct {
 	profile string // path without the extension; "" for no profile
 
 	before, after       process.Usage
-	ledBefore, ledAfter process.Usage // the leader's part
+	ledBefore, ledAfter process.Usage // the usage of the leader alone
 	ownBefore, ownAfter time.Duration
 	ops                 int
 }

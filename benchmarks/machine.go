@@ -18,7 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// describe describes the machine. dir will hold the data, and args are the command's arguments.
+// describe returns a description of the machine. dir is where the servers will keep their data. args are the
+// command's arguments.
 func describe(ctx context.Context, p *plan, dir string, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, peer := range p.peers {

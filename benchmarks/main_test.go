@@ -77,7 +77,7 @@ func TestCommand(t *testing.T) {
 func TestBook(t *testing.T) {
 	b := newBook(&plan{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}})
 	load := sheet{"put", "put, 256 B", "conns/clients", []*metric{serverCPU, rate}}
-	// The machine is half as fast in the second turn; the ratio stays.
+	// The machine is half as fast in the second repetition, which must not change the ratio.
 	for _, slow := range []float64{1, 2} {
 		b.add(load, "1/2", 0, sample{serverCPU: 10 * slow, rate: 5})
 		b.add(load, "1/2", 2, sample{serverCPU: 40 * slow})
@@ -122,7 +122,7 @@ func TestWithOverrides(t *testing.T) {
 	require.Equal(t, []string{"a", "a-overrides", "b-overrides", "b"}, names)
 }
 
-// Store keys are unique and cover all families, also when only a sample is put.
+// storeKey returns unique keys that cover all families, even if only every n-th key is put.
 func TestStoreKey(t *testing.T) {
 	const keys = 20_000
 	for _, scatter := range []bool{false, true} {
@@ -180,7 +180,7 @@ func TestInTime(t *testing.T) {
 	require.False(t, inTime(lost))
 }
 
-// The charts and the goals refer only to figures that the tables have.
+// The charts and the goals refer only to columns that exist in the tables.
 func TestReportKnowsTheTables(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
@@ -203,7 +203,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
-			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // These share a section.
+			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // These tables share a section with others.
 				require.Contains(t, own, m, name)
 			}
 		}
@@ -213,7 +213,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 }
 
-// The arguments of run.sh's "all" parse, and measure everything that the goals need.
+// Each command line that "run.sh all" uses must parse. Together they must measure everything that the goals need.
 func TestAll(t *testing.T) {
 	script, err := os.ReadFile("run.sh")
 	require.NoError(t, err)

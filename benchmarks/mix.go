@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// mixLimit is the greatest p99 at which a cluster size counts as served in time. It applies to
-	// all requests except lists, and separately to node leases.
+	// mixLimit is the highest p99 latency at which a cluster size counts as served in time. The p99 of all requests
+	// except lists must meet it, and so must the p99 of node leases alone.
 	mixLimit = 100 * time.Millisecond
-	// findMost is the largest number of nodes that the search tries, and findSteps the number of bisection steps.
+	// findMost is the largest number of nodes that the search tries. findSteps is the number of bisection steps.
 	findMost  = 200_000
 	findSteps = 4
 )
 
-// The tables of a mix.
+// The tables of the mix benchmark.
 var (
 	requestRate = &metric{"requests/s"}
 	late        = &metric{"refused, unanswered, missing"}
@@ -71,7 +71,7 @@ func runMix(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// inTime reports whether a mix was served well enough.
+// inTime reports whether the store served every request of a mix, with a p99 latency within mixLimit.
 func inTime(r *mix.Report) bool {
 	return r.Unanswered == 0 && r.Missing == 0 && r.Refused == 0 &&
 		milliseconds(r.Singles(), 0.99) <= mixLimit.Seconds()*1000 &&
@@ -110,7 +110,8 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups are the resources that get separate addresses with -overrides.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts a server, or all servers that overrides need, and returns the address of each resource.
+// startMix starts one server, or as many as -overrides needs. It returns a function that gives the address for each
+// resource.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string
@@ -150,7 +151,7 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 	}, stop, nil
 }
 
-// mixOf measures a cluster of the given number of nodes.
+// mixOf measures the store under the load of a Kubernetes cluster with the given number of nodes.
 func mixOf(ctx context.Context, t *turn, nodes int) (report *mix.Report, err error) {
 	servers, address, stop, err := startMix(ctx, t)
 	if err != nil {

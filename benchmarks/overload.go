@@ -20,7 +20,7 @@ import (
 // overloadClient is the first argument of a child process that runs clients.
 const overloadClient = "overload-client"
 
-// The columns of the overload.
+// The columns of the overload tables.
 var (
 	quiet50    = &metric{"quiet p50 ms"}
 	quiet99    = &metric{"quiet p99 ms"}
@@ -39,7 +39,7 @@ var (
 	aroundColumns   = []*metric{eventRate, eventsLate, listRate, listsLate, cores, quietRSS, memory}
 )
 
-// The tables of the overload.
+// The tables of the overload benchmark.
 var (
 	overloadSheet = sheet{"overload", "renewals of node leases", "", overloadColumns}
 	aroundSheet   = sheet{"overload-around", "around them, while loaded", "", aroundColumns}
@@ -66,7 +66,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// The overloading clients start first, and continue until the nodes are done.
+	// The overloading clients start before the nodes, and continue until the nodes are done.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.around))
 	ended := make(chan error, len(p.around))
@@ -134,7 +134,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// runClients runs a process of clients and returns its report.
+// runClients runs one kind of clients in a child process, and returns its report.
 func runClients(ctx context.Context, kind, address string, warmup, measure time.Duration) (*overload.Report, error) {
 	self, err := os.Executable()
 	if err != nil {

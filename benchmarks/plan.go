@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// peer is a program to measure.
+// peer is one of the server programs that a benchmark compares.
 type peer struct {
 	name, binary string
 	args         []string
@@ -38,30 +38,31 @@ type plan struct {
 	turns           int
 	warmup, measure time.Duration
 
-	// around are the kinds of clients that cause the overload.
+	// around lists the kinds of clients that overload the server in the mode "overload".
 	around []string
-	// fill is the total size of the values for a snapshot or a backup, and value the size of each. scatter
-	// is set if keys are put out of order.
+	// fill is the total size of the values for a snapshot or a backup. value is the size of each value. scatter is
+	// set if keys are put out of order.
 	fill, value int64
 	scatter     bool
-	// keys is the maximum number of keys in the modes large, lists, growth, bulk and console.
+	// keys is the maximum number of keys in the modes "large", "lists", "growth", "bulk" and "console".
 	keys int
-	// least is the number of keys that the mode bulk starts with, and ways are its ways of deleting them.
+	// least is the number of keys that the mode "bulk" starts with. ways lists the methods of deletion that it
+	// measures.
 	least int
 	ways  []bulk
-	// growing lists the dimensions that the mode growth measures, in order.
+	// growing lists the dimensions that the mode "growth" measures, in order.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
-	// watchers selects the rows of fanout; 0 selects all.
+	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
 	watchers int
-	// revisions is the number of versions to compact, and puts the number of puts in the long run.
+	// revisions is the number of versions to compact. puts is the number of puts in runSteady.
 	revisions, puts int
 	// kills is how often the leader is killed.
 	kills int
-	// nodes are the cluster sizes of the mode mix, and podsPerNode is the number of pods per node.
-	// find searches for the largest size that is served in time, starting at nodes[0]. overrides
-	// measures each server a second time, with separate addresses for ownGroups.
+	// nodes lists the cluster sizes for the mode "mix". If find is set, the mode searches for the largest size that
+	// is served in time, starting at nodes[0]. If overrides is set, each server is measured a second time, with
+	// separate addresses for ownGroups.
 	nodes           []int
 	podsPerNode     int
 	find, overrides bool
@@ -70,12 +71,12 @@ type plan struct {
 	kubeAPIServer string
 
 	dir      string // where data directories are made
-	profiles string // where CPU profiles go, "" for none
-	save     string // where the results go, "" for nowhere
+	profiles string // the folder for CPU profiles, or "" to take none
+	save     string // the folder for the results, or "" not to save them
 	commit   string
 }
 
-// mode is a kind of turn, with its default settings.
+// mode is one benchmark: the function that measures a server, and its default settings.
 type mode struct {
 	run func(ctx context.Context, t *turn) error
 	plan

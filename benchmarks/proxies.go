@@ -31,8 +31,8 @@ var (
 )
 
 const (
-	// The unread calls read unreadKey. It has unreadVersions versions of 1 MiB each, which is more than any
-	// proxy buffers.
+	// unreadKey is the key that is requested by the calls whose responses are never read. It has unreadVersions
+	// versions of 1 MiB each, which is more than any proxy buffers.
 	unreadKey      = "/unread"
 	unreadVersions = 12
 	// callsPerConn is below every proxy's limit of streams.
@@ -45,7 +45,7 @@ const (
 // proxy is a program in front of the server. FRONT, BACK, DIR and FILE are replaced in args and config.
 type proxy struct{ name, args, config string }
 
-// noProxy makes all clients share one connection to the server.
+// noProxy names the case without a proxy, in which all clients share one connection to the server.
 const noProxy = "none"
 
 var proxies = []proxy{
@@ -87,7 +87,7 @@ type unread struct {
 	request      any
 }
 
-// runProxies measures puts through each proxy that is installed, beside each kind of unread calls.
+// runProxies measures puts through each installed proxy, while other calls leave their responses unread.
 func runProxies(ctx context.Context, t *turn) error {
 	watch := &pb.WatchCreateRequest{Key: []byte(unreadKey), StartRevision: 1}
 	for _, p := range proxies {
@@ -152,7 +152,8 @@ func (t *turn) behind(ctx context.Context, p proxy, u unread) (err error) {
 	return errors.Join(err, ctx.Err())
 }
 
-// impatientPuts puts at a fixed rate once the warm-up is over. A put that fails counts as putPatience.
+// impatientPuts puts at a fixed rate once the warm-up is over. A put that fails is recorded with the latency
+// putPatience.
 func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
 	begin := time.Now().Add(t.warmup)
 	end := begin.Add(t.measure)

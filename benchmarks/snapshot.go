@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// The columns of the snapshot.
+// The columns of the snapshot table.
 var (
 	fillSeconds  = &metric{"fill s"}
 	firstSeconds = &metric{"first byte s"}
@@ -25,7 +25,7 @@ var (
 	snapshotColumns = []*metric{fillSeconds, firstSeconds, saveSeconds, cpuSeconds, fileMiB, beforeMiB, aboveMiB}
 )
 
-// snapshotSheet is the table of a snapshot.
+// snapshotSheet describes the table of snapshot results.
 func snapshotSheet(p *plan) sheet {
 	return sheet{
 		"snapshot", fmt.Sprintf("a snapshot of %s, to a client that keeps nothing", p.filling()),

@@ -24,7 +24,7 @@ func (p *plan) filling() string {
 	return fmt.Sprintf("%d MiB of values of %d B, put %s", p.fill>>20, p.value, order)
 }
 
-// fillStore puts one in every keys of the store; every=1 puts all.
+// fillStore puts a subset of the store's keys. With every=10 it puts each tenth key, and with every=1 all keys.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),
@@ -45,8 +45,8 @@ func storeKey(i int, scatter bool) []byte {
 // storeSettle bounds the wait until flushes and compactions of a filled store are done.
 const storeSettle = 2 * time.Minute
 
-// cost is the cost of an operation: its duration, the server's CPU time, its resident bytes before the
-// operation, and its peak above that level.
+// cost holds the duration of an operation and the server's CPU time for it. before is the server's resident memory
+// before the operation. above is how far the peak exceeded that level.
 type cost struct {
 	took, cpu     time.Duration
 	before, above int64

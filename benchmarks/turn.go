@@ -18,7 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// turn is one server's run: its number, the server, and the book for its measurements.
+// turn is one run of a benchmark against one server. number counts the repetitions, and who is the server's index in
+// peers.
 type turn struct {
 	*plan
 	book        *book
@@ -53,8 +54,8 @@ func (t *turn) start(ctx context.Context, more ...string) (server process.Cluste
 	return server, func() error { return errors.Join(server.Stop(), os.RemoveAll(dir)) }, nil
 }
 
-// roomy returns the flag for a quota of 8 GiB, the most that etcd advises, or for no quota if the server
-// has no such limit.
+// roomy returns the flag for the largest quota: 8 GiB for etcd, which is the most that it advises, and unlimited for
+// other servers.
 func (t *turn) roomy() string {
 	if process.IsEtcd(t.peer().binary) {
 		return "--quota-backend-bytes=8589934592"
@@ -65,7 +66,7 @@ func (t *turn) roomy() string {
 // settleTimeout bounds the wait for a server to finish its deferred work.
 const settleTimeout = 10 * time.Second
 
-// settle waits until the server is idle, for at most within.
+// settle waits until the server is idle, or until the timeout within expires.
 func settle(server process.Cluster, within time.Duration) (process.Usage, error) {
 	const interval, idle = 250 * time.Millisecond, 0.04
 	for end := time.Now().Add(within); ; {
@@ -84,7 +85,7 @@ func settle(server process.Cluster, within time.Duration) (process.Usage, error)
 	}
 }
 
-// settled returns the resident memory of the idle server, and resets its peak.
+// settled waits until the server is idle, resets its peak memory, and returns its resident memory.
 func settled(server process.Cluster, within time.Duration) (int64, error) {
 	if _, err := settle(server, within); err != nil {
 		return 0, err
@@ -118,7 +119,7 @@ func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
 // late.
 const restTime = 30 * time.Second
 
-// peakAndRest is peakAndIdle after restTime.
+// peakAndRest is like peakAndIdle, but waits for restTime before it reads the idle memory.
 func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
 	if peak, _, err = peakAndIdle(server); err != nil {
 		return 0, 0, err
@@ -130,7 +131,7 @@ func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64,
 	return peak, idle, err
 }
 
-// used calls do, and returns the server's usage meanwhile and the duration.
+// used calls do, and returns the server's resource usage during the call and the call's duration.
 func used(server process.Cluster, do func() error) (process.Usage, time.Duration, error) {
 	before, err := server.Usage()
 	if err != nil {

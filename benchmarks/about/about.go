@@ -83,8 +83,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. Flags that the script fills in with local
-// paths are replaced by their entries in instead; "" drops the flag.
+// Command returns the command line that repeats a measurement. The script fills in some flags with local paths. The
+// map "instead" gives a replacement for each of them; "" drops the flag.
 func Command(script string, args []string, instead map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {
@@ -94,7 +94,7 @@ func Command(script string, args []string, instead map[string]string) string {
 		case !ok:
 			word = args[i]
 		case !whole:
-			i++ // Skip its value.
+			i++ // Skip the flag's value.
 		}
 		if word != "" {
 			words = append(words, word)

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// nodes is the number of leases and of pods, and configMaps the length of a list.
+	// nodes is the number of leases, and also the number of pods. configMaps is the number of config maps.
 	nodes, configMaps = 100, 20
 
 	core   = "/api/v1/namespaces/bench"
@@ -65,7 +65,8 @@ func (s *Server) Kubectl(ctx context.Context, _ int) error {
 	return nil
 }
 
-// Mixed renews a lease, writes a pod's status, creates an event, reads a config map or changes one, in turn.
+// Mixed cycles through five calls: it renews a lease, writes a pod's status, creates an event, reads a config map,
+// and changes a config map.
 func (s *Server) Mixed(ctx context.Context, i int) error {
 	switch n := i / 5; i % 5 {
 	case 0:

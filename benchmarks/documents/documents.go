@@ -9,7 +9,7 @@ import (
 // epoch is the creation time of the first object.
 var epoch = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// Pod returns version v of pod i, of size bytes. Versions of a pod differ in their status.
+// Pod returns version v of pod i, which is size bytes long. Versions of a pod differ in their status.
 func Pod(i, v, size int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 1))
 	uid, owner := uid(same), uid(same)
@@ -32,7 +32,7 @@ func Pod(i, v, size int) []byte {
 	return b[:size]
 }
 
-// The sizes of objects in a mix.
+// The sizes of the objects that package mix writes.
 const (
 	LeaseBytes = 512
 	EventBytes = 900
@@ -40,7 +40,7 @@ const (
 	NodeBytes  = 8 << 10
 )
 
-// Lease is version v of the lease of node i.
+// Lease returns version v of the lease of node i.
 func Lease(i, v int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 2))
 	return exactly(LeaseBytes, fmt.Appendf(nil,
@@ -48,7 +48,7 @@ func Lease(i, v int) []byte {
 		i, uid(same), epoch.Format(time.RFC3339), i, uid(same), i, epoch.Add(time.Duration(v)*10*time.Second).Format(time.RFC3339Nano)))
 }
 
-// Event is event i.
+// Event returns event number i.
 func Event(i int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 3))
 	now := epoch.Add(time.Duration(i) * time.Second).Format(time.RFC3339)
@@ -57,7 +57,7 @@ func Event(i int) []byte {
 		i, same.Uint64(), i%50, uid(same), now, i%50, i, uid(same), i, now, now, i))
 }
 
-// Node is version v of node i.
+// Node returns version v of node i.
 func Node(i, v int) []byte {
 	const nodes = 1 << 24 // an offset beyond all pod numbers
 	return Pod(nodes+i, v, NodeBytes)

@@ -38,7 +38,7 @@ func TestCompressible(t *testing.T) {
 	require.Less(t, ratio, 12.0)
 }
 
-// Truncation keeps the parts that make objects differ.
+// Lease and Event fit into their sizes, so truncation cuts nothing off.
 func TestRoom(t *testing.T) {
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Lease(99_999, 99_999), " "), []byte("}}")))
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Event(99_999), " "), []byte("}")))

@@ -36,7 +36,8 @@ const (
 type Config struct {
 	Address  string
 	Watchers int
-	// PerStream is the number of watchers on a stream. A stream with several has a connection of its own.
+	// PerStream is the number of watchers on a stream. If it is greater than one, each stream has a connection of its
+	// own.
 	PerStream int
 	// Rate is the target number of puts a second.
 	Rate            int
@@ -47,10 +48,10 @@ type Config struct {
 
 // Report holds the results between Begin and End.
 type Report struct {
-	// Puts counts the acknowledged puts, Delivered the received events, and Responses the messages
-	// that carried them.
+	// Puts counts the acknowledged puts. Delivered counts the received events. Responses counts the messages that
+	// carried those events.
 	Puts, Delivered, Responses int64
-	// Latencies are a sorted sample of the times from sending a put to receiving one of its events.
+	// Latencies is a sorted sample of the times from sending a put to receiving one of its events.
 	Latencies []time.Duration
 }
 
@@ -60,7 +61,7 @@ type run struct {
 	puts      atomic.Int64
 	delivered atomic.Int64
 	responses atomic.Int64
-	// every is the sampling interval: one in that many events is kept in samples.
+	// every is the sampling interval. For example, 10 means that samples keeps every tenth event.
 	every int64
 
 	mu      sync.Mutex // guards samples
@@ -213,7 +214,7 @@ const (
 	stampedBytes = 8
 )
 
-// sentAt returns the time in an event's value, 0 if there is none.
+// sentAt returns the send time that is stamped into an event's value, or 0 if there is none.
 func sentAt(event []byte) int64 {
 	value := raw.Bytes(raw.Bytes(event, kvField), valueField)
 	if len(value) < stampedBytes {
@@ -252,7 +253,7 @@ func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 				if r.measuring.Load() {
 					r.puts.Add(1)
 				}
-			case status.Code(err) == codes.ResourceExhausted: // under overload the writer is refused like any client
+			case status.Code(err) == codes.ResourceExhausted: // an overloaded server may refuse puts
 			default:
 				select {
 				case failed <- err:

@@ -18,7 +18,7 @@ import (
 const (
 	conns   = 4
 	clients = 16
-	// maxPuts and maxBytes bound a transaction; etcd takes 128 puts, and 1.5 MiB.
+	// maxPuts and maxBytes limit the size of a transaction. etcd accepts at most 128 puts and 1.5 MiB.
 	maxPuts  = 100
 	maxBytes = 1 << 20
 	// progressInterval is how often progress is printed.
@@ -28,7 +28,7 @@ const (
 // Config describes the keys to put.
 type Config struct {
 	Address string
-	// From and To are the numbers of the keys: From <= i < To.
+	// From and To select the keys to put: all i with From <= i < To.
 	From, To int
 	// Key returns key i. The keys of a transaction are Stride apart, so that they belong to one
 	// resource if Key alternates between resources. A Stride of 0 means 1.
@@ -88,7 +88,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 }
 
-// Batch is the n keys of one transaction: first, first+stride, and so on.
+// Batch selects the n keys of one transaction: first, first+stride, and so on.
 type Batch struct{ first, stride, n int }
 
 // Batches divides the keys [from, to) into transactions of at most size keys.

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/about"
 )
 
-// describe describes the machine, the programs and the command.
+// describe returns a description of the machine, the programs and the command.
 func describe(ctx context.Context, p *plan, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, store := range p.stores {

@@ -21,11 +21,11 @@ type child struct {
 	name, binary string
 	args         []string
 	dir          string // shared by all children; holds the logs
-	data         string // "" for none
+	data         string // the folder with the process's data, or "" if it has none
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// use reads the resource usage of the current process.
+	// use reads the resource usage of the process that was started last.
 	use *process.Server
 }
 
@@ -53,7 +53,7 @@ func (c *child) start() error {
 
 func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
 
-// alive returns an error with the end of the log if the process has exited by itself.
+// alive returns an error if the process has exited by itself. The error includes the last lines of its log.
 func (c *child) alive() error {
 	select {
 	case <-c.gone:
@@ -95,7 +95,7 @@ func (c *child) kill() error {
 	return err
 }
 
-// wait polls until ready returns true. It fails if ctx is done, within has passed, or the process exits.
+// wait polls until ready returns true. It fails if ctx is done, the timeout within expires, or the process exits.
 func (c *child) wait(ctx context.Context, within time.Duration, ready func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()

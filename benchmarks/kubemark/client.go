@@ -150,16 +150,16 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 	return ready, nil
 }
 
-// The histograms that are read from kube-apiserver: the duration of requests; the same without webhooks
-// and queues, as the SLOs define it, with a lowest bucket of 50 ms; and the duration of requests to the
-// store.
+// The histograms that are read from kube-apiserver. requestHistogram has the durations of requests. promiseHistogram
+// has the same durations without webhooks and queues, as the SLOs define them; its lowest bucket is 50 ms.
+// storeHistogram has the durations of requests to the store.
 const (
 	requestHistogram = "apiserver_request_duration_seconds"
 	promiseHistogram = "apiserver_request_sli_duration_seconds"
 	storeHistogram   = "etcd_request_duration_seconds"
 )
 
-// metrics scrapes those histograms from kube-apiserver.
+// metrics scrapes the three histograms named above from kube-apiserver.
 func (c *client) metrics(ctx context.Context) ([]exposition.Sample, error) {
 	resp, err := c.open(ctx, http.MethodGet, "/metrics", nil)
 	if err != nil {

@@ -24,17 +24,17 @@ const (
 	hollowNodes = "hollow-nodes"
 )
 
-// binaries are the paths of a cluster's programs, by name.
+// binaries maps the name of each program to its path.
 type binaries map[string]string
 
-// cluster is a store with a control plane and hollow nodes above it.
+// cluster is a Kubernetes cluster: a store, a control plane and hollow nodes.
 type cluster struct {
 	dir       string
 	store     *store
 	apiserver *child
 	others    []*child // controllers, scheduler, nodes
 	creds     *certs.Kubernetes
-	token     string // the administrator's
+	token     string // the administrator's bearer token
 }
 
 // startCluster starts everything, and returns when all nodes are ready. The caller must stop a returned
@@ -84,7 +84,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 			"--leader-elect=false", "--node-monitor-grace-period=2m",
 		}},
 		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", "--leader-elect=false"}},
-		// Raise kubemark's default rate limits of 10 and 20 calls per second and node.
+		// Raise kubemark's default rate limits, which are 10 calls per second and a burst of 20 for each node.
 		{name: hollowNodes, args: []string{"-nodes=" + list, "--", "--kube-api-qps=50", "--kube-api-burst=100"}},
 	} {
 		p.binary, p.dir = b[p.name], dir
@@ -127,11 +127,12 @@ func (c *cluster) alive() error {
 	return nil
 }
 
-// stop stops the clients before their servers.
+// stop stops all processes of the cluster. It stops clients before the servers that they use.
 func (c *cluster) stop() error {
 	var errs []error
 	for i := len(c.others) - 1; i >= 0; i-- {
-		// Hollow nodes can only be killed, and the others take long to stop.
+		// Kill these processes: hollow nodes cannot stop gracefully, and the controllers and the scheduler take long
+		// to stop.
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// figures are the results of one turn, in the order of the table.
+// figures lists the rows of the summary table. Each computes one number from the result of a run.
 var figures = []struct {
 	title string
 	of    func(*result) float64

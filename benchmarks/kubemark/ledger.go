@@ -13,7 +13,7 @@ import (
 // ledger records the calls of the load's clients. All methods may be called concurrently.
 type ledger struct {
 	mu       sync.Mutex
-	calls    map[string][]time.Duration // by kind; without failures
+	calls    map[string][]time.Duration // latencies of the calls that did not fail, by kind
 	failures map[string]int             // by kind and error text
 	failed   int
 }
@@ -32,7 +32,7 @@ func (l *ledger) add(kind string, took time.Duration, err error) {
 	}
 	const maxText = 160
 	text := err.Error()
-	// Drop the addresses, which differ each time.
+	// Drop the network addresses from the text, so that equal errors are counted together.
 	if op := (*net.OpError)(nil); errors.As(err, &op) {
 		text = op.Op + ": " + op.Err.Error()
 	}

@@ -30,7 +30,7 @@ const (
 // unanswered calls is bounded.
 type load struct {
 	pods    int
-	rate    float64 // pods created a second
+	rate    float64 // pods created per second
 	clients []*client
 	watch   *podWatcher
 	lag     *lagWatchers
@@ -60,7 +60,7 @@ func deployment(n, replicas int) object {
 			"template": object{
 				"metadata": object{"labels": labels},
 				"spec": object{
-					// A rollout must finish within the load.
+					// Terminate pods quickly, so that a rollout finishes before the load ends.
 					"terminationGracePeriodSeconds": 1,
 					"containers":                    []object{{"name": "c", "image": "registry.example.invalid/pause:1"}},
 				},
@@ -97,7 +97,7 @@ func (l *load) prepare(ctx context.Context) error {
 	return nil
 }
 
-// fill creates deployments at the rate, and returns when all pods run.
+// fill creates deployments at l.rate pods per second, and returns when all pods run.
 func (l *load) fill(ctx context.Context, progress func(done, all int)) error {
 	interval := time.Duration(podsPerDeployment / l.rate * float64(time.Second))
 	for n := range l.deployments() {
@@ -133,7 +133,7 @@ func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // up and down in turn
+		{pods(more) / 2, l.scale}, // scales up and down in turn
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},
@@ -146,7 +146,7 @@ func (l *load) activities() []activity {
 	}
 }
 
-// run runs all activities until due is done.
+// run runs all activities until the context named due ends.
 func (l *load) run(ctx, due context.Context) {
 	var all sync.WaitGroup
 	for _, a := range l.activities() {
@@ -162,7 +162,7 @@ func (l *load) scale(ctx context.Context, n int) {
 		patch(fmt.Sprintf(`{"spec":{"replicas":%d}}`, replicas)), nil)
 }
 
-// roll makes a deployment replace all its pods. It starts with the deployments that scale reaches last.
+// roll makes a deployment replace all its pods. It goes through the deployments in the opposite order to scale.
 func (l *load) roll(ctx context.Context, n int) {
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
@@ -192,7 +192,8 @@ func (l *load) configMaps(ctx context.Context, n int) {
 	_ = c.do(ctx, "delete configmaps", http.MethodDelete, all+"/"+name, nil, nil)
 }
 
-// stampedObjects is the number of timestamped objects. There are enough that the updates of one do not overlap.
+// stampedObjects is the number of timestamped objects. It is large enough that two updates of the same object do not
+// overlap.
 const stampedObjects = 20
 
 // stamp writes the time into an object that is watched.

@@ -18,7 +18,7 @@ import (
 // learner catches up, and while a newly connected member still counts as unhealthy.
 const changePatience = 2 * time.Minute
 
-// tool runs etcdctl or the program that restores snapshots, and returns its standard output.
+// tool runs an external program, such as etcdctl, and returns its standard output.
 func tool(ctx context.Context, binary string, args ...string) ([]byte, error) {
 	out, err := exec.CommandContext(ctx, binary, args...).Output()
 	if failed := (*exec.ExitError)(nil); errors.As(err, &failed) {

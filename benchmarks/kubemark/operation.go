@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// operation is maintenance on the store during the load.
+// operation is a maintenance procedure that is carried out on the store while the load runs.
 type operation struct {
 	// members is the required initial number of members.
 	members int
 	run     func(context.Context, *turn) error
 }
 
-// operations are named after their pages in docs/operations.
+// operations holds all operations, by the name of their page in docs/operations.
 var operations = map[string]operation{
 	"rolling-restart": {3, rollingRestart},
 	"replace-member":  {3, replaceMember},
@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // calls of the load, until the next step or the end of the load
+	failed int // calls of the load that failed before the next step began or the load ended
 }
 
 // step runs and times one step. Calls of the load that fail before the next step begins count against it.
@@ -47,7 +47,7 @@ func (t *turn) step(name string, do func() error) error {
 	return nil
 }
 
-// named is a step that has not run yet.
+// named is a step of an operation that has not run yet: its name and its function.
 type named struct {
 	name string
 	do   func() error
@@ -180,7 +180,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 			if err := t.cluster.waitAPI(ctx); err != nil {
 				return err
 			}
-			// kube-apiserver's counters have restarted at zero, so take a new baseline.
+			// kube-apiserver has restarted and its counters are zero, so take a new baseline.
 			var err error
 			t.before, err = t.read(ctx)
 			return err

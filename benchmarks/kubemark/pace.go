@@ -12,8 +12,8 @@ import (
 // not overwhelmed.
 const maxInflight = 64
 
-// every runs f in a new goroutine each interval until due ends. It waits for all calls, so that slow ones
-// at the end count too. n counts from 0.
+// every calls f in a new goroutine once per interval, until the context named due ends. It then waits for all calls,
+// so that slow ones at the end count too. n counts from 0.
 func every(ctx, due context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
-// report is the results of a run, in words and plots.
+// report formats the results of a run as text and as plots.
 type report struct {
 	plan    *plan
 	about   *about.About
@@ -82,7 +82,7 @@ func (r *report) writeFigures(w io.Writer) error {
 			row = append(row, stats.Summarize(r.values(store, figure.of)).String())
 		}
 		if len(r.plan.stores) == 2 {
-			// Each ratio compares the two stores in the same turn.
+			// Each ratio compares the two stores in the same repetition of the benchmark.
 			ratios := stats.Ratios(r.values(r.plan.stores[0], figure.of), r.values(r.plan.stores[1], figure.of))
 			row = append(row, stats.Summarize(ratios).String())
 		}
@@ -91,7 +91,7 @@ func (r *report) writeFigures(w io.Writer) error {
 	return table(w, "the whole load, from the first pod to the last namespace's end", head, rows)
 }
 
-// merged returns the histograms of a store, summed over all turns, by key.
+// merged returns a store's histograms by key, each summed over all repetitions.
 func (r *report) merged(store string, of func(*result) map[string]exposition.Histogram) map[string]exposition.Histogram {
 	all := map[string]exposition.Histogram{}
 	for _, turn := range r.results[store] {
@@ -106,7 +106,8 @@ func requestsOf(t *result) map[string]exposition.Histogram { return t.requests }
 func promisedOf(t *result) map[string]exposition.Histogram { return t.promised }
 func storageIn(t *result) map[string]exposition.Histogram  { return t.storage }
 
-// latencies returns the latencies of each kind of request to kube-apiserver over all turns, most frequent first.
+// latencies returns the latencies of each kind of request to kube-apiserver over all repetitions, most frequent
+// first.
 func (r *report) latencies(store string, of func(*result) map[string]exposition.Histogram) []latency {
 	var all []latency
 	for key, h := range r.merged(store, of) {
@@ -132,7 +133,8 @@ func (r *report) writePromises(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+promiseHistogram, head, rows)
 }
 
-// kept returns the p99 that a promise is judged by, and the kind of request that had it.
+// kept returns the p99 latency that decides whether a store meets an SLO, and the kind of request that had this
+// latency.
 func (r *report) kept(store, promise string) (p99 float64, of string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {
@@ -147,7 +149,7 @@ func (r *report) kept(store, promise string) (p99 float64, of string) {
 	return l.P99, l.Request.String()
 }
 
-// durations returns the sorted durations of all turns.
+// durations returns a store's durations from all repetitions, sorted.
 func (r *report) durations(store string, of func(*result) []time.Duration) []time.Duration {
 	var all []time.Duration
 	for _, turn := range r.results[store] {
@@ -291,7 +293,7 @@ func (r *report) writeFailures(w io.Writer) error {
 	return table(w, "calls of the load that failed", []string{"", "n", ""}, rows)
 }
 
-// sparkWidth is in characters.
+// sparkWidth is the width of a sparkline, in characters.
 const sparkWidth = 80
 
 func (r *report) writeSparks(w io.Writer) error {

@@ -48,7 +48,7 @@ func TestReport(t *testing.T) {
 	text := regexp.MustCompile(` +`).ReplaceAllString(out.String(), " ")
 	for _, want := range []string{
 		"commit abc\n",
-		// The ratios compare the same turns: 10/20 and 10/40.
+		// The ratios are computed for each repetition: 10/20 and 10/40.
 		" store CPU s/s 10.0 30.0 (20.0-40.0) 0.38 (0.25-0.50)\n",
 		" store CPU µs/request 100000 300000 (200000-400000) 0.38 (0.25-0.50)\n",
 		" calls of the load that failed 0.00 0.00 -\n",
@@ -89,7 +89,8 @@ func TestReportOfSteps(t *testing.T) {
 	require.Regexp(t, `etcd +turn 2 +m2 starts +0.5 +3\n`, out.String())
 }
 
-// TestSteps checks which step a failed call counts against: before, during, between and after steps.
+// TestSteps checks which step a failed call counts against. It fails calls before, during, between and after the
+// steps.
 func TestSteps(t *testing.T) {
 	turn := &turn{ledger: newLedger(), result: &result{}}
 	fail := func() error {

@@ -9,14 +9,14 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// moment is one second of a run.
+// moment holds the measurements for one second of a run.
 type moment struct {
 	at time.Duration // since the load began
 	// storeCores and apiCores are CPU seconds per second.
 	storeCores, apiCores float64
 	storeMiB             float64
-	pods                 float64 // running
-	callsPerSecond       float64 // of the load
+	pods                 float64 // the number of running pods
+	callsPerSecond       float64 // the load's calls to kube-apiserver
 }
 
 // sampleInterval is the time between two moments.

@@ -20,14 +20,15 @@ func (r request) String() string {
 	return r.verb + " " + r.resource
 }
 
-// requestOf returns the kind of request of one of kube-apiserver's series. It is empty for requests
-// without a promise: watches, and requests for no resource.
+// requestOf returns the kind of request that a series of kube-apiserver's metrics describes. It returns "" for
+// watches and for requests without a resource, because no SLO covers them.
 func requestOf(labels map[string]string) string {
 	verb, resource := labels["verb"], labels["resource"]
 	if verb == "WATCH" || verb == "CONNECT" || resource == "" {
 		return ""
 	}
-	// The metrics label both single and collection deletes DELETE. No SLO covers collection deletes.
+	// kube-apiserver uses the verb DELETE for both single objects and collections. No SLO covers the deletion of a
+	// collection.
 	if verb == "DELETE" && labels["scope"] != "resource" {
 		verb = deleteMany
 	}
@@ -44,7 +45,7 @@ func parseRequest(key string) request {
 	return request{parts[0], parts[1], parts[2]}
 }
 
-// promise returns the name of the promise for a request, or "".
+// promise returns the name of the SLO that covers r, or "" if there is none.
 func (r request) promise() string {
 	switch {
 	case r.verb == deleteMany:
@@ -60,7 +61,7 @@ func (r request) promise() string {
 	}
 }
 
-// promises are in the order of the table, with their bounds in seconds.
+// promises lists the SLOs in the order of the report's table, with their bounds in seconds.
 var promises = []struct {
 	name  string
 	bound float64
@@ -81,10 +82,10 @@ type latency struct {
 	P50, P99 float64 // seconds
 }
 
-// minCount is the number of requests that a 99th percentile needs.
+// minCount is the minimum number of requests for a meaningful 99th percentile.
 const minCount = 20
 
-// worst returns the kind of request with the greatest p99 under a promise, which applies to each kind
+// worst returns the kind of request with the highest p99 among those that an SLO covers. Each kind must meet the SLO
 // separately.
 func worst(all []latency, promise string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
@@ -96,7 +97,7 @@ func worst(all []latency, promise string) (latency, bool) {
 	return slices.MaxFunc(of, func(a, b latency) int { return cmp.Compare(a.P99, b.P99) }), true
 }
 
-// verdict describes in words whether a figure keeps a promise.
+// verdict describes in words whether a latency meets an SLO's bound.
 func verdict(seconds, bound float64) string {
 	switch {
 	case math.IsNaN(seconds):

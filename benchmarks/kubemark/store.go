@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// The first member's ports. Each further member adds portStep. They are free, because the network
+// The first member's ports. Each further member adds portStep. The ports are always free, because the network
 // namespace is private.
 const (
 	clientPort = 2379
@@ -37,7 +37,8 @@ type store struct {
 
 	// mu is held while a member is replaced, and while its usage is read.
 	mu sync.Mutex
-	// ended is the total usage of the processes that end has stopped, and endedPeak their peak memory by member.
+	// ended is the total usage of the processes that store.end has stopped. endedPeak holds their peak memory, by
+	// member.
 	ended     process.Usage
 	endedPeak [maxMembers]int64
 }
@@ -72,7 +73,7 @@ func newStore(dir, name string, b binaries, members int) *store {
 	return s
 }
 
-// member returns member i with the additional flags more. It does not start it.
+// member returns the process of member i, with extra flags appended. It does not start the process.
 func (s *store) member(i int, more ...string) *child {
 	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
 	return &child{
@@ -87,7 +88,7 @@ func (s *store) member(i int, more ...string) *child {
 	}
 }
 
-// joins configures member i to join the existing cluster of the members before it.
+// joins configures member i to join the existing cluster of members 0 to i-1.
 func (s *store) joins(i int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

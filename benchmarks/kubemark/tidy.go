@@ -14,8 +14,8 @@ import (
 
 var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes the files that hollow nodes leave in /tmp, regardless of TMPDIR. It finds their
-// folders in their log. It also removes the sockets of container runtimes that have no listener.
+// tidyNodes removes the files that hollow nodes leave in /tmp, because they ignore TMPDIR. The nodes' log names the
+// folders. It also removes the sockets of container runtimes that have no listener.
 //
 // REQUIRES: the nodes have ended.
 func (c *cluster) tidyNodes() error {

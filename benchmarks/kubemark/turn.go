@@ -27,20 +27,20 @@ type turn struct {
 
 // result holds the measurements of a turn.
 type result struct {
-	start, fill, removal time.Duration // cluster start, pod creation, namespace removal
-	took                 time.Duration // fill, load and removal, between two readings
-	storeUsed, apiUsed   process.Usage // during took
-	peakBytes, diskBytes int64         // of the store
-	answered, failed     int           // calls of the load
-	// requests holds kube-apiserver's request durations by kind, and promised holds them as the SLOs
-	// define them. storage holds the store's durations by operation and resource.
+	start, fill, removal time.Duration // how long it took to start the cluster, create the pods and remove the namespaces
+	took                 time.Duration // the measured period: fill, steady load and removal
+	storeUsed, apiUsed   process.Usage // resources used in the measured period
+	peakBytes, diskBytes int64         // the store's peak memory and size on disk
+	answered, failed     int           // numbers of the load's calls
+	// requests holds kube-apiserver's request durations by kind. promised holds the same durations as the SLOs define
+	// them. storage holds the store's durations by operation and resource.
 	requests, promised, storage map[string]exposition.Histogram
-	own                         map[string][]time.Duration // the load's calls, sorted, by kind
-	startup, lag                []time.Duration            // sorted
-	groups                      map[string]float64         // evaluated requests a second
+	own                         map[string][]time.Duration // sorted latencies of the load's calls, by kind
+	startup, lag                []time.Duration            // pod startup times and watch lags, sorted
+	groups                      map[string]float64         // evaluated requests per second, by raft group
 	series                      []moment
 	failures                    map[string]int
-	steps                       []step // of an operation
+	steps                       []step // the steps of the maintenance operation, if any
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.
@@ -65,7 +65,7 @@ func runTurn(ctx context.Context, p *plan, storeName, dir string, say func(strin
 	return t.result, c.alive()
 }
 
-// measure takes readings, runs the load, and takes them again.
+// measure reads the counters, runs the load, and reads the counters again.
 func (t *turn) measure(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watchers sync.WaitGroup
@@ -127,7 +127,7 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// If the operation took long, continue the load for a while after it.
+		// Let the load run for its planned time, and for at least a quarter of that time after the operation.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -221,7 +221,7 @@ func delta(before, after []exposition.Sample, name string, of func(map[string]st
 	return d
 }
 
-// storageOf names one of kube-apiserver's requests to its store.
+// storageOf returns the name of a kind of request from kube-apiserver to the store, given its metric labels.
 func storageOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }

@@ -21,7 +21,7 @@ import (
 // Only the watcher's goroutine uses seen and counted.
 type podWatcher struct {
 	mu      sync.Mutex           // guards startup
-	seen    map[string]time.Time // first event of each pod that is not running yet, by UID
+	seen    map[string]time.Time // the time of the first event of each pod that is not running yet, by UID
 	startup []time.Duration
 	running atomic.Int64
 	counted map[string]bool // UIDs of the pods counted in running
@@ -161,7 +161,8 @@ func (w *podWatcher) note(kind string, p pod, now time.Time) {
 	}
 }
 
-// lagWatchers measure watch lag, from the send time that each watched object contains.
+// lagWatchers measures watch lag: the time from sending an update to receiving its event. Each watched object
+// contains its send time.
 type lagWatchers struct {
 	mu       sync.Mutex
 	lags     []time.Duration
@@ -171,7 +172,7 @@ type lagWatchers struct {
 // sentMark comes before the time, in nanoseconds, in an object's JSON.
 const sentMark = `"sent":"`
 
-// run is one watcher. Only updates that were sent while it watches count.
+// run runs one watcher. It measures only the updates that were sent while it was watching.
 func (w *lagWatchers) run(ctx context.Context, c *client, path string) {
 	for first := true; ctx.Err() == nil; first = false {
 		if !first {

@@ -21,7 +21,7 @@ const PageKeys = 500
 // Method is a way to list.
 type Method string
 
-// The methods.
+// The ways to list a prefix.
 const (
 	Whole  Method = "whole"
 	Pages  Method = "pages"
@@ -88,7 +88,7 @@ func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string,
 	return r, err
 }
 
-// chunk has the fields of a response that a list needs.
+// chunk holds the few fields that this package decodes from a response.
 type chunk struct {
 	keys     int
 	last     []byte

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// fake has some sorted keys, and records its requests.
+// fake is a KV server that serves some sorted keys, and records its requests.
 type fake struct {
 	pb.UnimplementedKVServer
 
@@ -63,7 +63,7 @@ func TestList(t *testing.T) {
 	require.NoError(t, err)
 	s := grpc.NewServer()
 	pb.RegisterKVServer(s, f)
-	go func() { _ = s.Serve(l) }() // Until Stop.
+	go func() { _ = s.Serve(l) }() // Serve returns when s.Stop is called.
 	t.Cleanup(s.Stop)
 	conn, err := process.Dial(l.Addr().String())
 	require.NoError(t, err)

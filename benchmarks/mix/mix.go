@@ -25,7 +25,8 @@ type Config struct {
 	Nodes, PodsPerNode int
 	// Address returns the address of a resource's server.
 	Address func(resource string) string
-	// Warmup starts once the objects are stored, and Measure follows it.
+	// Warmup is how long the load runs before the measurement, once the objects are stored. Measure is the length of
+	// the measurement.
 	Warmup, Measure time.Duration
 	// Begin and End are called around the measurement.
 	Begin, End func() error
@@ -34,9 +35,8 @@ type Config struct {
 // Report holds the results of the requests that were due during the measurement.
 type Report struct {
 	Kinds []KindReport
-	// Refused counts "too many requests" errors and lists that must start over. Unanswered counts
-	// requests that had no response when patience ran out, and Missing counts events that did not
-	// arrive.
+	// Refused counts "too many requests" errors and lists that must start over. Unanswered counts requests that timed
+	// out. Missing counts watch events that did not arrive.
 	Refused, Unanswered, Missing int
 	Conflicts                    int
 }
@@ -71,7 +71,7 @@ func (r *Report) Of(k Kind) []time.Duration {
 }
 
 const (
-	// patience is how long to wait for requests that were due before the end.
+	// patience is how long a run waits for outstanding responses and events after the measurement has ended.
 	patience = 20 * time.Second
 	// eventTTL is the TTL of kube-apiserver's leases for events, which it reuses for a minute.
 	eventTTL = 3660
@@ -86,7 +86,7 @@ type run struct {
 	eventLease                     atomic.Int64
 	refused, unanswered, conflicts atomic.Int64
 	mu                             sync.Mutex // guards made
-	made                           []*object  // pods that create has added and delete has not removed
+	made                           []*object  // pods that run.create has added and run.delete has not yet removed
 
 	cancel context.CancelCauseFunc
 }
@@ -148,7 +148,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	return report, nil
 }
 
-// open connects and puts the objects.
+// open connects to the servers and puts the initial objects.
 func (r *run) open(ctx context.Context) error {
 	for _, p := range r.population() {
 		one := &resource{name: p.name}
@@ -240,19 +240,20 @@ func (r *run) outstanding() (missing, open int) {
 	return missing, open
 }
 
-// note records the outcome of a request. The watcher records progress requests, when the notification arrives.
+// note records the outcome of a request. A successful progress request is recorded later, by the watcher that
+// receives the notification.
 func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	switch {
 	case err == nil && kind == Progress:
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,
-		// A slow list's revision was compacted, because etcd 3.7's streams do not hold a read view.
+		// A compaction can overtake a slow list, because etcd 3.7's streams do not hold a read view.
 		status.Code(err) == codes.OutOfRange && kind == List:
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
 		r.unanswered.Add(1)
-		r.recorders[kind].Done(due) // It took at least this long.
+		r.recorders[kind].Done(due) // The time so far is a lower bound of its latency.
 	default:
 		r.fail(fmt.Errorf("%s: %w", kind, err))
 	}
@@ -378,7 +379,7 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 	return t.Header.Revision, nil
 }
 
-// delete removes the oldest pod that create has added, if there is any.
+// delete removes the oldest pod that run.create has added, if there is one.
 func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	r.mu.Lock()
 	if len(r.made) == 0 {
@@ -416,8 +417,8 @@ func (r *run) grant(ctx context.Context) error {
 	return nil
 }
 
-// compact compacts each server once, as kube-apiserver does every five minutes, and keeps the last
-// second's versions.
+// compact compacts each server once, as kube-apiserver does every five minutes. It keeps the versions of about the
+// last second.
 func (r *run) compact(ctx context.Context) error {
 	done := map[string]bool{}
 	for name, one := range r.resources {
@@ -430,7 +431,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Addresses of the same server share the compactor's key, so only the first one compacts.
+		// Several addresses may lead to the same server. Then only the first transaction succeeds, and only that
+		// address compacts.
 		if !t.Succeeded {
 			continue
 		}

@@ -30,7 +30,7 @@ func TestRates(t *testing.T) {
 	}
 	require.InDelta(t, leastASecond, of(1)[Bare], 0, "even an idle cluster reads revisions")
 
-	// Every kind can be sent.
+	// Every kind of request has a function that sends it.
 	r := &run{cfg: Config{Nodes: 100, Measure: time.Second}}
 	require.Len(t, r.kinds(), len(hundred))
 	for kind := range hundred {

@@ -21,8 +21,8 @@ const (
 	Watched Kind = "event delivered"
 )
 
-// The requests that a real kube-apiserver sent in observedSeconds. It had 100 nodes with three pods each,
-// most of which started in that time.
+// These constants count the requests that a real kube-apiserver sent in observedSeconds. Its cluster had 100 nodes
+// with three pods each, and most of the pods started in that time.
 const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60

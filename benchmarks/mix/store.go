@@ -22,7 +22,7 @@ const (
 	nodes  = "nodes"
 )
 
-// quietResources is the number of further resources, which are watched but never change.
+// quietResources is the number of additional resources that are watched but never change.
 const quietResources = 61
 
 // resource is a Kubernetes resource. Each has a separate connection, as in kube-apiserver.
@@ -40,7 +40,7 @@ type resource struct {
 type object struct {
 	key []byte
 	mu  sync.Mutex // held during a request; guards the fields below
-	// mod is the object's mod revision, and version the number of its updates.
+	// mod is the object's mod revision. version is the number of its updates.
 	mod     int64
 	version int
 }

@@ -17,8 +17,8 @@ import (
 // watcher is the watch that kube-apiserver's cache keeps on a resource.
 type watcher struct {
 	stream grpc.ClientStream
-	// wrote holds the due times of writes, and arrived the arrival times of their events, both by
-	// revision. They are matched at the end, because either may be known first.
+	// wrote holds the time at which each write was due. arrived holds the time at which its event arrived. Both are
+	// keyed by revision, and are matched at the end, because an event may arrive before the write's response.
 	mu             sync.Mutex // guards the fields below, and sends on stream
 	wrote, arrived map[int64]time.Time
 	// asked holds the due times of the unanswered progress requests.
@@ -39,7 +39,7 @@ func watch(ctx context.Context, r *resource, revision int64, progress *openloop.
 	return &watcher{stream: stream, wrote: map[int64]time.Time{}, arrived: map[int64]time.Time{}, progress: progress}, nil
 }
 
-// The fields of a WatchResponse; see rpc.proto.
+// The protobuf field numbers in a WatchResponse; see rpc.proto.
 const (
 	responseCanceled = 4
 	responseEvents   = 11

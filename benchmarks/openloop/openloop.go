@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
-// Arrivals are the times at which requests are due: a Poisson process, as from many independent clients.
+// Arrivals generates the times at which requests are due. They form a Poisson process, like the requests of many
+// independent clients.
 type Arrivals struct {
-	mean   float64 // seconds
+	mean   float64 // the mean interval, in seconds
 	random *rand.Rand
-	last   float64 // seconds
+	last   float64 // the latest due time, in seconds since the start
 }
 
 // NewArrivals returns arrivals at an average rate per second. The same seed gives the same times.

@@ -28,7 +28,7 @@ func TestArrivals(t *testing.T) {
 	require.InDelta(t, float64(n)/rate, last.Seconds(), 0.03*n/rate, "the average rate must match")
 }
 
-// A stalled server is charged for the requests that were due meanwhile.
+// If a server stalls, all requests that were due meanwhile show the delay in their latency.
 func TestNoCoordinatedOmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begin := time.Now()
@@ -82,7 +82,7 @@ func TestRunEnds(t *testing.T) {
 	})
 }
 
-// Only requests that were due during the measurement count, whenever they were answered.
+// A request counts if it was due during the measurement, no matter when it was answered.
 func TestRecorder(t *testing.T) {
 	from := time.Now()
 	r := NewRecorder(from, from.Add(time.Minute))

@@ -35,8 +35,8 @@ const (
 	nodes      = 100
 	period     = 2 * time.Second
 	leaseBytes = 512
-	// nodesNice gives the nodes' process priority. The other clients run only while it and the server are
-	// idle, because in a cluster all have their own machines.
+	// nodesNice is the nice value of the process that simulates the nodes. The other clients get CPU time only while
+	// that process and the server are idle. In a real cluster they would run on separate machines.
 	nodesNice = -10
 
 	// writers is the number of clients that create events in a closed loop. It is ten times
@@ -57,7 +57,7 @@ const (
 type Report struct {
 	// Latencies are the sorted latencies of lease renewals. Other kinds of clients report none.
 	Latencies []time.Duration `json:",omitempty"`
-	// Done counts answered requests, and Refused those that were refused for overload.
+	// Done counts the answered requests. Refused counts the requests that were refused because of overload.
 	Done, Refused int64
 	// Bytes is the total size of the list responses.
 	Bytes int64 `json:",omitempty"`
@@ -143,7 +143,7 @@ type client struct {
 	report Report
 }
 
-// answered counts a response. It returns err, unless the request was refused for overload.
+// answered counts a response. It returns err, or nil if the server refused the request because of overload.
 func (c *client) answered(err error, began time.Time) error {
 	counts := !began.Before(c.from) && began.Before(c.to)
 	switch {
@@ -227,7 +227,7 @@ func renew(ctx context.Context, c *client) error {
 	})
 }
 
-// storm runs the writers of events. They wait for their connections, which can be slow under overload.
+// storm runs the clients that create events. They wait until they are connected, which can take long under overload.
 func storm(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, writersConns)
 	if err != nil {
@@ -245,7 +245,7 @@ func storm(ctx context.Context, c *client) error {
 			if err := c.answered(err, began); err != nil {
 				return err
 			}
-			if err != nil { // It was refused.
+			if err != nil { // The server refused the request, so back off.
 				if err := openloop.Until(ctx, time.Now().Add(time.Duration(rand.Int64N(int64(2*backoff))))); err != nil {
 					return err
 				}

@@ -22,18 +22,17 @@ import (
 )
 
 const (
-	// startTimeout limits the wait for the first response, and stopTimeout the wait for the exit
-	// after SIGTERM. etcd needs almost a minute to restart with a large store.
+	// startTimeout limits the wait for the first response, which can take almost a minute if etcd restarts with a
+	// large store. stopTimeout limits the wait for the exit after SIGTERM.
 	startTimeout = 10 * time.Minute
 	stopTimeout  = 30 * time.Second
 )
 
 // Server is a running server.
 type Server struct {
-	// Address is the host:port that it serves clients on.
+	// Address is the host:port on which the server accepts clients.
 	Address string
-	// Started is how long it took from the fork to the first answer to a
-	// linearizable read.
+	// Started is the time from the start of the process until it answered its first linearizable read.
 	Started time.Duration
 
 	binary string
@@ -44,10 +43,10 @@ type Server struct {
 	dir    string
 	log    *os.File
 	exited chan struct{}
-	killed bool // by Kill, and not started again
+	killed bool // set by Kill, until the server is started again
 }
 
-// place is a member's name, its addresses, and its --initial-cluster.
+// place holds a member's name, its addresses, and its --initial-cluster.
 type place struct{ name, client, peer, initial string }
 
 // start runs a program with etcd's flags on a new data directory below dir, and
@@ -87,7 +86,8 @@ func (s *Server) run(ctx context.Context) error {
 	return nil
 }
 
-// IsKine reports whether a program is kine, by its name. kine takes other flags, and only some requests.
+// IsKine reports whether a program is kine, by its name. kine has different flags than etcd, and supports only some
+// requests.
 func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "kine") }
 
 // IsEtcd reports whether a program is etcd, by its name.
@@ -97,7 +97,7 @@ func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary)
 func arguments(binary, dir string, at place) []string {
 	data := filepath.Join(dir, "data")
 	if IsKine(binary) {
-		// _sync=FULL makes kine as durable as the others. By default it does not sync each commit.
+		// _sync=FULL makes kine as durable as etcd and Pebbledash. By default kine does not sync each commit.
 		return []string{
 			"--listen-address=" + at.client, "--metrics-bind-address=0",
 			"--endpoint=sqlite://" + filepath.Join(data, "state.db") +
@@ -112,7 +112,8 @@ func arguments(binary, dir string, at place) []string {
 	}
 }
 
-// Environ returns this process's environment without etcd's variables, which both stores would read.
+// Environ returns this process's environment without etcd's variables, because both etcd and Pebbledash would read
+// them.
 func Environ() []string {
 	var env []string
 	for _, kv := range os.Environ() {
@@ -165,7 +166,7 @@ func Dial(address string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDisableRetry(),
-		// As in etcd's client, because a slow watcher gets all missed events in one message.
+		// Accept messages of any size, as etcd's client does. A slow watcher gets all missed events in one message.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 5 * time.Millisecond, Multiplier: 1, MaxDelay: 5 * time.Millisecond},

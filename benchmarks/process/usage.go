@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Usage is the resources that a process has used since its start.
+// Usage holds the CPU time and the disk writes of a process since its start.
 type Usage struct {
 	// CPU is the user and system time of all threads, including exited ones.
 	CPU time.Duration
-	// WrittenBytes counts the bytes that the process caused to be sent to disk: each page that it dirtied,
-	// minus those that were discarded before they were written.
+	// WrittenBytes counts the bytes that the process caused to be written to disk. These are the pages that it
+	// dirtied, minus those that were discarded before they were written.
 	WrittenBytes int64
 }
 
@@ -30,7 +30,7 @@ func (u Usage) Since(earlier Usage) Usage {
 	return Usage{CPU: u.CPU - earlier.CPU, WrittenBytes: u.WrittenBytes - earlier.WrittenBytes}
 }
 
-// Usage reads the counters.
+// Usage returns the resources that the server has used since its start.
 func (s *Server) Usage() (Usage, error) {
 	cpu, err := cpuTime(s.cmd.Process.Pid)
 	if err != nil {
@@ -48,8 +48,8 @@ func (s *Server) Usage() (Usage, error) {
 	return Usage{CPU: cpu, WrittenBytes: written - cancelled}, err
 }
 
-// cpuTime reads the same counter as /proc/<pid>/stat shows, to the nanosecond
-// instead of to the hundredth of a second.
+// cpuTime returns the CPU time of a process. /proc/<pid>/stat shows the same counter, but only in hundredths of a
+// second.
 func cpuTime(pid int) (time.Duration, error) {
 	// From clock_getcpuclockid(3): the process's scheduler clock.
 	const schedulerClock = 2
@@ -68,7 +68,7 @@ func (s *Server) ResetPeak() error {
 	return os.WriteFile(s.proc("clear_refs"), []byte("5"), 0o200)
 }
 
-// PeakBytes is the most memory that was resident since the last ResetPeak.
+// PeakBytes returns the peak resident memory since the last ResetPeak.
 func (s *Server) PeakBytes() (int64, error) {
 	status, err := os.ReadFile(s.proc("status"))
 	if err != nil {
@@ -108,7 +108,7 @@ func field(text []byte, name string) (int64, error) {
 	return 0, fmt.Errorf("process: no %q in %q", name, text)
 }
 
-// DiskBytes is the space that the data directory takes.
+// DiskBytes returns the disk space that the data directory uses.
 func (s *Server) DiskBytes() (int64, error) {
 	var sum int64
 	err := filepath.WalkDir(filepath.Join(s.dir, "data"), func(_ string, e fs.DirEntry, err error) error {
@@ -128,7 +128,7 @@ func (s *Server) DiskBytes() (int64, error) {
 	return sum, err
 }
 
-// gone ignores the error for a file that was removed meanwhile.
+// gone returns nil if err means that a file no longer exists. Otherwise it returns err.
 func gone(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

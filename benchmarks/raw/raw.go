@@ -42,8 +42,8 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 // Option makes a call receive Messages undecoded. Other types are decoded as usual.
 func Option() grpc.CallOption { return grpc.ForceCodecV2(codec{encoding.GetCodecV2(proto.Name)}) }
 
-// Fields calls yield with each field of a message: its number, and its bytes or its
-// value.
+// Fields calls yield for each field of a protobuf message. It passes the field's number, and either its bytes or its
+// varint value.
 func Fields(data []byte, yield func(number protowire.Number, value []byte, varint uint64)) error {
 	for len(data) > 0 {
 		number, kind, size := protowire.ConsumeTag(data)

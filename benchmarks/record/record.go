@@ -15,28 +15,28 @@ import (
 // Suffix is the extension of record files. Each has a .txt file of the same name with the printed results.
 const Suffix = ".jsonl"
 
-// File is one run.
+// File holds the results of one benchmark run.
 type File struct {
 	// Name is the file's name, without Suffix.
 	Name string `json:"-"`
 	// Mode is the benchmark's mode.
 	Mode string `json:"mode"`
-	// Last is the server that is the baseline of ratios.
+	// Last names the server that all ratios are relative to.
 	Last string `json:"last"`
 	// About describes the machine, the versions and the time.
 	About [][2]string `json:"about"`
 	Rows  []Row       `json:"-"`
 }
 
-// Row is one server's part of a table row.
+// Row holds one server's measurements for one row of a table.
 type Row struct {
 	Sheet string `json:"sheet"`
 	Title string `json:"title"`
-	// First is the title of the sheet's first column, and Row is this row's value in it.
+	// First is the title of the table's first column. Row is this row's value in that column.
 	First string `json:"first"`
 	Row   string `json:"row"`
 	Peer  string `json:"peer"`
-	// Values holds one value per turn, by column title.
+	// Values holds one value for each repetition, by column title.
 	Values Values `json:"values"`
 }
 
@@ -76,7 +76,7 @@ func (v *Values) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// Write writes a file.
+// Write writes f to w as lines of JSON.
 func (f *File) Write(w io.Writer) error {
 	out := json.NewEncoder(w)
 	out.SetEscapeHTML(false)
@@ -94,7 +94,7 @@ func (f *File) Write(w io.Writer) error {
 // maxLineBytes bounds a line of a file.
 const maxLineBytes = 1 << 20
 
-// Read reads a file.
+// Read parses a record file from r.
 func Read(name string, r io.Reader) (*File, error) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)

@@ -23,13 +23,13 @@ type line struct {
 	points []point
 }
 
-// chart is a figure, by row and server.
+// chart shows one metric, by row and server.
 type chart struct {
 	title string
 	lines []line
 }
 
-// peers are the servers in a chart, in order.
+// peers returns the names of the servers in the chart, in order.
 func (c *chart) peers() []string {
 	var names []string
 	for _, l := range c.lines {
@@ -60,7 +60,7 @@ const (
 	rowGap      = 9.0
 	charWidth   = 7.0 // per character of a row's name, at 11.5 px
 	axisHeight  = 24.0
-	labelWidth  = 46.0 // of the number next to a point
+	labelWidth  = 46.0 // room for the number next to a point
 	lineHeight  = 250.0
 	axisWidth   = 46.0
 	belowHeight = 40.0
@@ -111,7 +111,7 @@ func (c *chart) dots() string {
 	return s.Done(c.title)
 }
 
-// numeric reports whether all rows are named by numbers, so that they can form an axis.
+// numeric reports whether the name of every row is a number, so that the names can form an axis.
 func (c *chart) numeric() bool {
 	for _, l := range c.lines {
 		if _, err := strconv.ParseFloat(l.name, 64); err != nil {
@@ -121,14 +121,13 @@ func (c *chart) numeric() bool {
 	return len(c.lines) > 1
 }
 
-// curves draws a curve for each server over the rows' numbers, with both axes logarithmic. A value that
-// does not depend on the number gives a flat curve.
+// curves draws a curve for each server, with the rows' numeric names on the x axis. Both axes are logarithmic.
 func (c *chart) curves(below string) string {
 	s := &svg.Canvas{Width: 376, Height: lineHeight}
 	bottom := s.Height - belowHeight
 	var xs []float64
 	for _, l := range c.lines {
-		v, _ := strconv.ParseFloat(l.name, 64) // numeric has checked the name.
+		v, _ := strconv.ParseFloat(l.name, 64) // chart.numeric has checked that the name parses.
 		xs = append(xs, v)
 	}
 	x := svg.NewScale(xs, axisWidth, s.Width-16, svg.Log)
@@ -157,17 +156,16 @@ func (c *chart) curves(below string) string {
 	return s.Done(c.title)
 }
 
-// sortNumeric puts rows in the order of their numbers.
-// REQUIRES: numeric.
+// sortNumeric sorts the rows by the numbers in their names. REQUIRES: c.numeric() is true.
 func (c *chart) sortNumeric() {
 	slices.SortStableFunc(c.lines, func(a, b line) int {
-		x, _ := strconv.ParseFloat(a.name, 64) // numeric has checked the names.
+		x, _ := strconv.ParseFloat(a.name, 64) // chart.numeric has checked that the names parse.
 		y, _ := strconv.ParseFloat(b.name, 64)
 		return cmp.Compare(x, y)
 	})
 }
 
-// nameNumbers adds the subject to the names of rows that are only numbers.
+// nameNumbers appends a unit, such as "keys", to each row name that is a bare number.
 func (c *chart) nameNumbers(of string) {
 	for i, l := range c.lines {
 		if _, err := strconv.ParseFloat(l.name, 64); err == nil {

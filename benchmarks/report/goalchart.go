@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// goalDots draws how far each result is from its goal's bound. Met goals are left of the line, for
-// both upper and lower bounds.
+// goalDots draws how far each result is from its goal's bound. A goal that is met lies left of the bound's line,
+// whether the bound is an upper or a lower one.
 func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0
@@ -45,7 +45,7 @@ func goalDots(verdicts []Verdict) string {
 	return s.Done("goals")
 }
 
-// share returns the result relative to the bound: 1 at the bound, and less if the goal is exceeded.
+// share returns the result relative to the bound. It is 1 at the bound, and less than 1 if the result is better.
 func (v Verdict) share() float64 {
 	if v.AtLeast {
 		return v.Bound / v.Measured.Median

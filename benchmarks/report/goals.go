@@ -17,17 +17,18 @@ type Goal struct {
 	Modes []string
 	// Sheet, Row, Peer and Metric locate the measurement in a result.
 	Sheet, Row, Peer, Metric string
-	// Bound limits the ratio to the last server or, if Absolute is set, the figure itself. It is an upper
-	// bound, or a lower one if AtLeast is set.
+	// Bound limits the ratio of the measurement to that of the baseline server. If Absolute is set, it limits the
+	// measurement itself. It is an upper bound unless AtLeast is set.
 	Bound             float64
 	AtLeast, Absolute bool
-	// Against, if set, is another row of the same server. It replaces the last server as the baseline of the ratio.
+	// Against, if set, names another row of the same server. The ratio is then relative to that row instead of the
+	// baseline server.
 	Against string
 }
 
 const (
 	ours = "pebbledash"
-	// ourCluster is Pebbledash's name in the results of clusters.
+	// ourCluster is the name under which Pebbledash appears in benchmarks with several members.
 	ourCluster = "four-groups"
 )
 
@@ -112,7 +113,7 @@ func (v Verdict) Met() bool {
 // Unknown reports whether the goal was not measured.
 func (v Verdict) Unknown() bool { return math.IsNaN(v.Measured.Median) }
 
-// Word is the verdict in a word.
+// Word returns the verdict as a short text, such as "not measured".
 func (v Verdict) Word() string {
 	switch {
 	case v.Unknown():
@@ -123,7 +124,7 @@ func (v Verdict) Word() string {
 	return "NOT MET"
 }
 
-// Wanted is the bound in words.
+// Wanted returns the bound as text, with its comparison sign.
 func (v Verdict) Wanted() string {
 	sign := "≤"
 	if v.AtLeast {
@@ -143,7 +144,7 @@ func Judge(goals []Goal, files []*record.File) []Verdict {
 	verdicts := make([]Verdict, len(goals))
 	for i, g := range goals {
 		verdicts[i] = Verdict{Goal: g, Measured: stats.Summarize(nil)}
-		for _, f := range files { // The oldest first.
+		for _, f := range files { // files is sorted oldest first, so the latest result wins.
 			measured := g.measure(f)
 			if len(measured) > 0 {
 				verdicts[i].Measured, verdicts[i].File = stats.Summarize(measured), f.Name
@@ -153,7 +154,7 @@ func Judge(goals []Goal, files []*record.File) []Verdict {
 	return verdicts
 }
 
-// measure returns the goal's values in a result, one per turn, or none if the result does not measure it.
+// measure returns the goal's values in a result, one per repetition, or none if the result does not measure it.
 func (g Goal) measure(f *record.File) []float64 {
 	if !g.of(f.Mode) {
 		return nil

@@ -22,7 +22,7 @@ type section struct {
 	metrics     []string
 }
 
-// sections are the page, in order. Sheets that have no section come at the end.
+// sections lists the parts of the page, in order. Tables that belong to no section come at the end.
 var sections = []section{
 	{
 		"Puts, transactions, gets", "One member; rows are load and connections/clients. Point: median of all turns; line: least to greatest.",
@@ -79,7 +79,7 @@ var sections = []section{
 	{"Growth: bytes of a value", "", []string{"growth-bytes"}, growthMetrics},
 }
 
-// Metrics returns the metrics of a sheet that are drawn.
+// Metrics returns the columns of a table that the page draws as charts.
 func Metrics(sheet string) []string {
 	var metrics []string
 	for _, s := range sections {
@@ -111,7 +111,7 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	return err
 }
 
-// withRest adds sections for sheets that have none.
+// withRest returns sections, plus new sections for the tables that belong to none.
 func withRest(files []*record.File) []section {
 	all := slices.Clone(sections)
 	has := func(sheet string) bool {
@@ -133,11 +133,11 @@ func withRest(files []*record.File) []section {
 	return all
 }
 
-// rowsOf returns the rows of a sheet. Each row comes from its latest result, with all servers, because
-// measurements from different times are not compared.
+// rowsOf returns the rows of a table, and the names of the results that they come from. All servers' values for a row
+// come from the latest result with that row, because values from different runs are not comparable.
 func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []string) {
 	byRow := map[string]*record.File{}
-	for _, f := range files { // The oldest first.
+	for _, f := range files { // files is sorted oldest first, so the latest result wins.
 		for _, r := range f.Rows {
 			if r.Sheet != sheet {
 				continue

@@ -40,8 +40,7 @@ func (s Summary) String() string {
 	return fmt.Sprintf("%s (%s-%s)", Format(s.Median), Format(s.Low), Format(s.High))
 }
 
-// Format writes a number with three significant digits, or all digits that are
-// before the point.
+// Format formats x with three significant digits. It never drops digits before the decimal point.
 func Format(x float64) string {
 	switch size := math.Abs(x); {
 	case size >= 99.95:
@@ -53,8 +52,8 @@ func Format(x float64) string {
 	}
 }
 
-// Ratios divides measurements pair by pair. The two of a pair were taken in a row, so the machine's noise
-// affected both. Measurements without a partner are ignored.
+// Ratios divides measurements pair by pair. The two values of a pair were measured one after the other, so the
+// machine's noise affected both alike. Measurements without a partner are ignored.
 func Ratios(xs, ys []float64) []float64 {
 	n := min(len(xs), len(ys))
 	ratios := make([]float64, 0, n)

@@ -2,7 +2,7 @@ package svg
 
 import "slices"
 
-// The order and the colours of servers, the same in all charts. Other servers are grey.
+// peerColors gives the servers the same order and colours in all charts. Other servers are grey.
 var peerColors = []struct{ peer, color string }{
 	{"pebbledash", "#1f63b5"},
 	{"four-groups", "#1f63b5"},

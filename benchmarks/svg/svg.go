@@ -72,10 +72,10 @@ func stroke(color string) string {
 	return ` stroke="` + color + `"`
 }
 
-// Kind is how a scale places values.
+// Kind selects a linear or a logarithmic scale.
 type Kind int
 
-// Linear scales begin at zero. An Auto scale is logarithmic if its values lie far apart.
+// The kinds of scale. A Linear scale begins at zero. An Auto scale is logarithmic if its values lie far apart.
 const (
 	Linear Kind = iota
 	Log
@@ -107,7 +107,7 @@ func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	case kind == Log || kind == Auto && high/low > farApart:
 		s.log = true
 		s.low, s.high = low/1.15, high*1.15
-		if s.high/s.low < 4 { // A flat line should look flat.
+		if s.high/s.low < 4 { // Widen a narrow range, so that small differences do not look large.
 			middle := math.Sqrt(s.low * s.high)
 			s.low, s.high = middle/2, middle*2
 		}
@@ -117,7 +117,7 @@ func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	return s
 }
 
-// At returns a value's position. Values that the scale cannot show are at its start.
+// At returns a value's position. A value that the scale cannot show is placed at the scale's start.
 func (s Scale) At(v float64) float64 {
 	if s.log {
 		if v <= s.low {
@@ -167,7 +167,7 @@ func round(x float64) float64 {
 	return 10 * power
 }
 
-// Short writes a number for an axis or beside a point.
+// Short formats a number compactly, for an axis or a point's label.
 func Short(v float64) string {
 	switch a := math.Abs(v); {
 	case math.IsNaN(v):
@@ -181,7 +181,7 @@ func Short(v float64) string {
 	}
 }
 
-// trim writes three significant digits at most.
+// trim formats v with about three significant digits.
 func trim(v float64) string {
 	switch a := math.Abs(v); {
 	case a == 0:

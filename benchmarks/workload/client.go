@@ -17,16 +17,16 @@ import (
 // The keys resemble Kubernetes keys. Each load has its own folder, so that it does not change the
 // keys of another load.
 const (
-	// readKeys is the number of keys that Prepare puts, and putKeys the number that the put loads write.
+	// readKeys is the number of keys that Prepare puts. putKeys is the number of keys that the put loads write.
 	readKeys = 10_000
 	putKeys  = 10_000
-	// txnKeys is the number of keys per client in the txn loads. Clients do not share keys, because
-	// they must know their revisions.
+	// txnKeys is the number of keys per client in the txn loads. Clients do not share keys, because a client must
+	// know the current revision of each of its keys.
 	txnKeys = 16
 
 	keyDigits = 8
 
-	// readFolder has the keys that Prepare puts.
+	// readFolder is the folder of the keys that Prepare puts.
 	readFolder = "read"
 )
 
@@ -34,8 +34,9 @@ const (
 type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
-	values []byte // random; see value
-	// keys has one key for each folder, whose last keyDigits change with each request. key is the latest.
+	values []byte // random bytes that client.value takes slices of
+	// keys holds one key buffer for each folder. Each request overwrites the last keyDigits bytes of a buffer. key is
+	// the buffer that was set last.
 	keys [][]byte
 	key  []byte
 
@@ -48,7 +49,7 @@ type client struct {
 	mods       [txnKeys]int64
 }
 
-// valuesBytes is how much random data there is to cut values from.
+// valuesBytes is the size of the random buffer that all values are sliced from.
 const valuesBytes = 4 << 20
 
 // newClient makes client number n of the load.

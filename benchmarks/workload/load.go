@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Load is a kind of request, of one size.
+// Load describes one kind of request with one value size.
 type Load struct {
 	// Name is a short identifier without spaces. Title is the description for readers.
 	Name, Title string
@@ -17,7 +17,8 @@ type Load struct {
 	valueBytes int
 	// keys is the number of keys that puts and gets use; 0 means the default.
 	keys int
-	// folder is the folder of the keys. If it is "", gets read the keys of Prepare and puts use Name.
+	// folder is the folder of the keys. If it is "", gets read the keys that Prepare has put, and puts use Name as
+	// their folder.
 	folder string
 	// resources are the resources that the keys alternate between. If it is empty, all keys share one resource.
 	resources []string
@@ -69,8 +70,8 @@ var Huge = []Load{
 // All returns Loads, Large, Huge and Grouped.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
-// Population describes puts and gets of a number of keys over a number of resources. The caller must first
-// put the keys with fill.Run and Key.
+// Population describes a set of keys that are spread over a number of resources. Before it runs their Loads, the
+// caller must put the keys with fill.Run and Population.Key.
 type Population struct {
 	Keys, ValueBytes int
 	// Resources is the number of resources, which are named by Resource. If it is 0, all keys share
@@ -78,7 +79,7 @@ type Population struct {
 	Resources int
 }
 
-// Resource is the name of one of many resources.
+// Resource returns the name of resource number i.
 func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
 
 // populated is the folder of a population's keys.
@@ -132,11 +133,11 @@ func ParseLoads(names string) ([]Load, error) {
 	return Pick("load", All(), func(l Load) string { return l.Name }, names)
 }
 
-// Names are the names of loads, separated by commas.
+// Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements of all that the comma-separated names select. what names their kind, for
-// errors.
+// Pick returns the elements that a comma-separated list of names selects. The argument "what" describes the elements in
+// error messages.
 func Pick[T any](what string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })

@@ -57,11 +57,11 @@ func together(n int, run func(n int) error) error {
 	return failed
 }
 
-// Result holds the operations that ended during the measurement.
+// Result describes the operations that ended during the measurement.
 type Result struct {
 	Ops     int
 	Elapsed time.Duration
-	// Latencies are those of all operations, sorted.
+	// Latencies holds the latency of each operation, sorted.
 	Latencies []time.Duration
 }
 
@@ -71,8 +71,8 @@ type Config struct {
 	Shape Shape
 	// Addresses are the members' addresses. Connections are assigned to them in turn.
 	Addresses []string
-	// Warmup begins when every client has had its first answer, and comes
-	// before Measure. The measurement is extended until at least one operation has ended.
+	// Warmup is how long the load runs before the measurement, once every client has had its first response. Measure
+	// is the length of the measurement, which is extended until at least one operation has ended.
 	Warmup, Measure time.Duration
 	// Begin and End are called around the measurement, while the load goes on.
 	Begin, End func() error
@@ -88,7 +88,8 @@ const (
 // progress coordinates the clients of a run.
 type progress struct {
 	phase atomic.Int32
-	// Each client sends on begun after its first response, and on measured after its first measured response.
+	// Each client sends on the channel begun after its first response. It sends on the channel measured after its
+	// first response during the measurement.
 	begun, measured chan struct{}
 }
 
@@ -144,8 +145,8 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	return Result{Ops: len(latencies), Elapsed: elapsed, Latencies: latencies}, err
 }
 
-// conduct waits until all clients have begun, and then advances the phases by the clock. It returns
-// the length of the measurement.
+// conduct waits until all clients have begun, and then advances p.phase when the warm-up and the measurement are
+// over. It returns the length of the measurement.
 func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
 	for range cfg.Shape.Clients {
 		select {

@@ -26,7 +26,7 @@ type fake struct {
 	mu  sync.Mutex
 	rev int64
 	kvs map[string]*mvccpb.KeyValue
-	// foreign makes every transaction meet a key that another client has written.
+	// foreign makes every transaction's compare fail, as if another client had written its key.
 	foreign bool
 }
 
@@ -78,7 +78,7 @@ func (f *fake) serve(t *testing.T) string {
 	require.NoError(t, err)
 	s := grpc.NewServer()
 	pb.RegisterKVServer(s, f)
-	go func() { _ = s.Serve(l) }() // Until Stop.
+	go func() { _ = s.Serve(l) }() // Serve returns when s.Stop is called.
 	t.Cleanup(s.Stop)
 	return l.Addr().String()
 }
@@ -142,7 +142,7 @@ func TestKeysAndValues(t *testing.T) {
 	c.setKey(1)
 	require.Len(t, c.value(256), 256)
 	require.False(t, bytes.Equal(c.value(256), c.value(256)))
-	// The request has the size that the load names.
+	// A put request is at least as large as its value.
 	require.Greater(t, proto.Size(&pb.PutRequest{Key: c.key, Value: c.value(256)}), 256)
 }
 

@@ -209,8 +209,7 @@ func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resou
 	s.open(t)
 }
 
-// settled makes Create wait until the cache has the object, for suites that
-// watch from the cache at once.
+// settled makes Create wait until the cache has the object. Some suites watch from the cache right after Create.
 type settled struct{ *cachedStore }
 
 func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
@@ -227,8 +226,8 @@ func (s *settled) Create(ctx context.Context, key string, obj, out runtime.Objec
 	})
 }
 
-// ignoreKey and ignoreCalls replace a suite's checks of the underlying store. The cache passes writes and
-// pages through, and TestEtcd3 checks those.
+// ignoreKey and ignoreCalls disable a suite's checks of the underlying store. The cache passes writes and paged lists
+// to that store, and TestEtcd3 already checks them.
 func ignoreKey(context.Context, *testing.T, string) {}
 func ignoreCalls(*testing.T, uint64, uint64)        {}
 

@@ -130,7 +130,7 @@ func TestHash(t *testing.T) {
 		other := start(t)
 		other.fixture(t)
 		other.must(t, &pb.CompactionRequest{Revision: 7, Physical: true}, "rev=13")
-		// At revision 7 etcd returns the hash that the compaction made, until it is restarted.
+		// Skip revision 7: until it restarts, etcd returns the hash that it computed during the compaction.
 		for rev := int64(8); rev <= 13; rev++ {
 			one, err := pb.NewMaintenanceClient(m.conn).HashKV(within(t), at(rev))
 			require.NoError(t, err)

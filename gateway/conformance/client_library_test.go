@@ -172,7 +172,7 @@ func TestClientConcurrency(t *testing.T) {
 		require.Equal(t, "one", string(leader.Kvs[0].Value))
 		won := make(chan error)
 		go func() { won <- second.Campaign(t.Context(), "two") }()
-		require.NoError(t, one.Close()) // Its lease is revoked.
+		require.NoError(t, one.Close()) // This revokes the session's lease.
 		require.NoError(t, <-won)
 		leader, err = first.Leader(within(t))
 		require.NoError(t, err)

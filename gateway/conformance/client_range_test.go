@@ -126,7 +126,7 @@ func TestRange(t *testing.T) {
 		{"an unknown order", sorted(key, 9, 0), "InvalidArgument: etcdserver: invalid sort option"},
 		{"an unknown target", sorted(9, ascend, 0), "InvalidArgument: etcdserver: invalid sort option"},
 
-		// Filters by revision. They affect the keys, but not the count.
+		// Revision filters. They affect the returned keys, but not the count.
 		{"min mod revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MinModRevision: 10}, "rev=13 count=4 [" + keyA + " " + keyC + "]"},
 		{"max mod revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MaxModRevision: 9}, "rev=13 count=4 [" + keyB + " " + keyD + "]"},
 		{"min create revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MinCreateRevision: 6}, "rev=13 count=4 [" + keyA + " " + keyD + "]"},
@@ -217,8 +217,7 @@ func TestRangeStream(t *testing.T) {
 	}
 }
 
-// manyKeys writes n keys k0000... with values of size bytes, a hundred in a
-// transaction.
+// manyKeys writes n keys (k0000, k0001, ...) with values of size bytes. Each transaction writes a hundred keys.
 func (m *member) manyKeys(t *testing.T, n, size int) (last int64) {
 	t.Helper()
 	value := make([]byte, size)
@@ -264,8 +263,8 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// More than the flow-control windows hold, so that the server cannot have
-	// sent everything before the deletion.
+	// Write more data than the flow-control windows hold, so that the server cannot send it all before the keys are
+	// deleted.
 	const keys, size = 100, 100 << 10
 	rev := m.manyKeys(t, keys, size)
 	whole := m.stream(t, list("k", "l"))

@@ -21,7 +21,7 @@ func TestRestart(t *testing.T) {
 			t.Helper()
 			state, err := m.Stop()
 			require.NoError(t, err)
-			// etcd re-raises the signal. A clean exit is accepted too.
+			// etcd exits by re-raising SIGTERM. A clean exit is accepted too.
 			status, ok := state.Sys().(syscall.WaitStatus)
 			require.True(t, ok)
 			require.True(t, state.Success() || status.Signal() == syscall.SIGTERM, state.String())
@@ -71,7 +71,8 @@ func TestPause(t *testing.T) {
 	require.Equal(t, "rev=3", <-answer)
 }
 
-// After many kills amid writes, all acknowledged writes exist, and no revision is repeated or skipped.
+// The server is killed repeatedly during writes. All acknowledged writes must survive, and no revision may be
+// repeated or skipped.
 func TestKillWhileWriting(t *testing.T) {
 	t.Parallel()
 	long(t)

@@ -27,7 +27,7 @@ const (
 	// fails if it expires.
 	requestTimeout = 15 * time.Second
 
-	// maxMessageBytes is more than any answer in these tests.
+	// maxMessageBytes exceeds the size of any response in these tests.
 	maxMessageBytes = 64 << 20
 )
 
@@ -96,8 +96,8 @@ func within(t *testing.T) context.Context {
 	return ctx
 }
 
-// step is a line of a specification: a request, and etcd's answer in the
-// notation of the render functions below.
+// step is one line of a specification: a request, and the response that etcd gives. The response is written as the
+// render functions below format it.
 type step struct {
 	name string
 	req  proto.Message
@@ -119,7 +119,7 @@ func tell(t *testing.T, m *member, steps []step) {
 	}
 }
 
-// must sends a request that prepares the test, and stops the test if the response differs.
+// must sends a setup request, and stops the test unless the response equals want.
 func (m *member) must(t *testing.T, req proto.Message, want string) {
 	t.Helper()
 	require.Equal(t, want, m.answer(within(t), req), "%T{%s}", req, requestText(req))
@@ -183,8 +183,8 @@ func (m *member) answer(ctx context.Context, req proto.Message) string {
 // response is the common interface of etcd's responses.
 type response interface{ GetHeader() *pb.ResponseHeader }
 
-// render returns a function that formats a call's results: the header as "rev=N" and the text from body,
-// or the error as "Code: text". It shows an incomplete header in full.
+// render returns a function that formats a call's results. A response becomes "rev=N", followed by the text that body
+// returns. An error becomes "Code: text". An incomplete header is shown in full.
 func render[R response](m *member, body func(R) string) func(R, error) string {
 	return func(r R, err error) string {
 		if err != nil {
@@ -285,7 +285,7 @@ func (m *member) renderTxn(r *pb.TxnResponse) string {
 	return s
 }
 
-// b shortens the conversions in test tables.
+// b converts a string to bytes. Its short name keeps the test tables readable.
 func b(s string) []byte { return []byte(s) }
 
 func get(key string) *pb.RangeRequest       { return &pb.RangeRequest{Key: b(key)} }

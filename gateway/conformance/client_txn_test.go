@@ -70,7 +70,7 @@ func over(end string, c *pb.Compare) *pb.Compare {
 	return c
 }
 
-// Every target with every relation, compared with a smaller, an equal and a greater value.
+// Each comparison target is tested with each operator, against a smaller, an equal and a greater value.
 func TestTxnCompare(t *testing.T) {
 	t.Parallel()
 	m := start(t)
@@ -189,7 +189,7 @@ func TestTxn(t *testing.T) {
 		{"a delete", txn(ifs(cmp("n", "mod", "=", 6)), ops(del("n")), ops(get("n"))), "rev=7 then {rev=7 deleted=1}"},
 		{"an update of what is gone", txn(ifs(cmp("n", "mod", "=", 6)), ops(put("n", "3")), ops(get("n"))), "rev=7 else {rev=7 count=0 []}"},
 
-		// Reads see what the transaction has written before them.
+		// A read sees the earlier writes of its own transaction.
 		{
 			"reads see writes before them", txn(nil, ops(get("a"), put("a", "5"), get("a"), del("b"), list("a", "c")), nil),
 			"rev=8 then {rev=7 count=1 [a=3@2/4/3]} {rev=8 put} {rev=8 count=1 [a=5@2/8/4]} {rev=8 deleted=1} {rev=8 count=1 [a=5@2/8/4]}",
@@ -306,7 +306,7 @@ func TestTxnDuplicateKey(t *testing.T) {
 	})
 }
 
-// etcd 3.7.4 accepts these transactions, because its check treats the range from a to \0 as empty.
+// etcd 3.7.4 accepts these transactions, because its check for duplicate keys treats the range from a to \0 as empty.
 // If k exists, etcd then crashes while applying them, and again at each start.
 func TestTxnDuplicateKeyFromKeyOn(t *testing.T) {
 	t.Parallel()

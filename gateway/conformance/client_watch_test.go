@@ -61,7 +61,7 @@ func (w *watchStream) requestProgress(t *testing.T) {
 	}}))
 }
 
-// next takes the next response.
+// next waits for the next response and returns it.
 func (w *watchStream) next(t *testing.T) *pb.WatchResponse {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
@@ -78,7 +78,7 @@ func (w *watchStream) next(t *testing.T) *pb.WatchResponse {
 	}
 }
 
-// expect takes the next responses and compares them with the wanted lines.
+// expect receives one response for each line of want, and compares them.
 func (w *watchStream) expect(t *testing.T, want ...string) {
 	t.Helper()
 	for _, s := range want {
@@ -318,20 +318,20 @@ func TestWatchIDs(t *testing.T) {
 	w.expect(t, "#1 created rev=1")
 	w.create(t, on("b"))
 	w.expect(t, "#0 created rev=1")
-	w.create(t, on("c")) // 1 is taken.
+	w.create(t, on("c")) // ID 1 is taken, so the server skips it.
 	w.expect(t, "#2 created rev=1")
 	w.create(t, withID(1, "d"))
 	w.expect(t, `#-1 created canceled rev=1 "mvcc: duplicate watch ID provided on the WatchStream"`)
 	w.create(t, withID(1<<40, "d"))
 	w.expect(t, "#1099511627776 created rev=1")
 
-	// The first watch with that ID still works.
+	// The watch that first took ID 1 still works.
 	m.must(t, put("a", "1"), "rev=2")
 	w.expect(t, "#1 rev=2 put a=1@2/2/1")
 	m.must(t, put("d", "1"), "rev=3")
 	w.expect(t, "#1099511627776 rev=3 put d=1@3/3/1")
 
-	// An unknown id gets no response, so the next response belongs to the next request.
+	// Cancelling an unknown ID gets no response, so the next response belongs to the second cancel request.
 	w.cancel(t, 77)
 	w.cancel(t, 1)
 	w.expect(t, "#1 canceled rev=3")
@@ -352,7 +352,7 @@ func TestWatchIDs(t *testing.T) {
 	w.expect(t, "#0 created rev=6")
 }
 
-// Many watches share a stream; each gets its own events and no other's.
+// Many watches share a stream, and each gets only its own events.
 func TestWatchMany(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -415,7 +415,7 @@ func TestWatchPrevKV(t *testing.T) {
 	m.must(t, txn(nil, ops(put("l", "1"), put("k", "4")), nil), "rev=6 then {rev=6 put} {rev=6 put}")
 	w.expect(t, "#0 rev=6 put l=1@6/6/1, put k=4@5/6/2 was k=3@5/5/1")
 
-	// A previous key that has been compacted is missing.
+	// An event has no PrevKv if the previous version has been compacted.
 	m.must(t, put("k", "5"), "rev=7")
 	m.must(t, &pb.CompactionRequest{Revision: 6, Physical: true}, "rev=7")
 	w = m.watch(t)
@@ -500,7 +500,7 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.expect(t, "#0 created rev=1")
 	w.expect(t, "#0 rev=1 progress", "#0 rev=1 progress")
 
-	// Progress includes writes that the watch does not see.
+	// The reported progress also advances with writes to keys that are not watched.
 	m.must(t, put("other", "1"), "rev=2")
 	for m.renderWatch(w.next(t)) == "#0 rev=1 progress" { // Skip notifications that were already in flight.
 	}
@@ -524,7 +524,7 @@ func TestWatchRequestProgress(t *testing.T) {
 	w.requestProgress(t)
 	w.expect(t, "#0 rev=3 put a=1@3/3/1", "#-1 rev=3 progress")
 
-	// After its past events, the watch gets progress like any other.
+	// A watch that starts in the past gets progress too, once it has received its past events.
 	w.create(t, from(2, on("other")))
 	w.expect(t, "#2 created rev=3", "#2 rev=3 put other=1@2/2/1")
 	w.requestProgress(t)
@@ -571,7 +571,7 @@ func TestWatchProgressNeverRunsAhead(t *testing.T) {
 	require.Positive(t, notified)
 }
 
-// With Fragment set, a large response is split. All parts but the last are marked.
+// With Fragment set, a large response is split. All parts but the last are marked as fragments.
 func TestWatchFragment(t *testing.T) {
 	t.Parallel()
 	once(t)
@@ -614,8 +614,8 @@ func TestWatchSlowReader(t *testing.T) {
 	t.Parallel()
 	once(t)
 	m := start(t)
-	// The watcher has a separate connection, and reads nothing until the writes are done. They
-	// exceed its flow-control window.
+	// The watcher has a separate connection, and reads nothing until the writes are done. Their events exceed its
+	// flow-control window.
 	slow := *m
 	slow.connect(t)
 	stream, err := pb.NewWatchClient(slow.conn).Watch(t.Context())

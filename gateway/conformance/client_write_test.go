@@ -127,7 +127,7 @@ func TestCompact(t *testing.T) {
 	})
 }
 
-// A request may have 1.5 MiB. gRPC's own limit is 512 KiB higher.
+// A request may be up to 1.5 MiB long. gRPC's own limit is 512 KiB higher.
 func TestRequestSize(t *testing.T) {
 	t.Parallel()
 	m := start(t)

@@ -17,7 +17,7 @@ import (
 func etcd3Defaults(t *testing.T) storageOptions {
 	t.Helper()
 	leases := etcd3.NewDefaultLeaseManagerConfig()
-	leases.ReuseDurationSeconds = 1 // The suites wait for the expiry of leases.
+	leases.ReuseDurationSeconds = 1 // Keep leases short, because the suites wait for them to expire.
 	return storageOptions{
 		codec:       jsonCodec(t),
 		transformer: newPrefixTransformer(),
@@ -198,7 +198,7 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestListContinuation(t.Context(), t, s, s.checkCalls)
 	})
 	t.Run("ListPaginationRareObject", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, false) // The feature's reads would distort the count.
+		gate(t, features.ListFromCacheSnapshot, false) // With this feature the store makes extra reads, which distort the count.
 		s := testEtcd3(t)
 		storagetesting.RunTestListPaginationRareObject(t.Context(), t, s, s.checkCalls)
 	})

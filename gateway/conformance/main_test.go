@@ -26,7 +26,7 @@ var cases tally
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// gRPC would log each killed server.
+	// Silence gRPC, which would log an error for each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	klog.SetLogger(logr.Discard())
 	code := server.RunTests(m, &target)
@@ -51,12 +51,12 @@ func everythingRan() bool {
 	return !testing.Short()
 }
 
-// tally counts cases. A case is a test or subtest that calls once.
+// tally counts the outcomes of cases. A case is a test or subtest that calls the function once.
 type tally struct {
 	mu      sync.Mutex
 	passed  int
 	failed  map[string]bool
-	skipped map[string]string // name to reason
+	skipped map[string]string // the reason for each skipped case, by name
 }
 
 func (c *tally) add(t *testing.T, reason string) {
@@ -76,7 +76,7 @@ func (c *tally) add(t *testing.T, reason string) {
 	}
 }
 
-// watch adds a test to the summary if it fails outside its cases.
+// watch lists t in the summary if t fails outside of any case.
 func (c *tally) watch(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {
@@ -130,7 +130,7 @@ func once(t *testing.T) {
 	}
 }
 
-// long leaves a test out of a -short run.
+// long skips the test if -short is set.
 func long(t *testing.T) {
 	t.Helper()
 	if testing.Short() {

@@ -13,10 +13,10 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 )
 
-// Some suites assume an idle machine. These stores make their assertions hold on a busy one.
+// Some of Kubernetes' suites assume an idle machine. The store wrappers in this file make them pass on a busy one.
 
-// prompt makes Create wait until all watches have received the new object. The suites about the semantics
-// of watches allow only 0.15 seconds after Create.
+// prompt makes Create wait until all watches have received the new object. The watch semantics suites wait only 0.15
+// seconds for the event.
 type prompt struct {
 	storage.Interface
 
@@ -110,8 +110,8 @@ func versionOf(obj runtime.Object) string {
 	return ""
 }
 
-// unhurried lets Create finish after its caller's deadline. The suite about bookmarks allows three seconds
-// for a hundred creations, and fails if one does not finish.
+// unhurried lets Create finish after its caller's deadline. The bookmarks suite allows three seconds for a hundred
+// calls of Create, and fails if any of them times out.
 type unhurried struct{ storage.Interface }
 
 // Create implements storage.Interface.

@@ -14,7 +14,7 @@ type skip struct {
 	reason string
 }
 
-// skips is the whole list. README.md repeats it.
+// skips lists all skipped cases. README.md repeats the list.
 var skips = []skip{
 	{server.Etcd, "TestTxnDuplicateKeyFromKeyOn", "etcd 3.7.4 dies of it, and again at each start"},
 	{server.Etcd, "TestRangeStreamTargetWithoutOrder", "etcd 3.7.4 sorts each chunk for itself and sends keys twice"},
@@ -37,7 +37,7 @@ func skipReason(name string) (string, bool) {
 	return skips[i].reason, true
 }
 
-// staleSkips returns the rows for this target that matched no case.
+// staleSkips returns the entries of skips for this target that matched no case.
 func staleSkips() []string {
 	skipsMu.Lock()
 	defer skipsMu.Unlock()

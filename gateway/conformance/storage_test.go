@@ -76,7 +76,7 @@ type storageOptions struct {
 	serverArgs  []string
 
 	clusterScoped bool
-	// keyError, if set, is the result of parsing any key. Kubernetes parses keys from 1.38 on.
+	// keyError, if set, is returned by every attempt to parse a key. Kubernetes parses keys from 1.38 on.
 	keyError error
 	// wrapWatcher, if set, wraps the client's Watcher.
 	wrapWatcher func(clientv3.Watcher) clientv3.Watcher
@@ -103,7 +103,7 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	once(t)
 	srv := server.Run(t, server.Config{Binary: target.Path, Args: opts.serverArgs})
 
-	// Use a new checker, because it caches the features of earlier servers.
+	// Install a new feature checker, because the current one has cached the features of earlier servers.
 	checker := etcdfeature.DefaultFeatureSupportChecker
 	etcdfeature.DefaultFeatureSupportChecker = etcdfeature.NewDefaultFeatureSupportChecker()
 	t.Cleanup(func() { etcdfeature.DefaultFeatureSupportChecker = checker })
@@ -155,7 +155,8 @@ func (s *etcd3Store) compact(ctx context.Context, t *testing.T, resourceVersion 
 	t.Helper()
 	rv, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
 	require.NoError(t, err)
-	// If compact_rev_key has another version, Compact only returns that version.
+	// Compact only returns the current version of compact_rev_key if the given version is wrong. In that case, call
+	// it again.
 	version, _, compacted, err := etcd3.Compact(ctx, s.client.Client, 0, int64(rv))
 	if err == nil && compacted != int64(rv) {
 		_, _, _, err = etcd3.Compact(ctx, s.client.Client, version, int64(rv))
@@ -216,9 +217,9 @@ func newPrefixTransformer() *storagetesting.PrefixTransformer {
 	return storagetesting.NewPrefixTransformer([]byte(testPrefix), false)
 }
 
-// withPrefixTransformer is a store whose PrefixTransformer a suite may change. The store must use
-// newPrefixTransformer: changes start from a new one, because the one in use cannot be copied while
-// a cache reads in the background.
+// withPrefixTransformer is a store whose PrefixTransformer a suite may change. The store must have been created with
+// newPrefixTransformer. Each change starts from a fresh transformer, because the current one cannot be copied while a
+// cache reads in the background.
 type withPrefixTransformer struct {
 	storage.Interface
 

@@ -20,7 +20,8 @@ const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 // fromMemory is the reason for not running the suites with a failing transformer over the watch cache.
 const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
-// notRun lists the suites that a layer does not run, with the reasons. Each key is the test file of a layer.
+// notRun lists the suites that are not run, with the reasons. It is keyed by the test file of a layer: the etcd3
+// store or the watch cache.
 var notRun = map[string]map[string]string{
 	"etcd3_test.go": {
 		"RunTestOptionalWatchBookmarksWithCorrectResourceVersion": "bookmarks while objects are written are the cache's; upstream runs it there only",
@@ -37,7 +38,7 @@ var notRun = map[string]map[string]string{
 	},
 }
 
-// ofVersion names the function in versionFile that runs the remaining suites of a layer.
+// ofVersion maps a layer's test file to the function in versionFile that runs its version-specific suites.
 var ofVersion = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
 // Every suite that Kubernetes exports must run over each layer, or have a row in notRun. So a new
@@ -115,8 +116,7 @@ func exportedSuites(t *testing.T) map[string]bool {
 	return suites
 }
 
-// takesTest reports whether a function has a parameter of type *testing.T or testing.TB; benchmarks have
-// none.
+// takesTest reports whether a function has a parameter of type *testing.T or testing.TB. This excludes benchmarks.
 func takesTest(f *ast.FuncDecl) bool {
 	return slices.ContainsFunc(f.Type.Params.List, func(p *ast.Field) bool {
 		typ := p.Type

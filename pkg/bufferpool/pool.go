@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// MinBytes is the size of the smallest pooled buffer. gRPC does not return smaller ones.
+	// MinBytes is the size of the smallest pooled buffer. gRPC never puts smaller buffers back into a pool.
 	MinBytes = 2 << 10
 
 	defaultMaxBytes = 1 << 20
@@ -41,7 +41,7 @@ func (p *Pool) Get(length int) *[]byte {
 	return &b
 }
 
-// Put returns a buffer to the pool. It ignores a buffer of a capacity that Get does not pool.
+// Put returns a buffer to the pool. It drops the buffer if the pool does not keep that capacity.
 func (p *Pool) Put(b *[]byte) {
 	if size := cap(*b); p.keeps(size) && size&(size-1) == 0 {
 		p.tiers[bits.TrailingZeros(uint(size))].Put(b)

@@ -29,7 +29,7 @@ func TestManualTimer(t *testing.T) {
 	require.Equal(t, time.Duration(-1), received(timer.C()))
 	require.Equal(t, time.Second, c.Since(start))
 
-	// The value is the time at which it was due, not the clock's current time.
+	// The timer delivers the time at which it was due, not the clock's current time.
 	c.Advance(9 * time.Second)
 	require.Equal(t, 2*time.Second, received(timer.C()))
 	require.Equal(t, 0, c.Timers())
@@ -86,8 +86,7 @@ func TestManualTicker(t *testing.T) {
 	require.Panics(t, func() { c.NewTicker(0) })
 }
 
-// Alarms fire by their time, and those of the same time in the order in which
-// they were started.
+// Timers and tickers fire in the order of their due times. Ties fire in the order in which they were started.
 func TestManualOrder(t *testing.T) {
 	c := NewManual(start)
 	late, early := c.NewTimer(3*time.Second), c.NewTimer(time.Second)

@@ -17,7 +17,7 @@ type Manual struct {
 	// and sends under it never block.
 	mu  sync.Mutex
 	now time.Time
-	// waiting holds the running alarms, in no order: tests have few.
+	// waiting holds the running alarms. It is unordered, because tests have only a few.
 	waiting map[*alarm]struct{}
 	// seq numbers the alarms as they are started, so that those due at the same
 	// moment fire in the order in which they were started.
@@ -137,7 +137,7 @@ func (m *Manual) startLocked(a *alarm, d time.Duration) {
 // alarm is the common part of a Manual's timers and tickers.
 type alarm struct {
 	m *Manual
-	// c has a buffer of one. Sends to it hold m.mu.
+	// c has a buffer of one. m.mu must be held to send on it.
 	c      chan time.Time
 	due    time.Time
 	seq    uint64

@@ -18,8 +18,8 @@ const patience = 10 * time.Second
 
 // Config configures an Entrance.
 type Config struct {
-	// MaxOpen limits all connections, and MaxPending the pending ones. One address may use three
-	// quarters of each.
+	// MaxOpen limits the number of connections. MaxPending limits the number of pending connections. One address may
+	// use three quarters of each limit.
 	MaxOpen, MaxPending int
 	Clock               clock.Clock
 	Logger              *slog.Logger
@@ -50,8 +50,8 @@ type Guest struct {
 	conn     net.Conn
 	since    time.Time
 	from     netip.Addr
-	// place is the guest's element in Entrance.pending, or nil once it has settled. left is set
-	// when it no longer counts. Entrance.mu guards both.
+	// place is the guest's element in Entrance.pending, or nil once the guest is no longer pending. left is set once
+	// the guest no longer counts against the limits. Entrance.mu guards both fields.
 	place *list.Element
 	left  bool
 }
@@ -81,7 +81,7 @@ func (e *Entrance) Enter(c net.Conn) (g *Guest, ok bool) {
 	return g, ok
 }
 
-// logClosed logs which connection was closed.
+// logClosed logs that c was closed because there are too many connections.
 func (e *Entrance) logClosed(now time.Time, which string, c net.Conn) {
 	if skipped, ok := e.log.Allow(now); ok {
 		e.cfg.Logger.Warn("too many connections: one was closed", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
@@ -122,9 +122,9 @@ func (e *Entrance) enterLocked(g *Guest) (victim *Guest, ok bool) {
 // share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked picks the pending connection to evict: the oldest silent one, or else the oldest one
-// if it has been pending for longer than patience. A non-nil host restricts the choice to that
-// host's connections.
+// victimLocked picks the pending connection to evict. It prefers the oldest one that has sent no data. Otherwise it
+// picks the oldest one, if that has been pending for longer than patience. If of is not nil, only that host's
+// connections are candidates.
 func (e *Entrance) victimLocked(now time.Time, of *host) *Guest {
 	var oldest *Guest
 	for p := e.pending.Front(); p != nil; p = p.Next() {

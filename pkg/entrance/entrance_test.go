@@ -30,7 +30,7 @@ func (c *caller) Close() error {
 	return nil
 }
 
-// house is an Entrance with a manual clock and a captured log.
+// house wraps an Entrance with a manual clock and a captured log.
 type house struct {
 	*Entrance
 	t     *testing.T
@@ -60,8 +60,8 @@ func (h *house) enter(from string, speaks bool) (c *caller, g *Guest, ok bool) {
 	return c, g, ok
 }
 
-// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first, and that a
-// connection that has sent data is safe for patience.
+// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first, and that a connection that
+// has sent data is not evicted until patience has passed.
 func TestTheOldestSilentOneGoes(t *testing.T) {
 	h := newHouse(t, 100, 4)
 	speaking, _, ok := h.enter("10.0.0.1", true)

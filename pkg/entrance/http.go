@@ -15,10 +15,9 @@ const (
 	filesPerHTTP = 8
 )
 
-// HTTP bounds the connections of an HTTP server. It never refuses a new connection, because a probe
-// may come from the same address as a flood. At the limit it closes the connection that has been
-// idle longest. If over three quarters are busy in a handler, it closes the one that has been busy
-// longest.
+// HTTP bounds the connections of an HTTP server. It never refuses a new connection, because a health probe may come
+// from the same address as a flood of connections. At the limit it closes the connection that has been idle longest.
+// If over three quarters are busy in a handler, it closes the one that has been busy longest.
 type HTTP struct {
 	limit int
 
@@ -71,7 +70,7 @@ func (h *HTTP) Open() int {
 	return len(h.visitors)
 }
 
-// enter adds c, and returns the connection to close in exchange, if any.
+// enter adds c. It returns the connection that must be closed to make room, if any.
 func (h *HTTP) enter(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

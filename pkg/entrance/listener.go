@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
-// listener returns connections that record whether their client has sent data.
+// listener wraps each accepted connection, to record whether its client has sent data.
 type listener struct{ net.Listener }
 
 // Listen wraps l, so that an Entrance can tell which of its connections are silent. It must be
@@ -40,8 +40,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SyscallConn implements syscall.Conn. Reads through it are not recorded, but by then the
-// connection's protocol is known.
+// SyscallConn implements syscall.Conn. Reads through the raw connection do not set heard. That is harmless, because
+// they happen only after the protocol is known.
 func (c *conn) SyscallConn() (syscall.RawConn, error) {
 	sc, ok := c.Conn.(syscall.Conn)
 	if !ok {

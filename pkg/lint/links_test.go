@@ -99,7 +99,7 @@ func follow(page, link string) string {
 	return "there is no such heading"
 }
 
-// anchorOf is a heading's anchor, as GitHub makes it.
+// anchorOf returns the anchor that GitHub generates for a heading.
 func anchorOf(text string) string {
 	return strings.ReplaceAll(notAnchor.ReplaceAllString(strings.ToLower(text), ""), " ", "-")
 }

@@ -14,9 +14,8 @@ import (
 
 const module = "github.com/pebbledash/pebbledash"
 
-// onlyIn lists the folders that may import a package from outside this module. The key is
-// an import path prefix, of which the longest counts; the values are our folders.
-// Test files are exempt.
+// onlyIn lists the folders that may import a package from outside this module. Each key is an import path prefix, and
+// the longest matching key applies. The values are folders of this module. Test files are exempt.
 var onlyIn = map[string][]string{
 	"go.etcd.io/raft/v3":                  {"storage/group"},
 	"go.etcd.io/raft/v3/raftpb":           {"storage/group", "storage/member", "storage/raftlog"},
@@ -45,7 +44,7 @@ var before = []string{
 	"storage/alarm",
 }
 
-// vague are names that say nothing about what is in a package.
+// vague lists package names that say nothing about the package's contents.
 var vague = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared"}
 
 type listed struct {
@@ -54,7 +53,7 @@ type listed struct {
 	Imports    []string
 }
 
-// list returns every package of the module, even those that do not compile. The build reports those.
+// list returns every package of the module, even those that do not compile. Compile errors are left to the build.
 func list(t *testing.T) []listed {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-e", "-json=ImportPath,Name,Imports", "./...")

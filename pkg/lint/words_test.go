@@ -25,20 +25,21 @@ var phrases = []struct {
 	{regexp.MustCompile(`\bsays whether\b`), `write "reports whether"`},
 }
 
-// idioms look like phrases, but are ordinary English: "which is what etcd does", "waits for what".
+// idioms matches ordinary English that phrases would wrongly reject: "which is what etcd does", "waits for what".
 var idioms = regexp.MustCompile(`(?i)\b((that|this|which) is|(wait|look|ask)(s|ed|ing)? for) what\b`)
 
 // shortTitle matches a string such as "What changed": up to four words, without punctuation.
 var shortTitle = regexp.MustCompile(`^(Who|What)( [a-z-]+){1,3} ?$`)
 
-// sentence ends at a full stop or question mark before white space, or at the end of a paragraph.
+// sentence matches one sentence. A sentence ends at a full stop or question mark before white space, or at the end of
+// a paragraph.
 var sentence = regexp.MustCompile(`(?s)\S.*?(?:[.?](?:\s|$)|\n\s*\n|$)`)
 
 // TestWords checks the comments and string literals of all Go files.
 func TestWords(t *testing.T) {
 	for _, path := range goFiles(t) {
 		if path == filepath.Join(root, "pkg/lint/words_test.go") {
-			continue // It quotes the phrases.
+			continue // This file quotes the forbidden phrases.
 		}
 		for _, problem := range checkWords(t, path, nil) {
 			t.Error(strings.TrimPrefix(problem, root+"/"))
@@ -134,7 +135,7 @@ func checkWords(t *testing.T, path string, src any) (problems []string) {
 
 var logMethod = regexp.MustCompile(`^(Any|String|With|Log|(Debug|Info|Warn|Error)(Context)?)$`)
 
-// logsErrKey reports whether a call looks like one of package slog, with a value for the key "err".
+// logsErrKey reports whether call looks like a slog call that uses the key "err".
 func logsErrKey(call *ast.CallExpr) bool {
 	method, ok := call.Fun.(*ast.SelectorExpr)
 	if !ok || !logMethod.MatchString(method.Sel.Name) {

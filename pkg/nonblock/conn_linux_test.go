@@ -27,7 +27,7 @@ func pipe() (c1, c2 net.Conn, stop func(), err error) {
 	return Wrap(c1), Wrap(c2), func() { _, _ = c1.Close(), c2.Close() }, nil
 }
 
-// TestConn runs the suite for implementations of net.Conn: deadlines, closing and concurrent calls.
+// TestConn runs the standard test suite for net.Conn implementations: deadlines, closing and concurrent calls.
 func TestConn(t *testing.T) { nettest.TestConn(t, pipe) }
 
 func TestErrors(t *testing.T) {

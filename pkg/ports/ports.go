@@ -24,7 +24,7 @@ type allocator struct {
 	mu sync.Mutex // guards the fields below
 	// blocks holds the listeners that reserve the blocks. They stay open.
 	blocks []net.Listener
-	// next is the next port to hand out, and left the number that remain in its block.
+	// next is the next port to hand out. left is the number of ports that remain in its block.
 	next, left int
 }
 
@@ -50,7 +50,7 @@ func (a *allocator) listen() (net.Listener, error) {
 	return nil, fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
 }
 
-// take reserves another block. If none seems free, it reuses a random one.
+// take reserves another block of ports. If it finds no free block, it uses a random one without reserving it.
 func (a *allocator) take() {
 	var start int
 	for range maxTries {

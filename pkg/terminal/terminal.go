@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// Line returns s if it is one line of printable characters, and else s as a quoted Go string.
+// Line returns s unchanged if it is one line of printable characters. Otherwise it returns s as a quoted Go string.
 func Line(s string) string {
 	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.Quote(s)
@@ -36,7 +36,7 @@ func escape(s string, allowed []string) string {
 		if invalid || r < ' ' {
 			out = append(out, strings.Trim(strconv.Quote(s[i:copied]), `"`)...)
 		} else {
-			out = fmt.Appendf(out, `\u%04x`, r) // encoding/json leaves these raw, and JSON has no \x.
+			out = fmt.Appendf(out, `\u%04x`, r) // encoding/json does not escape these characters, and JSON has no \x.
 		}
 	}
 	if copied == 0 {
@@ -45,11 +45,11 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [Text] to each write. Buffer its output and not its input: a character or an
-// allowed sequence that is split between two writes is escaped.
+// Writer applies [Text] to each write. A character or an allowed sequence that is split between two writes gets
+// escaped. So put any buffering after the Writer, not before it.
 type Writer struct {
 	To io.Writer
-	// Allowed are escape sequences that pass unchanged, such as the program's own colours.
+	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.
 	Allowed []string
 }
 
@@ -61,7 +61,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Raw returns the destination of w if w is a [Writer], and else w.
+// Raw returns the destination of w if w is a [Writer]. Otherwise it returns w.
 func Raw(w io.Writer) io.Writer {
 	if escaping, ok := w.(*Writer); ok {
 		return escaping.To

@@ -7,8 +7,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// YAML is yaml.Marshal for untrusted objects. yaml.Marshal parses its own JSON as YAML, and fails
-// at the characters that JSON allows unescaped and YAML does not.
+// YAML is yaml.Marshal for untrusted objects. yaml.Marshal parses its own JSON as YAML, and so fails on characters
+// that must be escaped in YAML but not in JSON.
 func YAML(v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -17,7 +17,8 @@ type Throttle struct {
 	skipped int
 }
 
-// Allow reports whether a line may be logged now, and if so how many were skipped since the last.
+// Allow reports whether a line may be logged now. If so, it also returns how many lines were suppressed since the
+// last logged one.
 func (t *Throttle) Allow(now time.Time) (skipped int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -24,20 +24,19 @@ const (
 	Submitted
 	Evaluating
 	Evaluated
-	// Proposed is when raft receives the entry, Logged when it is synced locally, Committed when it
-	// is about to be applied, and Applied when it can be read.
+	// Proposed is when raft receives the entry. Logged is when the entry is synced locally. Committed is when it is
+	// about to be applied. Applied is when its effects can be read.
 	Proposed
 	Logged
 	Committed
 	Applied
-	// Confirming is when a write that changed nothing begins to wait for the confirmation of the
-	// epoch, and for the effects that it read to be applied.
+	// Confirming is when a write that changed nothing begins to wait. It waits until the epoch is confirmed and the
+	// effects that it read are applied.
 	Confirming
 	Confirmed
 
-	// Asked is when a read asks the sequencer for its revision, and Pointed when it has the answer.
-	// Ready is when the local state has reached that revision, or the revision of a forwarded
-	// request.
+	// Asked is when a read asks the sequencer for its revision. Pointed is when the answer arrives. Ready is when the
+	// local state has reached that revision, or the revision of a forwarded request.
 	Asked
 	Pointed
 	Ready

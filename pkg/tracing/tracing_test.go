@@ -16,7 +16,7 @@ func TestMarks(t *testing.T) {
 	require.False(t, ok)
 	r.Mark(Logged)
 	c.Advance(time.Second)
-	r.Mark(Logged) // The last time counts.
+	r.Mark(Logged) // A repeated mark overwrites the earlier one.
 	at, ok := r.At(Logged)
 	require.True(t, ok)
 	require.True(t, c.Now().Equal(at), "%v", at)

@@ -16,15 +16,15 @@ const (
 	// followInterval is how often a member asks the others for new requests.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches limits the consecutive calls to one member in a round.
+	// maxFetches limits how often follow calls Fetch for one member before it returns.
 	maxFetches = 32
 	cursorLen  = 8
 )
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
 
-// Outbox serves another member's Fetch. It returns a new cursor, followed by the requests that this
-// member received from kube-apiserver between the old and the new cursor.
+// Outbox serves another member's Fetch. It returns a new cursor, followed by the requests between the given cursor
+// and the new one. Only requests that this member received from kube-apiserver are included.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor

@@ -24,8 +24,8 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the time at which the history of a key begins. It is in the future if the
-	// key has none.
+	// Horizon returns the time at which the history of a key begins. For a key without a history, that time is in the
+	// future.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long requests stay in the outbox.
 	CatchUp time.Duration
@@ -44,11 +44,11 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the size at which an entry of the outbox, or an answer to a member, is full.
+	// maxEntryBytes is the size at which an outbox entry or a response of Outbox counts as full.
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
-	// maxFound bounds the requests that Find decodes.
+	// maxFound is the maximum number of requests that one call of Find decodes.
 	maxFound = 512
 )
 
@@ -76,10 +76,10 @@ type Log struct {
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64
 
-	open   sync.RWMutex // is held while db is in use; guards closed
+	open   sync.RWMutex // read-locked while db is in use; guards closed
 	closed bool
 
-	trimming sync.Mutex // is held by trim; may be taken under open
+	trimming sync.Mutex // held during trim; may be taken while open is held
 
 	mu          sync.Mutex // guards the fields below; no other lock is taken while it is held
 	queue       []row
@@ -216,7 +216,7 @@ func (l *Log) runWriter(ctx context.Context) {
 	}
 }
 
-// writeQueue moves the queued requests to their table and to the outbox.
+// writeQueue writes the queued requests to tableRequests and to the outbox.
 func (l *Log) writeQueue() {
 	l.mu.Lock()
 	rows := l.queue
@@ -237,7 +237,7 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes rows and the pair key, value in one synced batch.
+// commit writes rows, and one more row with the given key and value, in one synced batch.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {
@@ -259,8 +259,8 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for a key that were in progress at any time between from and to. It
-// returns none if the key's history begins after from, because some might be missing.
+// Find returns the requests for a key that were in progress at any time between from and to. If the key's history
+// begins after from, it returns nothing, because the result could be incomplete.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

@@ -24,7 +24,8 @@ const (
 	secret = "/registry/secrets/shop/password"
 )
 
-// testConfig keeps pods for a day, secrets for an hour, and no events.
+// testConfig returns a Config that keeps requests for pods for a day, and requests for secrets for an hour. It keeps
+// none for events.
 func testConfig() (Config, *clock.Manual) {
 	now := clock.NewManual(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
 	return Config{

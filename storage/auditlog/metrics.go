@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Metrics are the metrics of a Log. They are registered even if the member has no audit log.
+// Metrics holds the metrics of a Log. They are registered even if the member has no audit log.
 type Metrics struct {
 	stored, dropped        prometheus.Counter
 	queuedBytes, diskBytes prometheus.Gauge

@@ -11,10 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb is the possible effect of a request on its object.
+// Verb describes the effect that a request may have had on its object.
 type Verb string
 
-// The verbs. Part of the file format.
+// The values of Verb. They are part of the file format.
 const (
 	Create Verb = "create"
 	Update Verb = "update"
@@ -37,15 +37,16 @@ type Request struct {
 	// Start and End are in milliseconds since 1970, by kube-apiserver's clock.
 	Start int64 `json:"start"`
 	End   int64 `json:"end"`
-	// Manager is the field manager, and Selector the label selector of a request for a collection.
+	// Manager is the request's field manager. Selector is the label selector, if the request addresses a collection.
 	Manager  string `json:"manager,omitempty"`
 	Selector string `json:"selector,omitempty"`
-	// Revision and UID are those of the object in the response, if they are known.
+	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote means that the request created Revision. This is known if it was conditional on a different revision.
+	// Wrote is set if the request is known to have created Revision. That is the case if the request was conditional
+	// on a different revision.
 	Wrote bool `json:"wrote,omitempty"`
-	// HadBodies means that the event had the bodies of request and response.
+	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
 
 	User         string   `json:"user"`
@@ -56,16 +57,16 @@ type Request struct {
 	AuditID      string   `json:"id,omitempty"`
 }
 
-// The tables; see doc.go.
+// The first byte of a key selects one of these tables; see doc.go.
 const (
 	tableCursors  = 'c'
 	tableOutbox   = 'o'
 	tableRequests = 'r'
 )
 
-// durationClasses are upper bounds on the duration of a request. Rows are sorted by end time, so a
-// search must read past its interval by the longest duration. The classes keep that distance short
-// for most requests.
+// durationClasses are upper bounds on the duration of a request. Rows are sorted by end time, so a search must read
+// beyond the end of its interval, as far as the longest request can last. Grouping the rows by duration keeps that
+// extra range short for most requests.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.
@@ -95,7 +96,7 @@ func newRow(prefix route.Prefix, r *Request) (row, error) {
 
 func minuteOf(millis int64) int64 { return max(millis, 0) / time.Minute.Milliseconds() }
 
-// minuteKey sorts before the requests for a resource that ended in the minute or later.
+// minuteKey returns a key that sorts before all requests for resource that ended in the given minute or later.
 func minuteKey(resource []byte, minute int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
 }

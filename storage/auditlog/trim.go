@@ -57,8 +57,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the minute floor, or before their history begins. It
-// returns a lower bound of the remaining requests' minutes.
+// deleteBefore deletes the requests that ended before minute number floor, or before the history of their key begins.
+// No remaining request ended before the minute that it returns.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.resources()
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Write writes one row of the table, or deletes it if Value is nil.
+// A Write sets one row of the auth table, or deletes the row if Value is nil.
 type Write struct {
 	Key   string
 	Value []byte

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// table holds a store's rows of users and roles.
+// table is an in-memory auth table. Its rows hold users and roles.
 type table struct {
 	version int64
 	rows    map[string][]byte
@@ -91,8 +91,8 @@ func forbid(role, key, end string) change {
 func enable(st *State) ([]Write, error)  { return st.Enable([]byte("secret")) }
 func disable(st *State) ([]Write, error) { return st.Disable() }
 
-// population returns a table with root, alice who may read the key a, bob who has no role, and cert
-// who has no password.
+// population returns a table with four users: root, alice (may read the key a), bob (has no role) and cert (has no
+// password).
 func population(t *testing.T) *table {
 	t.Helper()
 	tb := new(table)

@@ -1,6 +1,7 @@
 package auth
 
-// Identity is a caller: a user as of an auth revision. The zero Identity is anonymous.
+// Identity identifies a caller by a user name and the auth revision at which the user was authenticated. The zero
+// Identity is anonymous.
 type Identity struct {
 	User     string
 	Revision uint64
@@ -83,8 +84,8 @@ func (st *State) CheckRole(who Identity, role string) error {
 	return err
 }
 
-// Credentials returns a user's password hash. The comparison is slow, and is left to the caller.
-// The error is ErrAuthNotEnabled, ErrAuthFailed if there is no such user, or ErrNoPasswordUser.
+// Credentials returns a user's password hash. The caller compares it with the password, because that is slow. The
+// error is ErrAuthNotEnabled, ErrAuthFailed if there is no such user, or ErrNoPasswordUser.
 func (st *State) Credentials(name string) ([]byte, error) {
 	if !st.enabled {
 		return nil, ErrAuthNotEnabled

@@ -2,7 +2,7 @@ package auth
 
 import "errors"
 
-// The errors of changes and checks, which are etcd's.
+// Errors that changes and permission checks return. Their texts are the same as in etcd.
 var (
 	ErrRootUserNotExist     = errors.New("auth: root user does not exist")
 	ErrRootRoleNotExist     = errors.New("auth: root user does not have root role")

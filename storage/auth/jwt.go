@@ -26,7 +26,7 @@ type TokenConfig struct {
 	SimpleTTL time.Duration
 	// ReadFile reads the keys that Spec names.
 	ReadFile func(name string) ([]byte, error)
-	// Clock is used for the expiry of JSON web tokens.
+	// Clock decides when JSON web tokens expire.
 	Clock clock.Clock
 }
 
@@ -75,7 +75,7 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 // roles, a token with an older revision gives no access to keys.
 type jwts struct {
 	method  jwt.SigningMethod
-	private any // nil if tokens are made elsewhere
+	private any // nil if this server only verifies tokens
 	public  any
 	ttl     time.Duration
 	clock   clock.Clock

@@ -10,7 +10,7 @@ import (
 // nothing.
 type PermissionType int32
 
-// The types, numbered as on the wire.
+// The permission types. Their numbers are the same as in etcd's API.
 const (
 	ReadOnly PermissionType = iota
 	WriteOnly
@@ -21,7 +21,8 @@ const (
 type Permission struct {
 	Type PermissionType `json:"type"`
 	Key  []byte         `json:"key"`
-	// End is empty for one key, and fromKeyOn for all from Key on.
+	// End is the exclusive end of the range. It is empty for a single key, and equals fromKeyOn for a range without
+	// an end.
 	End []byte `json:"end,omitempty"`
 }
 
@@ -33,8 +34,8 @@ func (p *Permission) isValid() bool {
 	return len(p.Key) > 0 && (len(p.End) == 0 || bytes.Equal(p.End, fromKeyOn) || bytes.Compare(p.Key, p.End) < 0)
 }
 
-// grant returns a copy of permissions with p added. An existing permission for the same range is
-// replaced, but as in etcd only if it is the first one with that key.
+// grant returns a copy of permissions with p added. As in etcd, p replaces the first permission with the same key if
+// their ranges are equal.
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
@@ -47,7 +48,7 @@ func grant(permissions []Permission, p Permission) []Permission {
 	return with
 }
 
-// span is the keys in [begin, end). A nil end is unbounded.
+// span is the key range [begin, end). A nil end is unbounded.
 type span struct{ begin, end []byte }
 
 func spanOf(p Permission) span {
@@ -79,7 +80,7 @@ func (s spans) merge() spans {
 	return merged
 }
 
-// endsBefore reports whether there is a key between s and begin.
+// endsBefore reports whether s ends before begin, with a gap between them.
 func (s span) endsBefore(begin []byte) bool { return s.end != nil && bytes.Compare(s.end, begin) < 0 }
 
 // contain reports whether s covers [key, end), or just key if end is empty. If the range is empty,

@@ -13,8 +13,8 @@ import (
 // and should not be changed.
 const Table = "auth"
 
-// Root is the name of both the role that may do everything and the user that must exist before
-// authentication can be enabled.
+// Root names both a role and a user. The role may do everything. The user must exist before authentication can be
+// enabled.
 const Root = "root"
 
 // The keys of the table's rows. They are part of the file format, and should not be changed:
@@ -34,21 +34,21 @@ const (
 // firstRevision is the revision of a state that was never changed.
 const firstRevision = 1
 
-// metaRow, User and Role are rows. Their JSON is part of the file format, and
-// should not be changed.
+// metaRow is the row that holds the table's global settings. The JSON of metaRow, User and Role is part of the file
+// format, and should not be changed.
 type metaRow struct {
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`
 }
 
-// User is a user.
+// User is the stored form of a user.
 type User struct {
 	Name string `json:"name"`
 	// Password is a bcrypt hash. If it is empty, no password matches.
 	Password []byte `json:"password,omitempty"`
 	// NoPassword is set if the user can authenticate only by certificate.
 	NoPassword bool `json:"no_password,omitempty"`
-	// Roles are sorted.
+	// Roles holds the names of the user's roles, sorted.
 	Roles []string `json:"roles,omitempty"`
 	// Since is the revision at which the user was created or the password was last changed.
 	Since uint64 `json:"since"`

@@ -37,7 +37,7 @@ type Members interface {
 // DefaultTokenTTL is how long an unused token stays valid.
 const DefaultTokenTTL = 5 * time.Minute
 
-// maxTokens limits the cache of verified tokens. Other tokens are verified on each use.
+// maxTokens limits the cache of verified tokens. A token that does not fit is verified again on each use.
 const maxTokens = 1 << 16
 
 // sweepInterval is the minimum time between two sweeps for expired tokens.
@@ -70,7 +70,7 @@ type simpleTokens struct {
 	// shared is the last time at which tokens were signed with the secret alone, in Unix
 	// nanoseconds on this member's clock. It is 0 if that was before this process started.
 	shared atomic.Int64
-	// member is this member's ID, and life a random ID of its process. Both go into its tokens.
+	// member is this member's ID. life is a random ID of this process. Every issued token contains both.
 	member, life uint64
 	serial       atomic.Uint64
 	seen         tokenCache[*seenToken]
@@ -78,7 +78,7 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the table's secret when the token was signed. version is the token's format.
+	// secret is the auth table's secret at the time when the token was signed.
 	secret, user string
 	version      byte
 	since        uint64
@@ -156,7 +156,7 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	return [][]byte{[]byte(secret)}
 }
 
-// sign returns the signature of a token by a key.
+// sign returns the signature of the token bytes b, made with key.
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
@@ -246,7 +246,7 @@ func (m *tokenCache[T]) forget(token string) {
 	delete(m.tokens, token)
 }
 
-// put caches a token. It also evicts the invalid ones, at most once per sweepInterval.
+// put caches a token. It also evicts invalid tokens, at most once per sweepInterval.
 func (m *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -35,7 +35,7 @@ func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) fun
 type ahead struct {
 	clock clock.Clock
 	by    map[uint64]time.Duration
-	// never is a member whose clock and keys are unknown.
+	// never is the ID of a member whose clock and keys are unknown.
 	never uint64
 	// first is set if the cluster may contain members that support only versionShared.
 	first *bool
@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, ahead{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups: once all members have their own keys, the table's secret from a backup
-// cannot be used to forge tokens. Clients do not notice the switch.
+// TestSimpleTokensOfBackups: once all members have their own keys, the table's secret from a backup cannot be used to
+// forge tokens. Clients do not notice the switch to the members' keys.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewMint(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -216,7 +216,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	for _, tokens := range []Tokens{first, second} { // earlier tokens stay valid for one TTL
 		knows(t, tokens, st, old, "alice")
 	}
-	refuses(t, m(2, members), st, old) // except on a member that started after the switch
+	refuses(t, m(2, members), st, old) // a member that started after the upgrade refuses them
 	own := issued(t, first, st, "alice")
 	knows(t, second, st, own, "alice")
 	clk.Advance(40 * time.Second)
@@ -227,13 +227,13 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 		refuses(t, tokens, st, forged)
 	}
 	own = issued(t, first, st, "alice")
-	upgrading = true // like a member that has not seen the switch yet
+	upgrading = true // simulate a member that has not yet seen the upgrade finish
 	knows(t, m(5, members), st, own, "alice")
 	forged = stolen()
 	upgrading = false
 	refuses(t, m(6, members), st, forged)
 
-	// A token that claims to be from another member is invalid too.
+	// A forged token is also refused if it claims to be signed with a member's key.
 	b, err := base64.RawURLEncoding.DecodeString(forged)
 	require.NoError(t, err)
 	b = b[:len(b)-tokenSignature]

@@ -9,7 +9,7 @@ import (
 	"io"
 )
 
-// maxDepth is deeper than any tree of a file that fits on a disk.
+// maxDepth limits the depth of a tree. No valid file that fits on a disk reaches it.
 const maxDepth = 40
 
 // Check validates the structure of a file of size bytes, so that bbolt can read it safely. It
@@ -36,8 +36,8 @@ type checker struct {
 	seen     []uint64
 }
 
-// meta finds the root and the page count. The offset of page 1 depends on the page size, so it
-// tries all usual sizes, in case page 0 is damaged.
+// meta reads the root and the page count from the meta pages. Page 0 may be damaged, and the offset of page 1 depends
+// on the page size, so meta tries all usual page sizes.
 func (c *checker) meta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
@@ -89,7 +89,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 		c.seen[p/64] |= 1 << (p % 64)
 	}
 	for more > 0 {
-		// Read only as far as the elements reach, because the overflow may be huge.
+		// Read only the bytes that the elements refer to, because there may be a huge number of overflow pages.
 		reach := min(reachOf(b), (1+more)*c.pageSize)
 		if reach <= uint64(len(b)) {
 			break
@@ -102,8 +102,8 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	return b, nil
 }
 
-// reachOf returns the end of the data that the elements in b refer to, and at least the end of the
-// element headers.
+// reachOf returns how many bytes of the page b are in use: the element headers, and the keys and values that they
+// refer to.
 func reachOf(b []byte) uint64 {
 	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
 	end := headerLen + count*elementLen
@@ -137,7 +137,7 @@ func (c *checker) page(id uint64, depth int, buckets bool, first []byte) error {
 	return c.elements(fmt.Sprintf("page %d", id), b, depth, buckets, first)
 }
 
-// elements checks the elements of a page, which may be inline in a value.
+// elements checks the elements of a page. The page may be stored inline in a bucket's value.
 func (c *checker) elements(name string, b []byte, depth int, buckets bool, first []byte) error {
 	if len(b) < headerLen {
 		return fmt.Errorf("%s is too short: %d bytes", name, len(b))

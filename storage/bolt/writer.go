@@ -41,14 +41,14 @@ const (
 	maxWaste = 16
 )
 
-// Layout is the result of Plan. The tree of bucket names begins at page names, after any unused
-// pages.
+// Layout is the result of Plan. Its field names is the first page of the tree of bucket names, which follows any
+// unused pages.
 type Layout struct{ root, names, pages uint64 }
 
 // Size returns the length of the file.
 func (l Layout) Size() int64 { return int64(l.pages) * PageSize }
 
-// Plan computes the layout of a file whose rows fill produces.
+// Plan computes the layout of a file. It calls fill to produce the rows.
 func Plan(fill func(*Writer) error) (Layout, error) {
 	w := &Writer{next: firstPage}
 	return w.run(fill)
@@ -70,8 +70,8 @@ func Write(out io.Writer, l Layout, fill func(*Writer) error) error {
 	return err
 }
 
-// Writer receives the rows of a file: the buckets sorted by name, and the rows of each sorted by
-// key. It is not safe for concurrent use.
+// Writer receives the rows of a file. Buckets must arrive in name order, and the rows of a bucket in key order. A
+// Writer is not safe for concurrent use.
 type Writer struct {
 	// out is nil during Plan.
 	out  io.Writer
@@ -122,7 +122,7 @@ func (w *Writer) Set(key, value []byte) error {
 	return w.Put(key, len(value), func(dst []byte) []byte { return append(dst, value...) })
 }
 
-// maxBulkKey limits the keys of Bulk, so that a branch holds several.
+// maxBulkKey is the longest key that Bulk allows, so that several keys fit into a branch page.
 const maxBulkKey = 512
 
 // Bulk stands in for the rows of a bucket during Plan. It reserves enough pages for the given
@@ -134,12 +134,12 @@ func (w *Writer) Bulk(rows, bytes int64, maxKey int) error {
 	case maxKey > maxBulkKey:
 		return fmt.Errorf("bolt: keys of %d bytes are too long for Bulk", maxKey)
 	}
-	// Each leaf has a header and wastes at most 1/maxWaste. The last wastes less than a page.
+	// Each leaf has a header and wastes at most 1/maxWaste of its space. The last leaf wastes less than a page.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
 	w.next += leaves
-	// A full branch is written with one element fewer than fits.
+	// A branch that overflows passes its last element to the next page, so subtract one.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -199,7 +199,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	}
 }
 
-// tree is the unwritten right edge of a tree.
+// tree holds the pages of a B+ tree that are not written yet: the rightmost page of each level.
 type tree struct {
 	leaf leaf
 	// branches has one element per level, lowest first.
@@ -327,8 +327,8 @@ func (w *Writer) writeBranch(b *branch, end uint64) (page uint64) {
 	return page
 }
 
-// begin allocates pages for size bytes, and all further pages before end. It puts the first page's
-// header into buf.
+// begin allocates enough pages for size bytes, and extends the allocation up to page end. It puts the first page's
+// header into w.buf.
 func (w *Writer) begin(kind uint16, count, size int, end uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
@@ -340,7 +340,7 @@ func (w *Writer) begin(kind uint16, count, size int, end uint64) (page uint64) {
 	return page
 }
 
-// header puts a header into buf.
+// header replaces the contents of w.buf with a page header.
 func (w *Writer) header(page uint64, kind uint16, count int, pages uint64) {
 	w.buf = binary.LittleEndian.AppendUint64(w.buf[:0], page)
 	w.buf = binary.LittleEndian.AppendUint16(w.buf, kind)

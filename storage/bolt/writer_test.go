@@ -44,7 +44,7 @@ func fillWith(buckets []bucket) func(*bolt.Writer) error {
 	}
 }
 
-// write writes a file with trailing bytes, like a snapshot's checksum.
+// write writes a database file and appends extra bytes to it, as a snapshot appends its checksum.
 func write(t *testing.T, fill func(*bolt.Writer) error) string {
 	t.Helper()
 	layout, err := bolt.Plan(fill)
@@ -209,7 +209,7 @@ func TestBulk(t *testing.T) {
 			for n := range rng.IntN(3000) {
 				r := row{fmt.Appendf(nil, "%0*d", 17+rng.IntN(2), n*2), make([]byte, rng.IntN(size))}
 				if rng.IntN(2) == 0 {
-					r.value = make([]byte, size) // equal sizes give the worst or the best case
+					r.value = make([]byte, size) // rows of equal size pack either worst or best
 				}
 				big.rows = append(big.rows, r)
 			}

@@ -44,7 +44,7 @@ type Dir struct {
 	dir    *member.DataDir
 	id     member.Identity
 	routes *route.Table
-	// logs is nil if the logs cannot be read; logsErr is then the reason.
+	// logs is nil if the raft logs cannot be read. logsErr then holds the reason.
 	logs    logs
 	logsErr error
 	state   *engine.DB
@@ -118,14 +118,15 @@ func (d *Dir) CreatedBy() string { return d.dir.CreatedBy() }
 type Group struct {
 	ID   mvcc.GroupID
 	Name string
-	// Applied is the state's position in the log. The revisions from Compacted to Revision can be read.
+	// Applied is the last log entry that was applied to the state. The revisions from Compacted to Revision can be
+	// read.
 	Applied             mvcc.Applied
 	Revision, Compacted int64
 	// Begun is set if the log was ever written. The log holds the entries [First, Last], and may be
 	// empty. Term, Vote and Commit are raft's hard state.
 	Begun                           bool
 	First, Last, Term, Vote, Commit uint64
-	// Bytes is the size of the stored versions, and Disk the size of all rows on disk.
+	// Bytes is the size of the stored versions. Disk is the size of all rows on disk.
 	Bytes int64
 	Disk  uint64
 	// Replicas is raft's configuration.

@@ -31,7 +31,7 @@ func openMember(t *testing.T, fs engine.FS, dir string) *member.Member {
 	return openOlder(t, fs, dir, 0)
 }
 
-// openOlder is like openMember, but acts as a binary that supports only the given formats.
+// openOlder is like openMember, but simulates an older binary that supports only the given formats.
 func openOlder(t *testing.T, fs engine.FS, dir string, formats group.Formats) *member.Member {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -50,14 +50,14 @@ func fill(t *testing.T, m *member.Member) {
 	t.Helper()
 	for _, op := range []evaluate.Op{
 		&evaluate.LeaseGrant{ID: lease, TTL: 1000},
-		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("p1")},                // 2
-		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("p2")},                // 3
-		&evaluate.Put{Key: []byte("/registry/leases/l"), Value: []byte("l"), Lease: lease}, // 4
-		&evaluate.Put{Key: []byte("core"), Value: []byte("c1")},                            // 5
-		&evaluate.Put{Key: []byte("core"), Value: []byte("c2")},                            // 6
-		&evaluate.DeleteRange{Key: []byte("core")},                                         // 7
-		&evaluate.Put{Key: []byte("core"), Value: []byte("c3")},                            // 8
-		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("p3")},                // 9
+		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("p1")},                // revision 2
+		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("p2")},                // revision 3
+		&evaluate.Put{Key: []byte("/registry/leases/l"), Value: []byte("l"), Lease: lease}, // revision 4
+		&evaluate.Put{Key: []byte("core"), Value: []byte("c1")},                            // revision 5
+		&evaluate.Put{Key: []byte("core"), Value: []byte("c2")},                            // revision 6
+		&evaluate.DeleteRange{Key: []byte("core")},                                         // revision 7
+		&evaluate.Put{Key: []byte("core"), Value: []byte("c3")},                            // revision 8
+		&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("p3")},                // revision 9
 		&evaluate.Records{Table: "users", Writes: []mvcc.RecordWrite{{Key: "u", Value: []byte("x")}}},
 		&evaluate.Compact{Revision: 4},
 	} {
@@ -190,7 +190,7 @@ func entryKey(group byte, index uint64) []byte {
 	return engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{0, group, 'e'}, index))
 }
 
-// Numbers of the groups of the default routes.
+// The IDs of the groups in the default routing table.
 const (
 	core, events, leases, pods = 1, 2, 3, 4
 )
@@ -205,11 +205,11 @@ func get(t *testing.T, db *engine.DB, key []byte) []byte {
 
 // Every kind of damage is found, with no false reports.
 func TestDamage(t *testing.T) {
-	// In this format the raft logs are rows in a database, so the test can damage them in the same way.
+	// With BulkFormats the raft logs are rows in a database, so the test can damage them just like the state.
 	sound := made(t, group.BulkFormats)
 	for _, c := range []struct {
 		name string
-		// log is set if the logs are damaged, not the state.
+		// log is set if plant damages the raft logs instead of the state.
 		log   bool
 		plant func(t *testing.T, db *engine.DB)
 		want  []string
@@ -536,7 +536,7 @@ func TestRealFiles(t *testing.T) {
 		_, err = inspect.Open(inspect.Config{Dir: dir})
 		require.ErrorAs(t, err, &damage)
 		require.ErrorContains(t, err, "the data directory is damaged")
-		// The lock was released.
+		// The failed Open must have released the directory's lock.
 		_, err = inspect.Open(inspect.Config{Dir: dir})
 		require.NotErrorIs(t, err, member.ErrLocked)
 	})

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// logs are the raft logs, in files or in a database.
+// logs gives access to the raft logs, whether they are stored in files or in a database.
 type logs interface {
 	group.Logs
 	Close() error

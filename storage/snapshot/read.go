@@ -30,8 +30,8 @@ type File struct {
 // hasHash reports whether a file of n bytes ends with a checksum. Pages are multiples of 512 bytes.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
-// Open opens a snapshot and verifies the checksum at its end. With skipHash it needs no checksum, and checks the
-// structure of the pages instead.
+// Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
+// Open checks the structure of the pages instead.
 func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 	size, hashed, err := checkHash(ctx, path, skipHash)
 	if err != nil {
@@ -93,7 +93,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	return size, true, nil
 }
 
-// openPages opens a file of that size as a database.
+// openPages opens the file at path, which has size bytes, as a bbolt database.
 func openPages(path string, size int64) (f *File, err error) {
 	err = guard(path, func() error {
 		if size < 4*bolt.PageSize {
@@ -174,7 +174,7 @@ func (f *File) StorageVersion() (version string, err error) {
 	return version, err
 }
 
-// Tables returns the rows of the small buckets.
+// Tables returns the rows of the alarm and auth buckets.
 func (f *File) Tables() (Tables, error) {
 	tables := Tables{}
 	for _, bucket := range []string{bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
@@ -250,7 +250,7 @@ func (f *File) Leases(ctx context.Context, fn func(Lease) error) error {
 // rowsPerCheck is the number of rows between two checks of the context.
 const rowsPerCheck = 1024
 
-// each calls fn for every row of a bucket, if it exists. An error from fn is reported as damage.
+// each calls fn for every row of a bucket. A missing bucket counts as empty. An error from fn is reported as damage.
 func (f *File) each(ctx context.Context, bucket string, fn func(key, value []byte) error) error {
 	var stopped error
 	err := guard(f.path, func() error {

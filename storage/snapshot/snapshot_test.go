@@ -23,7 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// stores is two groups, which share the keys by their first byte.
+// stores holds the stores of two groups. A key's first byte selects its group.
 type stores struct {
 	t         *testing.T
 	db        *engine.DB
@@ -77,7 +77,7 @@ func (s *stores) write(rev int64) (path string, f *snapshot.File) {
 	})
 	require.NoError(s.t, err)
 	path = filepath.Join(s.t.TempDir(), "db")
-	for range 2 { // it may be written again
+	for range 2 { // Write may be called more than once
 		var out bytes.Buffer
 		require.NoError(s.t, w.Write(s.t.Context(), &out))
 		require.EqualValues(s.t, w.Size(), out.Len())
@@ -198,8 +198,8 @@ func TestCompacted(t *testing.T) {
 	require.Len(t, all, 3)
 }
 
-// TestBatches puts rows of all sizes in random order, so that a batch holds only a few. At any
-// revision the file has exactly the written versions, in order.
+// TestBatches puts rows of all sizes in random order, so that only a few rows fit into a batch. A snapshot at any
+// revision must contain exactly the written versions, in order.
 func TestBatches(t *testing.T) {
 	s := newStores(t)
 	seed := seeds.First()

@@ -38,7 +38,7 @@ type Source struct {
 //	authRoles   name -> authpb.Role
 type Tables map[string]map[string][]byte
 
-// Member is a member as etcd keeps it. Its JSON is part of the format.
+// Member describes a cluster member in etcd's format. Its JSON is part of the file format.
 type Member struct {
 	ID         uint64   `json:"id"`
 	PeerURLs   []string `json:"peerURLs"`
@@ -114,7 +114,7 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// revokedTTL is the TTL for a revoked lease, whose real TTL is unknown.
+// revokedTTL is the TTL that a snapshot records for a revoked lease, because its real TTL is unknown.
 const revokedTTL = 1
 
 // count adds a version to the size of the key bucket. Versions arrive in key order.
@@ -130,8 +130,8 @@ func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	return nil
 }
 
-// noteLease adds the lease of a live key if the view lacks it, because it was revoked after the
-// view's revision. Without the lease the key would never expire.
+// noteLease adds the lease of a live key to the snapshot if the view lacks it. This happens if the lease was revoked
+// after the view's revision. Without the lease the key would never expire.
 func (wr *Writer) noteLease(id int64) {
 	if wr.known[id] {
 		return

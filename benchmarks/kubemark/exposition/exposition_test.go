@@ -58,7 +58,7 @@ func TestParse(t *testing.T) {
 func TestHistogramDelta(t *testing.T) {
 	all := histograms(t, after)
 	require.Len(t, all, 1)
-	// 50, 50 and 10 values in the three buckets.
+	// The difference has 50, 50 and 10 values in its three buckets.
 	d := all["GET"].Since(histograms(t, before)["GET"])
 	require.InDelta(t, 110, d.Count(), 0)
 	require.InDelta(t, 60, d.Sum, 1e-9)

@@ -26,7 +26,7 @@ type call struct {
 	do     func(ctx context.Context, conn *grpc.ClientConn) string
 }
 
-// unary is a call with one response. It shows all fields that are the same in every run.
+// unary returns a call with one response. Its output includes all fields that are the same in every run.
 func unary[Resp any, P interface {
 	*Resp
 	proto.Message
@@ -88,7 +88,7 @@ func failed(err error) string {
 	return fmt.Sprintf("%s: %s", s.Code(), s.Message())
 }
 
-// differing are the fields of answers that differ from run to run.
+// differing lists the response fields whose values differ from run to run.
 var differing = []string{"clusterId", "memberId", "raftTerm", "ID", "TTL"}
 
 // show formats a response as one line: its revision, and the other fields as JSON.
@@ -387,7 +387,7 @@ func keeping(lease int64) call {
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers marks a call that cannot be undone. Callers for whom it would succeed skip it.
+// forOthers wraps a call that cannot be undone. Root skips the call, because it would succeed.
 func forOthers(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {
@@ -399,7 +399,7 @@ func forOthers(c call) call {
 	return c
 }
 
-// methods are all RPCs of etcd's services.
+// methods returns the names of all RPCs of etcd's services.
 func methods() []string {
 	var all []string
 	for _, d := range []*grpc.ServiceDesc{

@@ -80,7 +80,8 @@ func TestCluster(t *testing.T) {
 		}
 	}
 
-	// Each round revokes a permission through a different member, and then tries it on all members concurrently.
+	// Each round revokes a permission through a different member, and then tries to use the permission on all members
+	// concurrently.
 	carol := token(t, conns[1], "carol")
 	for round := range 15 {
 		admin := pb.NewAuthClient(conns[round%3])

@@ -29,7 +29,7 @@ const patience = 10 * time.Second
 type caller struct {
 	name string
 	conn *grpc.ClientConn
-	// metadata has the token.
+	// metadata is the gRPC metadata that carries the caller's token.
 	metadata []string
 }
 

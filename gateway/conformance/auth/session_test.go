@@ -76,7 +76,7 @@ var masks = []struct {
 	what *regexp.Regexp
 	with string
 }{
-	{regexp.MustCompile(`(?m)^\{"level":"warn".*\n`), ""}, // the client's own log
+	{regexp.MustCompile(`(?m)^\{"level":"warn".*\n`), ""}, // etcdctl's own warnings
 	{regexp.MustCompile(`"(raft_term|cluster_id|member_id)":\d+`), `"$1":<number>`},
 	{server.ID, "<id>"},
 	{regexp.MustCompile(`(?m) +$`), ""},

@@ -97,7 +97,7 @@ func TestPut(t *testing.T) {
 	}
 }
 
-// call is one function that was entered.
+// call records that a goroutine entered a function.
 type call struct {
 	goroutine, stack string
 	// function is a name such as storage/group.Group.run. depth is the number of this module's
@@ -121,7 +121,7 @@ func parse(lines []byte) (calls []call) {
 	return calls
 }
 
-// describe shows calls by goroutine, and counts functions, packages and types.
+// describe formats the calls by goroutine, with the numbers of functions, packages and types.
 func describe(calls []call) string {
 	var out strings.Builder
 	functions, packages, types := map[string]bool{}, map[string]bool{}, map[string]bool{}

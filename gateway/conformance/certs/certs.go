@@ -111,7 +111,7 @@ func (a *Authority) template(name string) *x509.Certificate {
 // Certificate returns the authority's own certificate.
 func (a *Authority) Certificate() *x509.Certificate { return a.cert }
 
-// Path returns the path of a file of the folder.
+// Path returns the path of a file in the authority's folder.
 func (a *Authority) Path(name string) string { return filepath.Join(a.Folder, name) }
 
 func (a *Authority) write(name, kind string, der []byte) error {

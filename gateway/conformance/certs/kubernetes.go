@@ -65,7 +65,7 @@ current-context: test
 func (k *Kubernetes) APIServerFlags() []string {
 	return []string{
 		"--bind-address=127.0.0.1", "--secure-port=6443",
-		"--advertise-address=192.0.2.1", // a loopback address is refused
+		"--advertise-address=192.0.2.1", // kube-apiserver refuses a loopback address here
 		"--tls-cert-file=" + k.Path("server.crt"),
 		"--tls-private-key-file=" + k.Path("server.key"),
 		"--client-ca-file=" + k.Path("ca.crt"),

@@ -83,7 +83,7 @@ func TestElection(t *testing.T) {
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 }
 
-// between runs an STM transaction, and calls meanwhile once, after the first read of the first attempt.
+// between runs an STM transaction. It calls the function meanwhile once, after the first read of the first attempt.
 func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads []string, meanwhile func(), writes func(stm concurrency.STM)) (attempts int, saw []string, err error) {
 	t.Helper()
 	_, err = concurrency.NewSTM(c, func(stm concurrency.STM) error {
@@ -101,14 +101,15 @@ func between(t *testing.T, c *clientv3.Client, level concurrency.Isolation, read
 	return attempts, saw, err
 }
 
-// Each isolation level allows certain interference from another transaction.
+// The isolation level decides which concurrent writes make a transaction retry.
 func TestIsolation(t *testing.T) {
 	t.Parallel()
 	c := one(t)
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// The expected numbers of attempts if, after a is read, another client changes a, b, or the written key.
+		// These are the expected numbers of attempts. After the transaction has read a, another client changes a
+		// (changedRead), b (changedUnread), or the key that the transaction writes (changedWritten).
 		changedRead, changedUnread, changedWritten int
 	}{
 		{"serializable snapshot", concurrency.SerializableSnapshot, 2, 2, 2},

@@ -27,13 +27,13 @@ import (
 const (
 	// enough is the number of rounds that each client must finish before the next kill or restart.
 	enough = 5
-	// attempt is the timeout of one try, and again is the pause before the next try.
+	// attempt is the timeout of one try. again is the pause before the next try.
 	attempt = 5 * time.Second
 	again   = 10 * time.Millisecond
 )
 
-// play is a cluster whose leader is killed and restarted twice while clients work in rounds. Before each
-// kill or restart, every client must finish enough rounds.
+// play holds a cluster whose leader is killed and restarted twice, while clients work in rounds. Before each kill or
+// restart, every client must finish the number of rounds that the constant enough sets.
 type play struct {
 	members   []*server.Server
 	endpoints []string
@@ -78,7 +78,7 @@ func TestFailover(t *testing.T) {
 	}
 	err := p.direct(ctx, dial(t, p.endpoints...))
 	close(p.over)
-	// Check the clients' errors first, because they are more precise.
+	// Check the clients' errors first, because they are more precise than err.
 	require.NoError(t, clients.Wait())
 	require.NoError(t, err)
 }
@@ -116,8 +116,8 @@ func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
 	return p.until(ctx, nil)
 }
 
-// until receives finished rounds until acted delivers a result. If acted is nil, it returns once every
-// client has finished enough rounds.
+// until counts the rounds that clients finish, until a result arrives on acted. If acted is nil, it returns once
+// every client has finished enough rounds.
 func (p *play) until(ctx context.Context, acted <-chan error) error {
 	counts := map[string]int{}
 	for done := 0; acted != nil || done < len(parts); {
@@ -206,7 +206,7 @@ func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bo
 	return owners.Wait()
 }
 
-// electionPart has candidates take turns; each leads until it resigns.
+// electionPart runs candidates that take turns as leader. Each leads until it resigns.
 func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	var leading atomic.Int32
 	var candidates errgroup.Group
@@ -401,7 +401,7 @@ func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() b
 	}
 	var updates endpoints.WatchChannel
 	if err := persist(ctx, func(context.Context) (err error) {
-		updates, err = m.NewWatchChannel(ctx) // not bounded by the attempt
+		updates, err = m.NewWatchChannel(ctx) // The watch must outlive this attempt.
 		return err
 	}); err != nil {
 		return err
@@ -466,7 +466,7 @@ func leasingPart(ctx context.Context, p *play, c *clientv3.Client, round func() 
 	return nil
 }
 
-// orderingPart makes serializable reads, which may be stale but must never go back.
+// orderingPart makes serializable reads. They may be stale, but their revisions must never decrease.
 func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
 	members, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
 	if err != nil {

@@ -46,8 +46,8 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, [][]byte{[]byte("leased")}, ttl.Keys)
 }
 
-// A leasing client serves a key that it has read from memory. Another leasing client that writes the key
-// waits until the first has released it.
+// Once a leasing client has read a key, it serves the key from memory. Another leasing client that writes the key
+// waits until the first client has released it.
 func TestLeasing(t *testing.T) {
 	t.Parallel()
 	s := server.Run(t, server.Config{Binary: target.Path})
@@ -64,7 +64,7 @@ func TestLeasing(t *testing.T) {
 	owned, err := plain.Get(within(t), "leases/k")
 	require.NoError(t, err)
 	require.Len(t, owned.Kvs, 1)
-	// A write without leasing is not seen, because the read comes from memory.
+	// reader does not see a write by a plain client, because it reads from memory.
 	put(t, plain, "k", "behind its back")
 	require.Equal(t, "1", get(t, reader, "k"))
 
@@ -104,7 +104,7 @@ func TestOrdering(t *testing.T) {
 func TestMirror(t *testing.T) {
 	t.Parallel()
 	c := one(t)
-	const n = 2500 // more than the syncer asks for at a time
+	const n = 2500 // more keys than the syncer reads in one batch
 	for i := range n {
 		put(t, c, key(i), "old")
 	}
@@ -131,7 +131,7 @@ func TestMirror(t *testing.T) {
 	require.Len(t, copied, n) // one key was deleted, and k-end was added
 }
 
-// base returns the initial keys of a syncer.
+// base returns the keys and values that a syncer's SyncBase delivers.
 func base(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string {
 	t.Helper()
 	copied := map[string]string{}
@@ -145,7 +145,7 @@ func base(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string 
 	return copied
 }
 
-// apply applies events to a copy, and reports whether k-end was among them.
+// apply applies events to copied, and reports whether one of them was for the key k-end.
 func apply(copied map[string]string, events []*clientv3.Event) (end bool) {
 	for _, e := range events {
 		if e.Type == clientv3.EventTypeDelete {

@@ -25,7 +25,7 @@ var target *server.Binary
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// gRPC would log each killed server.
+	// Silence gRPC, which would log an error for each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(server.RunTests(m, &target))
 }

@@ -62,7 +62,7 @@ func TestNaming(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first, who)
 
-	// Add one endpoint and delete the other in one update.
+	// Add endpoint b and delete endpoint a in one update.
 	require.NoError(t, manager.Update(within(t), []*endpoints.UpdateWithOpts{
 		endpoints.NewAddUpdateOpts("service/b", endpoints.Endpoint{Addr: second}),
 		endpoints.NewDeleteUpdateOpts("service/a"),

@@ -127,8 +127,8 @@ func TestElectionService(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(err))
 }
 
-// An authenticated waiter that gives up also leaves the queue. etcd 3.7.4 tries to delete its key without
-// a user, is refused, and keeps the key until the lease ends.
+// An authenticated waiter that gives up also leaves the queue. In etcd 3.7.4 the waiter's key stays until its lease
+// ends, because etcd tries to delete it without credentials.
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {

@@ -25,7 +25,7 @@ import (
 
 var pictures = flag.String("pictures", "", "take pictures of all pages into this folder")
 
-// Sizes of windows.
+// Browser window sizes, in pixels.
 const (
 	wide   = 1400
 	narrow = 390
@@ -62,7 +62,7 @@ func open(t *testing.T, chromium, base string) *browser {
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.UserDataDir(t.TempDir()),
 		chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
 	if os.Geteuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // Chromium does not start without it.
+		options = append(options, chromedp.NoSandbox) // As root, Chromium does not start without this.
 	}
 	allocator, cancel := chromedp.NewExecAllocator(t.Context(), options...)
 	t.Cleanup(cancel)
@@ -121,7 +121,7 @@ func get[T any](b *browser, action chromedp.Action[T]) T {
 	return result
 }
 
-// call sends a command of the browser's protocol.
+// call sends a command of the Chrome DevTools Protocol.
 func call[P, R any](b *browser, command cdp.Command[P, R], params P) R {
 	b.t.Helper()
 	return get(b, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, command, params) })
@@ -132,14 +132,14 @@ func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
 
-// click follows a link or presses a button, and waits for the text seen.
+// click follows a link or presses a button, and waits until the page shows the string seen.
 func (b *browser) click(text, seen string) {
 	b.t.Helper()
 	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
 	b.see(seen)
 }
 
-// back navigates back, and waits for the text seen. It must be the last step of a test, because
+// back navigates back, and waits until the page shows the string seen. It must be the last step of a test, because
 // chromedp cannot find the elements of the restored page.
 func (b *browser) back(seen string) {
 	b.t.Helper()
@@ -149,7 +149,7 @@ func (b *browser) back(seen string) {
 	})
 }
 
-// see waits for a text.
+// see waits until the page shows text.
 func (b *browser) see(text string) {
 	b.t.Helper()
 	b.do(chromedp.WaitVisible(`//main//*[not(ancestor::*[local-name()="svg"])][text()[contains(normalize-space(.), ` + quoted(text) + `)]]`))
@@ -163,7 +163,8 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill fills in a form, submits it, and waits for the text seen. fields holds pairs of name and value.
+// fill fills in a form, submits it, and waits until the page shows the string seen. fields holds pairs of name and
+// value.
 func (b *browser) fill(seen string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {
@@ -176,7 +177,7 @@ func (b *browser) fill(seen string, fields ...string) {
 	b.see(seen)
 }
 
-// look runs the checks that apply to every page, and takes pictures if asked to.
+// look runs the checks that apply to every page. With -pictures it also takes screenshots.
 func (b *browser) look(name string) {
 	b.t.Helper()
 	require.Contains(b.t, get(b, chromedp.Title()), " · Pebbledash", name)
@@ -198,7 +199,7 @@ func (b *browser) look(name string) {
 		b.prefer(scheme)
 		b.judge(name + ", " + scheme)
 	}
-	// Content that does not fit would make the reader scroll sideways.
+	// The page must fit a narrow window without horizontal scrolling.
 	b.do(chromedp.EmulateViewport(narrow, height))
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`document.documentElement.scrollWidth - document.documentElement.clientWidth`)), name)
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`[...document.querySelectorAll(".diff td")].filter((e) => e.getBoundingClientRect().right > innerWidth).length`)), name)
@@ -219,7 +220,7 @@ func (b *browser) look(name string) {
 	b.do(chromedp.EmulateViewport(wide, height))
 }
 
-// prefer makes the browser ask for dark or light pages.
+// prefer sets the browser's preferred colour scheme: dark or light.
 func (b *browser) prefer(scheme string) {
 	b.t.Helper()
 	call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{
@@ -227,8 +228,7 @@ func (b *browser) prefer(scheme string) {
 	})
 }
 
-// judge runs axe-core, which finds barriers for users of screen readers and keyboards, and for users with
-// low vision.
+// judge runs axe-core, which finds accessibility problems that affect screen readers, keyboards and low vision.
 func (b *browser) judge(name string) {
 	b.t.Helper()
 	yes := true

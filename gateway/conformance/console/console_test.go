@@ -45,12 +45,13 @@ func TestConsole(t *testing.T) {
 
 	b := open(t, chromium, urls[0])
 	b.see("Last backup")
-	b.see("events")                                                           // a group
-	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // two points
+	b.see("events")                                                           // the name of a raft group
+	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // the plot has two points
 	b.look("overview")
-	// Numbers change all the time, but the text for screen readers changes only when there is news.
+	// The page's numbers change all the time, but the text for screen readers must change only with the cluster's
+	// health.
 	get(b, chromedp.Evaluate[bool](`(window.news = 0, new MutationObserver(() => news++).observe(document.getElementById("health"), {childList: true, subtree: true}), true)`))
-	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*="L56 "]`))) // five points
+	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*="L56 "]`))) // the plot has five points
 	require.Zero(t, get(b, chromedp.Evaluate[int](`news`)))
 	// A keyboard user can skip the navigation links, and sees the focus.
 	const active = `document.activeElement.textContent + " " + getComputedStyle(document.activeElement).outlineStyle`
@@ -80,7 +81,7 @@ func TestConsole(t *testing.T) {
 	b.click("script>", planted)
 	b.look("planted")
 
-	// An object, its earlier versions, and their differences.
+	// Browse to an object, its earlier versions, and their differences.
 	b.click("Keys", "configmaps/")
 	b.look("folders")
 	b.click("configmaps/", "shop/")
@@ -97,7 +98,7 @@ func TestConsole(t *testing.T) {
 	b.click("In one column", "colour: red")
 	b.look("diff-lines")
 
-	// Secrets are hidden until the user asks for them, in the present and in the past.
+	// A Secret stays hidden until the user asks to see it. This applies to its earlier versions too.
 	b.click("Keys", "secrets/")
 	b.click("secrets/", "shop/")
 	b.click("shop/", "password")
@@ -111,7 +112,7 @@ func TestConsole(t *testing.T) {
 	b.hides("aHVudGVy")
 	b.click("Show it", "aHVudGVyMg")
 
-	// The changes in a namespace.
+	// List the changes in one namespace.
 	b.click("History", "secrets/shop/password")
 	b.see("endpointslices/default/kubernetes")
 	b.fill("deployments/shop/web", "of", "shop")
@@ -139,7 +140,7 @@ func TestConsole(t *testing.T) {
 	b.fill("Nothing matches.", "q", "hunter3")
 	b.fill("password", "q", "", "kind", "secret", "namespace", "shop")
 
-	// The cluster at an earlier revision.
+	// Browse the cluster at an earlier revision.
 	b.click("Keys", "configmaps/")
 	b.fill("This is the state at", "at", first)
 	b.look("then")
@@ -149,11 +150,12 @@ func TestConsole(t *testing.T) {
 	b.see("Restore this version")
 	b.click("Back to now", "colour: green")
 
-	// Live changes. kube-apiserver renews its leases meanwhile.
+	// The Live page shows changes as they happen, including kube-apiserver's lease renewals.
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
-	// A renewal may follow at once. The previous change of settings is further down than the third row.
+	// Accept any of the first three rows, because a lease renewal may follow at once. The previous change of settings
+	// is further down.
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
 	b.look("live")
 	b.click("Pause", "/registry/secrets/shop/password")

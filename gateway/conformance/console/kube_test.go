@@ -35,7 +35,8 @@ type kube struct {
 	client *http.Client
 }
 
-// findCached returns a file in the cache. what names the command that creates it.
+// findCached returns the path of a cached file that matches pattern. The argument "what" names the command that creates
+// the file.
 func findCached(t *testing.T, pattern, what string) string {
 	t.Helper()
 	cache := os.Getenv("PEBBLEDASH_CACHE")
@@ -52,7 +53,7 @@ func findCached(t *testing.T, pattern, what string) string {
 	return slices.Max(all)
 }
 
-// findKube returns a kube-apiserver.
+// findKube returns the path of a kube-apiserver binary.
 func findKube(t *testing.T) string {
 	t.Helper()
 	return findCached(t, "bin/kube-apiserver-v*", "benchmarks/peers/build.sh kube-all")
@@ -78,7 +79,7 @@ func startKube(t *testing.T, binary, store string) *kube {
 	defer log.Close()
 
 	cmd := exec.Command(binary, "--etcd-servers="+store, "--bind-address=127.0.0.1", "--secure-port="+u.Port(),
-		"--advertise-address=192.0.2.1", // a loopback address is refused
+		"--advertise-address=192.0.2.1", // kube-apiserver refuses a loopback address here
 		"--cert-dir="+dir, "--token-auth-file="+tokens, "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile)
 	cmd.Stdout, cmd.Stderr = log, log
@@ -151,7 +152,7 @@ func (k *kube) create(t *testing.T, path, object string) string {
 	return k.do(t, http.MethodPost, path+"?fieldManager=alice", "application/json", object)
 }
 
-// change merges JSON into an object.
+// change applies a JSON merge patch to an object.
 func (k *kube) change(t *testing.T, path, patch string) {
 	t.Helper()
 	k.do(t, http.MethodPatch, path+"?fieldManager=bob", "application/merge-patch+json", patch)

@@ -60,7 +60,7 @@ func TestSession(t *testing.T) {
 			out.WriteString(in.Text() + "\n")
 		}
 		cancel()
-		_ = cmd.Wait() // It was killed.
+		_ = cmd.Wait() // The command was killed, so its error is expected.
 		return mask(out.String(), s.Endpoint(), s.PeerURL())
 	}
 	datadriven.RunTest(t, "testdata/session.txt", func(t *testing.T, d *datadriven.TestData) string {
@@ -93,12 +93,12 @@ func TestSession(t *testing.T) {
 	})
 }
 
-// masks are tried in order.
+// masks hide the output that differs from run to run. They are applied in order.
 var masks = []struct {
 	what *regexp.Regexp
 	with string
 }{
-	{regexp.MustCompile(`(?m)^\{"level":"warn".*\n`), ""}, // the client's own log
+	{regexp.MustCompile(`(?m)^\{"level":"warn".*\n`), ""}, // etcdctl's own warnings
 	{regexp.MustCompile(`took = [^ \n]*`), "took = <time>"},
 	{regexp.MustCompile(`"(raft_term|cluster_id|member_id)":\d+`), `"$1":<number>`},
 	{regexp.MustCompile(`"(ClusterID|MemberID|Leader|DBSize|DBSizeInUse|RaftTerm|RaftIndex|RaftAppliedIndex)" : \d+`), `"$1" : <number>`},

@@ -35,8 +35,9 @@ func serve(t *testing.T) *net.TCPAddr {
 	return l.Addr().(*net.TCPAddr)
 }
 
-// allowed lists the h2spec cases that may fail. They expect the server to close the connection, but
-// gRPC's C core needs it to stay open, because it resets cancelled calls that it has not sent yet.
+// allowed lists the h2spec cases that may fail. They reset an idle stream, and expect the server to close the
+// connection. The server keeps it open, because gRPC's C core sends such a reset if a call is cancelled before it is
+// sent.
 var allowed = []string{"idle: Sends a RST_STREAM frame", "Sends a RST_STREAM frame on a idle stream"}
 
 // TestH2Spec runs all of h2spec in strict mode.

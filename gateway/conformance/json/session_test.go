@@ -67,7 +67,7 @@ func TestSessions(t *testing.T) {
 	}
 }
 
-// session is a server and its open requests.
+// session holds a server and the requests that are open on it.
 type session struct {
 	binary  string
 	server  *server.Server
@@ -329,7 +329,7 @@ var (
 	tokenIn = regexp.MustCompile(`"token":"([^"]+)"`)
 )
 
-// masks are tried in order.
+// masks hide the output that differs from run to run. They are applied in order.
 var masks = []struct {
 	what *regexp.Regexp
 	with string
@@ -363,7 +363,7 @@ func (s *session) mask(line string) string {
 	for _, m := range masks {
 		line = m.what.ReplaceAllString(line, m.with)
 	}
-	// Keys of locks and candidates end with the lease.
+	// The keys of locks and election candidates end with a lease ID, so mask that too.
 	return base64Word.ReplaceAllStringFunc(line, func(word string) string {
 		raw, err := base64.StdEncoding.DecodeString(word[1 : len(word)-1])
 		if suffix := "/" + hex(s.lease); err == nil && s.lease != "" && strings.HasSuffix(string(raw), suffix) {

@@ -37,17 +37,16 @@ const (
 
 // manifest describes etcd's pod according to kubeadm's source.
 type manifest struct {
-	// args are the flags in their order; a value that is not a literal in the source is
-	// empty.
+	// args holds the flags in order. A flag's value is empty unless the source gives it as a literal.
 	args []argument
-	// probes are the paths of the probes.
+	// probes holds the URL paths of the pod's probes.
 	probes []string
 }
 
 type argument struct{ name, value string }
 
-// readManifest finds the arguments and the probes in kubeadm's source, of the newest version
-// that this Go can download. Kubernetes 1.38 has the same manifest.
+// readManifest finds the arguments and the probes in kubeadm's source. It uses the newest Kubernetes version that
+// this Go toolchain can download. Kubernetes 1.38 has the same manifest.
 func readManifest(t *testing.T) manifest {
 	t.Helper()
 	script, err := os.ReadFile("../../../benchmarks/peers/build.sh")
@@ -102,8 +101,8 @@ func readManifest(t *testing.T) manifest {
 	return m
 }
 
-// TestManifest compares our static pod with what kubeadm writes: the flags, and their
-// values where kubeadm's source has them.
+// TestManifest checks that our static pod has the same flags as kubeadm's. It also compares the values that are
+// literals in kubeadm's source.
 func TestManifest(t *testing.T) {
 	if testing.Short() {
 		t.Skip("reads kubeadm's source")
@@ -138,7 +137,7 @@ func literal(e ast.Expr) string {
 	return s
 }
 
-// TestStaticPod runs the pod's command as the kubelet would, with other addresses and paths.
+// TestStaticPod runs the pod's command as the kubelet would, but with local addresses and paths.
 func TestStaticPod(t *testing.T) {
 	if testing.Short() {
 		t.Skip("reads kubeadm's source")
@@ -233,7 +232,7 @@ func TestStaticPod(t *testing.T) {
 	require.Error(t, put(ca.Anonymous(), 5*time.Second), "a client without a certificate was accepted")
 }
 
-// probe works like the kubelet's: any status from 200 to 399 is success.
+// probe sends an HTTP probe as the kubelet does. Any status from 200 to 399 is success.
 func probe(ctx context.Context, target string) error {
 	u, err := url.Parse(target)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// healthy has the series of three healthy members, with one sample a minute. It includes the series that
-// the recording rules would produce.
+// healthy holds the time series of three healthy members, with one sample a minute. It includes the series that the
+// recording rules would produce.
 const healthy = `load 1m
 	up{job="pebbledash",instance="m1"} 1+0x60
 	up{job="pebbledash",instance="m2"} 1+0x60
@@ -85,8 +85,8 @@ var ill = map[string]string{
 	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
-// TestAlerts checks that each alert fires on its series, without unrelated alerts, and that none fires on
-// healthy ones.
+// TestAlerts checks that each alert fires on its series in ill, and that no unrelated alert fires with it. No alert
+// may fire on the series in healthy.
 func TestAlerts(t *testing.T) {
 	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)

@@ -14,7 +14,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// followHelp runs "backup follow --help" with flags, which fails if they do not parse. It returns the help.
+// followHelp runs "backup follow --help" with flags, and returns the help. The command fails if the flags do not
+// parse.
 func followHelp(t *testing.T, flags ...string) (string, error) {
 	t.Helper()
 	program, err := server.Resolve(t.Context())
@@ -26,7 +27,7 @@ func followHelp(t *testing.T, flags ...string) (string, error) {
 	return string(out), nil
 }
 
-// checkFollower checks the follower's Certificate and Deployment.
+// checkFollower checks the Certificate and the Deployment that run "backup follow".
 func checkFollower(t *testing.T, content string) error {
 	t.Helper()
 	var certificate certmanager.Certificate
@@ -52,7 +53,8 @@ func checkFollower(t *testing.T, content string) error {
 	return err
 }
 
-// checkFollowerEnv checks that the help names each variable, and that the flags exist.
+// checkFollowerEnv checks the env file of "backup follow". The command's help must name each variable, and each flag
+// must exist.
 func checkFollowerEnv(t *testing.T, content string) error {
 	t.Helper()
 	_, flags, _ := strings.Cut(content, "\nFOLLOW_FLAGS=")

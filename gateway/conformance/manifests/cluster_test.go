@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestClusterScript runs what make cluster runs, and opens the console that it prints.
+// TestClusterScript runs the script behind "make cluster", and opens the console URL that it prints.
 func TestClusterScript(t *testing.T) {
 	if _, err := os.Stat(root + "/../bin/pebbledash"); err != nil {
 		t.Skip("there is no bin/pebbledash; make build makes it")

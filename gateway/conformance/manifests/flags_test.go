@@ -17,7 +17,7 @@ import (
 	utilerrors "k8s.io/apimachinery/pkg/util/errors"
 )
 
-// complete runs the command's steps between parsing and running.
+// complete completes and validates the options, as the server does after it has parsed its flags.
 func complete(o *options.Options, flags *pflag.FlagSet) error {
 	return utilerrors.NewAggregate(o.Complete(flags.Changed).Validate())
 }
@@ -54,7 +54,7 @@ func lines(content string) []string {
 
 func checkFlags(_ *testing.T, content string) error { return parseFlags(lines(content)) }
 
-// checkEnv checks the variables of a member.
+// checkEnv checks a member's environment file.
 func checkEnv(_ *testing.T, content string) error {
 	o, flags := newFlags()
 	for _, line := range lines(content) {
@@ -103,7 +103,7 @@ func checkServerFlags(t *testing.T, content string) error {
 	return checkOverrides(args)
 }
 
-// serverFlagsByName checks only the names, for when kube-apiserver is not built.
+// serverFlagsByName checks only the names of the flags. It is the fallback if kube-apiserver is not built.
 func serverFlagsByName(t *testing.T, args []string) error {
 	t.Helper()
 	t.Log("there is no kube-apiserver; make kube builds it")
@@ -133,7 +133,7 @@ func checkOverrides(args []string) error {
 	return nil
 }
 
-// TestOverrides compares the ports of kube-apiserver's overrides with the member's.
+// TestOverrides checks that kube-apiserver's --etcd-servers-overrides names the ports that the member listens on.
 func TestOverrides(t *testing.T) {
 	overrides := read(t, root+"/kube-apiserver/overrides.flags")
 	sockets := regexp.MustCompile(`(\w+)=(https://10\.0\.0\.1:\d+)`).FindAllStringSubmatch(

@@ -59,7 +59,7 @@ func (n *node) issue(all *objects) {
 			n.authorities[issuer], err = certs.New(n.t.TempDir(), issuer)
 			require.NoError(n.t, err)
 		}
-		names := []string{"127.0.0.1"} // Every pod connects from here.
+		names := []string{"127.0.0.1"} // All simulated pods connect from this address.
 		for _, name := range c.Spec.DNSNames {
 			names = append(names, n.resolve(name))
 		}
@@ -68,7 +68,7 @@ func (n *node) issue(all *objects) {
 	}
 }
 
-// command returns the process of a container.
+// command returns a command that runs container c as a local process.
 func (n *node) command(spec *corev1.PodSpec, c corev1.Container, pod, address string) *exec.Cmd {
 	pairs := []string{"0.0.0.0", address, "s3://bucket", filepath.Join(n.dir, "bucket")}
 	for _, m := range c.VolumeMounts {
@@ -86,7 +86,7 @@ func (n *node) command(spec *corev1.PodSpec, c corev1.Container, pod, address st
 		args[i] = n.resolve(strings.NewReplacer(pairs...).Replace(arg))
 	}
 	cmd := exec.CommandContext(n.t.Context(), n.binary, args...)
-	// The root file system is read-only.
+	// Simulate a read-only root file system.
 	cmd.Env = []string{"TMPDIR=/nonexistent", "HOME=/nonexistent"}
 	cmd.Stdout, cmd.Stderr = n.t.Output(), n.t.Output()
 	return cmd

@@ -20,8 +20,8 @@ import (
 
 const chart = root + "/helm/pebbledash"
 
-// helm runs the helm of PATH, or the one that gateway/conformance/kube/install.sh has installed.
-// Without either it skips the test.
+// helm runs the helm binary in PATH, or else the one that gateway/conformance/kube/install.sh has installed. If there
+// is neither, it skips the test.
 func helm(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
 	program, err := exec.LookPath("helm")
@@ -50,7 +50,7 @@ func render(t *testing.T, release, values string) *objects {
 	return all
 }
 
-// argsOf returns the arguments of a container in the pod of that name.
+// argsOf returns a container's arguments, with the variables expanded for the named pod.
 func argsOf(c corev1.Container, pod string) []string {
 	expand := strings.NewReplacer("$(POD_NAME)", pod, "$(NAMESPACE)", "pebbledash")
 	var args []string
@@ -75,7 +75,7 @@ func TestChartEqualsStatefulSet(t *testing.T) {
 		c := &spec.Containers[0]
 		isToken := func(arg string) bool { return strings.HasPrefix(arg, "--initial-cluster-token=") }
 		c.Args, c.Env = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), isToken))), nil
-		// The chart has more labels.
+		// Ignore the label selectors, because the chart sets more labels.
 		apart := spec.Affinity.PodAntiAffinity
 		apart.RequiredDuringSchedulingIgnoredDuringExecution[0].LabelSelector = nil
 		apart.PreferredDuringSchedulingIgnoredDuringExecution[0].PodAffinityTerm.LabelSelector = nil
@@ -174,7 +174,7 @@ func TestChartWithoutRestore(t *testing.T) {
 func TestChartScales(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))
-	require.NoError(t, os.RemoveAll(dir+"/files")) // Its links are relative.
+	require.NoError(t, os.RemoveAll(dir+"/files")) // The symbolic links in files are relative, so they break in the copy.
 	file := dir + "/templates/statefulset.yaml"
 	text := strings.Replace(read(t, file), `lookup "apps/v1" "StatefulSet" .Release.Namespace $name`,
 		`dict "metadata" (dict "annotations" (dict "pebbledash.github.io/members" "3"))`, 1)
@@ -195,7 +195,7 @@ func TestChartScales(t *testing.T) {
 	}
 }
 
-// Every value has a comment and a schema, and the schema has no other values.
+// Every chart value has a comment and an entry in the schema. The schema has no other entries.
 func TestChartValues(t *testing.T) {
 	_, err := helm(t, "", "lint", "--strict", chart)
 	require.NoError(t, err) // Helm has checked values.yaml against the schema.

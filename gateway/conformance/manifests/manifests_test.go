@@ -12,13 +12,13 @@ import (
 
 const root = "../../../manifests"
 
-// kind is a kind of manifest file, with its check and the mutations that the check must detect.
+// kind describes one kind of manifest file: how to check it, and which mutations the check must detect.
 type kind struct {
-	// match is a pattern of names below manifests/.
+	// match is a glob pattern, relative to manifests/.
 	match string
 	check func(t *testing.T, content string) error
-	// mutations are pairs of a text and its replacement. Each is applied in turn to every such file
-	// that contains the text.
+	// mutations holds pairs of a text and its replacement. Each pair is applied in turn to every matching file that
+	// contains the text.
 	mutations []string
 }
 

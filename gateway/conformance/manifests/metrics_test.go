@@ -23,13 +23,13 @@ func newLabels(names ...string) labels {
 	return set
 }
 
-// foreign are the metrics of other programs. seldom, below, holds our metrics that appear only after some
-// event, so that gateway/conformance/metrics does not list them. TestSeldomMetrics triggers those.
+// foreign holds the metrics of other programs. The variable seldom, below, holds our own metrics that appear only
+// after some event. gateway/conformance/metrics does not list those, so TestSeldomMetrics triggers them.
 var foreign = map[string]labels{
 	"up":                                   {},
-	"node_filesystem_avail_bytes":          newLabels("device", "fstype", "mountpoint"), // node_exporter's
+	"node_filesystem_avail_bytes":          newLabels("device", "fstype", "mountpoint"), // from node_exporter
 	"node_filesystem_size_bytes":           newLabels("device", "fstype", "mountpoint"),
-	"kubelet_volume_stats_available_bytes": newLabels("namespace", "persistentvolumeclaim"), // the kubelet's
+	"kubelet_volume_stats_available_bytes": newLabels("namespace", "persistentvolumeclaim"), // from the kubelet
 	"kubelet_volume_stats_capacity_bytes":  newLabels("namespace", "persistentvolumeclaim"),
 }
 
@@ -94,8 +94,8 @@ func checkQuery(known map[string]labels, query string) (labels, error) {
 	return resultLabels(known, expr)
 }
 
-// resultLabels returns the labels that an expression's result may have. It fails if it uses an unknown
-// label.
+// resultLabels returns the labels that an expression's result may have. It returns an error if the expression uses an
+// unknown label.
 func resultLabels(known map[string]labels, node parser.Node) (labels, error) {
 	switch n := node.(type) {
 	case *parser.VectorSelector:

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// leftOut lists the metrics of etcd that Pebbledash does not export, with the reasons.
+// leftOut lists the metrics of etcd that Pebbledash does not export, each with the reason.
 var leftOut = map[string]string{
 	"etcd_debugging_disk_backend_commit_rebalance_duration_seconds": "bbolt's: there is no B+ tree",
 	"etcd_debugging_disk_backend_commit_spill_duration_seconds":     "bbolt's: there is no B+ tree",
@@ -66,7 +66,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 		b.WriteString("# What /metrics of etcd 3.7.4 has: one member, and three. go test ./gateway/conformance/metrics -rewrite\n")
 		theirs := describe(append(busy(t, etcd, 3), busy(t, etcd, 1)...))
 		for _, name := range slices.Sorted(maps.Keys(theirs)) {
-			if !strings.HasPrefix(name, "go_") { // These depend on the Go version.
+			if !strings.HasPrefix(name, "go_") { // The go_ metrics depend on the Go version.
 				fmt.Fprintf(&b, "%s %s\n", name, theirs[name])
 			}
 		}
@@ -110,8 +110,8 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	}
 }
 
-// rare are metrics that etcd shows only after some event, and Pebbledash from the start. They are
-// described as in etcd's source.
+// rare holds metrics that etcd exports only after some event. Pebbledash exports them from the start. The
+// descriptions are taken from etcd's source.
 var rare = map[string]string{
 	"etcd_network_server_stream_failures_total": "counter {API,Type}",
 	"etcd_network_peer_sent_failures_total":     "counter {To}",

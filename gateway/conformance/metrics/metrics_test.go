@@ -120,7 +120,7 @@ func resolve(t *testing.T) *server.Binary {
 	return b
 }
 
-// TestMetrics starts one member and three, and runs all checks on their metrics.
+// TestMetrics starts a single member and a cluster of three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
 	binary := resolve(t)
 	one, three := busy(t, binary, 1)[0], busy(t, binary, 3, steadyLeader)

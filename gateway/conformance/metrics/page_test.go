@@ -34,7 +34,7 @@ Metrics of etcd 3.7 that Pebbledash does not have:
 | --- | --- |
 `
 
-// testPage compares the page with the scraped metrics.
+// testPage compares docs/metrics.md with the scraped metrics.
 func testPage(t *testing.T, scrapes []scrape) {
 	t.Helper()
 	var b strings.Builder

@@ -22,7 +22,7 @@ func TestReleasedMetrics(t *testing.T) {
 		was := describe(append(busy(t, old, 3), busy(t, old, 1)...))
 		require.Greater(t, len(was), 150)
 		for name, want := range was {
-			if !strings.HasPrefix(name, "go_") { // These depend on the Go version.
+			if !strings.HasPrefix(name, "go_") { // The go_ metrics depend on the Go version.
 				require.Equal(t, want, is[name], name)
 			}
 		}

@@ -29,7 +29,7 @@ type collector struct {
 
 	mu    sync.Mutex // guards the fields below; no other lock is taken while it is held
 	spans []*tracepb.Span
-	// of holds the sender's resource attributes.
+	// The field "of" holds the sender's resource attributes.
 	of map[string]string
 }
 
@@ -83,7 +83,7 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireStretches checks that the child spans are the steps of a call: in order, and within the call.
+// requireStretches checks that children are the named steps of a call, in order, and that they lie within span.
 func requireStretches(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string

@@ -15,7 +15,7 @@ const (
 	exampleBucket = "https://s3.example.com"
 )
 
-// addBucket starts an S3 server, and puts the follower's files where the page on backups expects them.
+// addBucket starts an S3 server, and installs the files of "backup follow" where backup.md expects them.
 func (m *machines) addBucket(t *testing.T) {
 	t.Helper()
 	m.bucket = backups.RunBucket(t)

@@ -38,10 +38,10 @@ type machines struct {
 	root    string
 	program string // the program that the units start
 
-	// network replaces the pages' 10.0.0. with a part of the loopback network that no other test uses, so
-	// the ports need not change.
+	// network replaces the prefix 10.0.0. in the documentation pages. It is a part of the loopback network that no
+	// other test uses, so the ports need not change.
 	network string
-	// bucket stands for exampleBucket. It is nil unless the page needs it.
+	// bucket is the local replacement for exampleBucket. It is nil unless the page under test needs it.
 	bucket *backups.Bucket
 
 	mu      sync.Mutex
@@ -51,14 +51,14 @@ type machines struct {
 	allKnown bool
 }
 
-// unit is a process that was started.
+// unit is the process of a started systemd unit.
 type unit struct {
 	cmd *exec.Cmd
-	// ready is closed when the process sends READY=1, and exited when it exits.
+	// ready is closed when the process sends READY=1. exited is closed when the process exits.
 	ready, exited chan struct{}
 }
 
-// here replaces the pages' addresses and folders by local ones.
+// here replaces the addresses and folders in a page's text with local ones.
 func (m *machines) here(text string) string {
 	for _, folder := range []string{"/etc/", "/var/", "/usr/local/"} {
 		text = strings.ReplaceAll(text, folder, m.root+folder)
@@ -69,8 +69,8 @@ func (m *machines) here(text string) string {
 	return strings.ReplaceAll(text, "10.0.0.", m.network)
 }
 
-// newMachines installs the files as the README in manifests/systemd describes, with certificates if asked.
-// program runs as pebbledash.
+// newMachines installs the files as the README in manifests/systemd describes. If certificates is set, it also
+// creates certificates. The units run program in place of pebbledash.
 func newMachines(t *testing.T, program string, certificates bool) *machines {
 	t.Helper()
 	m := &machines{root: t.TempDir(), program: program, network: fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)), units: map[string]*unit{}}
@@ -136,7 +136,7 @@ func (m *machines) certify(t *testing.T) {
 	}
 }
 
-// ServeHTTP implements the commands systemctl and writer.
+// ServeHTTP implements the shell commands "systemctl" and "writer".
 func (m *machines) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	words := strings.Fields(string(body))
@@ -190,7 +190,7 @@ func (m *machines) systemctl(ctx context.Context, words []string) error {
 	return nil
 }
 
-// unitLines returns the values of a key of the unit.
+// unitLines returns the values of key in the unit file of instance.
 func (m *machines) unitLines(key, instance string) ([]string, error) {
 	unit := "pebbledash@"
 	if instance == followerUnit {
@@ -244,11 +244,11 @@ func (m *machines) start(ctx context.Context, instance string, wait bool) error 
 		return err
 	}
 	if err := os.MkdirAll(filepath.Join(m.root, "var/lib/pebbledash", instance), 0o700); err != nil {
-		return err // StateDirectory
+		return err // systemd would create this folder as StateDirectory.
 	}
 	words := strings.Fields(commands[0])
 	if instance == followerUnit {
-		words, wait = m.followerCommand(commands[0], env), false // Type=exec
+		words, wait = m.followerCommand(commands[0], env), false // With Type=exec, systemd does not wait for readiness.
 	}
 	u, err := m.launch(instance, exec.Command(words[0], words[1:]...), env)
 	if err != nil || !wait {
@@ -368,7 +368,7 @@ func (m *machines) logTail(instance string) string {
 	return string(log[max(0, len(log)-4<<10):])
 }
 
-// run runs a script with the machines' commands.
+// run runs a script with the simulated commands in its PATH.
 func (m *machines) run(ctx context.Context, text string, path ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "bash", "-c", text)
 	cmd.Dir = filepath.Join(m.root, "var/backups")

@@ -37,10 +37,10 @@ func TestPages(t *testing.T) {
 	for _, file := range append(files, filepath.Join(systemd, "README.md")) {
 		name := strings.TrimSuffix(filepath.Base(file), ".md")
 		if name == "README" && filepath.Dir(file) == pages {
-			continue // runs before each of the other pages
+			continue // This page runs as a part of each other page.
 		}
 		if name == "waits" {
-			continue // has no commands
+			continue // This page has no commands.
 		}
 		if name == "README" {
 			name = "systemd"
@@ -86,7 +86,7 @@ func runPage(t *testing.T, program, file string, known bool) {
 	require.NoError(t, err, "%s does not work", file)
 }
 
-// TestPagesFail breaks a command of a page in several ways.
+// TestPagesFail checks that a page's script stops at a failing command, and reports the line of its block.
 func TestPagesFail(t *testing.T) {
 	_, err := exec.LookPath("bash")
 	require.NoError(t, err)

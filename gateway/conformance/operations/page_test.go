@@ -11,7 +11,7 @@ import (
 
 // block is a piece of a page's script.
 type block struct {
-	// line is the number of its first line in the page.
+	// line is the number of the block's first line in the page.
 	line int
 	text string
 }

@@ -29,8 +29,8 @@ const (
 // restarts is the maximum number of times that a page stops the leader.
 const restarts = 3
 
-// writer puts keys one at a time through client/v3 with all endpoints, and reads each back. It
-// never retries a failed call.
+// writer puts keys one at a time, and reads each key back. It uses client/v3 with all endpoints. It never retries a
+// failed call.
 //
 // A read must not fail. A write may fail with an unknown outcome if the leader is killed while it
 // is in flight, because the client library must not retry it. etcd 3.7.4 returns "request timed
@@ -43,14 +43,14 @@ type writer struct {
 
 	mu    sync.Mutex
 	calls int
-	// unknown holds the errors of writes with an unknown outcome, and failed holds all other errors.
+	// unknown holds the errors of writes with an unknown outcome. failed holds all other errors.
 	unknown []string
 	failed  []string
 	slow    time.Duration
 }
 
-// writer implements the command of that name: "start ENDPOINTS" and "stop". stop fails after an error that
-// is not allowed.
+// writer implements the shell commands "writer start ENDPOINTS" and "writer stop". The latter fails if a call has
+// returned an error that is not allowed.
 func (m *machines) writer(words []string) (string, error) {
 	if len(words) == 0 {
 		return "", errors.New("want start or stop")
@@ -150,7 +150,7 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	}
 }
 
-// code returns the gRPC code, also of errors that the library has converted.
+// code returns an error's gRPC code, even if the client library has converted the error.
 func code(err error) codes.Code {
 	var known rpctypes.EtcdError
 	if errors.As(err, &known) {
@@ -159,7 +159,8 @@ func code(err error) codes.Code {
 	return status.Code(err)
 }
 
-// stop ends the calls and counts them. At most unknown of them may have an unknown outcome.
+// stop stops the writer and returns a summary of its calls. It fails if any call has failed, or if the number of
+// writes with an unknown outcome exceeds the argument.
 func (w *writer) stop(unknown int) (string, error) {
 	w.cancel()
 	w.all.Wait()

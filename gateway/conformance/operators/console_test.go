@@ -18,13 +18,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
 
-// planted would change a page's title if it ran.
+// planted would change a page's title if a browser ran it.
 const planted = `<script>document.title="broken"</script>`
 
 const password = "hunter2"
 
-// startConsole starts a member with the console, and returns a client of it
-// and the port.
+// startConsole starts a member that serves the console. It returns a client of the member, and the console's port.
 func startConsole(t *testing.T) (*clientv3.Client, string) {
 	t.Helper()
 	urls, err := server.FreeURLs(1)
@@ -89,7 +88,7 @@ func TestConsole(t *testing.T) {
 	require.Contains(t, body, `"kind":"created","key":"/registry/secrets/one/s"`)
 }
 
-// The list of changes is the same after a compaction, although it is then read in another way.
+// The list of changes is the same after a compaction, although the member then reads it from the history.
 func TestConsoleAfterCompaction(t *testing.T) {
 	c, port := startConsole(t)
 	put(t, c, "/registry/example.com/widgets/one/w", `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},"spec":{"size":4}}`)
@@ -123,8 +122,8 @@ func TestConsoleAfterCompaction(t *testing.T) {
 	require.NotContains(t, body, "widgets", "from=now must not list earlier changes")
 }
 
-// TestConsoleRights checks each route with a user who may read only config maps, and with an anonymous
-// caller, who gets nothing.
+// TestConsoleRights requests each route as a user who may read only config maps, and as an anonymous caller. The
+// anonymous caller must get nothing.
 func TestConsoleRights(t *testing.T) {
 	c, port := startConsole(t)
 	local := "http://127.0.0.1:" + port + "/console/"

@@ -76,7 +76,7 @@ func TestFind(t *testing.T) {
 	require.NotContains(t, page, planted)
 }
 
-// linked returns the keys, without /registry/, for which a page links to another page.
+// linked returns the keys in page's links to the console page that "to" names. It strips /registry/ from them.
 func linked(t *testing.T, page, to string) (keys []string) {
 	t.Helper()
 	for _, match := range regexp.MustCompile(`href="/console/`+to+`\?key=([^"&]+)"`).FindAllStringSubmatch(page, -1) {

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) { os.Exit(server.RunTests(m, &target)) }
 // group is the URL path of the API's resources.
 const group = "/apis/pebbledash.github.io/v1alpha1/"
 
-// start starts a member with the API, and returns a client of it and the API's URL.
+// start starts a member that serves the operators' API. It returns a client of the member, and the API's URL.
 func start(t *testing.T) (*clientv3.Client, string) {
 	t.Helper()
 	urls, err := server.FreeURLs(1)
@@ -72,7 +72,8 @@ func kubectl(t *testing.T, api string, args ...string) string {
 	return string(out)
 }
 
-// rows parses a table of kubectl. It maps the first column to the other columns, joined by single blanks.
+// rows parses a table that kubectl has printed. It maps the first column to the other columns, joined by single
+// spaces.
 func rows(table string) map[string]string {
 	all := map[string]string{}
 	for _, line := range strings.Split(strings.TrimSpace(table), "\n") {
@@ -162,7 +163,7 @@ func TestWatch(t *testing.T) {
 	require.Equal(t, "DELETED", kind)
 }
 
-// ask sends a GET request, which change may modify, and returns the status and the body.
+// ask sends a GET request, and returns the status and the body. The function change may modify the request first.
 func ask(t *testing.T, client *http.Client, url string, change func(*http.Request)) (code int, body string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -180,7 +181,7 @@ func ask(t *testing.T, client *http.Client, url string, change func(*http.Reques
 	return resp.StatusCode, string(b)
 }
 
-// The store's users have the same rights here, and the API is read-only.
+// The operators' API enforces the permissions of the store's users, and is read-only.
 func TestUsers(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/configmaps/one/a", object("helm"))

@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// startThree starts a cluster whose first member has the console. change may alter the last member.
-// awaitOverview waits until the overview has a text, and returns the page.
+// startThree starts a cluster whose first member serves the console. The function change may alter the last member's
+// configuration. awaitOverview waits until the overview page contains a text, and returns the page.
 func startThree(t *testing.T, change func(*server.Config)) (last *server.Server, awaitOverview func(text string) string) {
 	t.Helper()
 	urls, err := server.FreeURLs(4)
@@ -77,7 +77,7 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	require.NoError(t, follow.Start())
 	t.Cleanup(func() {
 		require.NoError(t, follow.Process.Kill())
-		_ = follow.Wait() // It was killed.
+		_ = follow.Wait() // The process was killed, so its error is expected.
 	})
 	await(">continuous<")
 

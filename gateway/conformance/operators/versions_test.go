@@ -20,7 +20,8 @@ func settings(namespace, name, colour string) string {
 		name, namespace, colour, colour)
 }
 
-// versionsOf returns the names and changes of the versions on a page, and the token for the next.
+// versionsOf parses one page of a list of versions. It returns the name and the change of each version, and the
+// continue token.
 func versionsOf(t *testing.T, page string) (all []string, next string) {
 	t.Helper()
 	var list struct {
@@ -41,14 +42,14 @@ func versionsOf(t *testing.T, page string) (all []string, next string) {
 // output through this API as directly from a member.
 func TestObjectVersions(t *testing.T) {
 	c, api := start(t)
-	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "red"))   // 2
-	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "green")) // 3
-	put(t, c, "/registry/configmaps/one/b", settings("one", "b", "red"))   // 4
-	put(t, c, "/registry/configmaps/two/a", settings("two", "a", "red"))   // 5
+	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "red"))   // revision 2
+	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "green")) // revision 3
+	put(t, c, "/registry/configmaps/one/b", settings("one", "b", "red"))   // revision 4
+	put(t, c, "/registry/configmaps/two/a", settings("two", "a", "red"))   // revision 5
 	put(t, c, "/registry/example.com/widgets/w", `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"}}`)
 	put(t, c, "/registry/namespaces/one", `{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"one"}}`)
 	put(t, c, "/registry/ranges/serviceips", `{"kind":"RangeAllocation","apiVersion":"v1","metadata":{}}`)
-	_, err := c.Delete(t.Context(), "/registry/configmaps/one/a") // 9
+	_, err := c.Delete(t.Context(), "/registry/configmaps/one/a") // revision 9
 	require.NoError(t, err)
 
 	table := kubectl(t, api, "get", "objectversions", "-n", "one", "--field-selector=resource=cm,objectName=a", "--chunk-size=1")
@@ -102,7 +103,7 @@ func TestObjectVersions(t *testing.T) {
 	// A store without users serves anonymous callers, but refuses the proxy headers of an unknown kube-apiserver.
 	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
-	// It also refuses a web page that reaches it under a foreign host name.
+	// The member also refuses a request under a foreign host name, as a web page could send.
 	code, body = ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Host = "example.com" })
 	require.Equal(t, http.StatusForbidden, code, body)
 

@@ -55,12 +55,12 @@ func TestNoWayAroundKubeAPIServer(t *testing.T) {
 	require.Equal(t, http.StatusOK, code, body)
 }
 
-// withPassword adds the name and the password of a user of addUser to a URL.
+// withPassword adds the credentials of a user to a URL. As in addUser, the password equals the name.
 func withPassword(url, user string) string {
 	return strings.Replace(url, "//", "//"+user+":"+user+"@", 1)
 }
 
-// The keys that a request reads may differ from those that it seems to name.
+// Permissions apply to the keys that a request actually reads, which may differ from those that it seems to name.
 func TestRightsApplyToKeysRead(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})
@@ -84,7 +84,7 @@ func TestRightsApplyToKeysRead(t *testing.T) {
 func TestContinueTokenNamesNothingHidden(t *testing.T) {
 	t.Parallel()
 	m := start(t, nil, server.Config{})
-	for i := range 65 { // more than is read for one page
+	for i := range 65 { // more data than the server scans for one page
 		m.put(t, fmt.Sprint("/registry/secrets/hidden/", i), strings.Repeat("x", 1<<20))
 	}
 	m.put(t, "/registry/secrets/shop/a", "value")
@@ -116,7 +116,7 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 		require.Equal(t, http.StatusOK, code)
 	}
 
-	// A client that sends the token itself gets an error, not an empty list.
+	// A client that sends an outdated token itself gets an error, not an empty list.
 	login, err := m.root.Authenticate(t.Context(), "root", "root")
 	require.NoError(t, err)
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: m.as(t, "nobody"), DisableKeepAlives: true}}
@@ -198,7 +198,7 @@ func TestWatchFollowsRights(t *testing.T) {
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	events := json.NewDecoder(resp.Body)
-	// until returns the events up to the first that contains text.
+	// until returns the events up to and including the first one that contains text.
 	until := func(text string) string {
 		var all strings.Builder
 		for !strings.Contains(all.String(), text) {

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// auditFlag allows audit events from a common name that no caller in the table has.
+// auditFlag accepts audit events only from a common name that no caller in testdata/table.txt has.
 const auditFlag = "--audit-webhook-allowed-cn=kube-apiserver"
 
 func TestOnlyKubeAPIServerSendsAuditEvents(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// patience bounds a request that hangs.
+	// patience is the timeout of a request.
 	patience = 3 * time.Minute
 	group    = "/apis/pebbledash.github.io/v1alpha1/"
 )
@@ -29,12 +29,12 @@ var target *server.Binary
 
 func TestMain(m *testing.M) { os.Exit(server.RunTests(m, &target)) }
 
-// member runs with all listeners.
+// member is a server that runs with all its listeners enabled.
 type member struct {
 	*server.Server
 	// root is a client with all rights.
 	root *clientv3.Client
-	// plain and secure are the operators' URLs. secure is served only if ca is set.
+	// plain and secure are the http and https URLs of the operators' API. secure is served only if ca is set.
 	plain, secure, metrics string
 	ca                     *certs.Authority
 }
@@ -46,7 +46,7 @@ func newAuthority(t *testing.T) *certs.Authority {
 	return ca
 }
 
-// start starts a member. Its clients need a certificate of ca, unless that is nil.
+// start starts a member. If ca is not nil, clients need a certificate that ca has signed.
 func start(t *testing.T, ca *certs.Authority, cfg server.Config) *member {
 	t.Helper()
 	urls, err := server.FreeURLs(4)
@@ -86,7 +86,7 @@ func (m *member) put(t *testing.T, key, value string) {
 	require.NoError(t, err)
 }
 
-// addUser adds a user, with a role and a password of the same name, who may read from key to end.
+// addUser adds a user who may read from key to end. The user's role and password are both equal to name.
 func (m *member) addUser(t *testing.T, name, key, end string) {
 	t.Helper()
 	_, err := m.root.UserAdd(t.Context(), name, name)
@@ -106,7 +106,7 @@ func (m *member) enableAuth(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// send sends a request on a new connection. header has names and values in turn.
+// send sends a request on a new connection. header holds alternating names and values.
 func send(ctx context.Context, as *tls.Config, method, url string, header ...string) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, url, http.NoBody)
 	if err != nil {

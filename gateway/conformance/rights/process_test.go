@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// after returns a script that runs a shell command, and then the binary. Call it before t.Parallel:
-// if another test forks while the file is open for writing, running it fails with ETXTBSY.
+// after returns the path of a script that runs a shell command, and then the server binary. Call it before
+// t.Parallel. If another test forks while the script is open for writing, running the script fails with ETXTBSY.
 func after(t *testing.T, command string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")
@@ -71,8 +71,8 @@ func TestFilesArePrivate(t *testing.T) {
 	assert.Empty(t, shared(data))
 	assert.Empty(t, shared(made))
 
-	// Released versions leave world-readable files, and a start must restrict them. It must not
-	// touch the operator's own file.
+	// Released versions leave world-readable files. The member must restrict them when it starts, but must not touch
+	// a file that the operator has added.
 	require.NoError(t, os.WriteFile(data+"/notes", nil, 0o600))
 	eachFile(t, data, func(path string, mode fs.FileMode) { require.NoError(t, os.Chmod(path, mode|0o044)) })
 	require.NoError(t, m.Restart(t.Context()))
@@ -106,7 +106,7 @@ func TestStoredTextIsEscaped(t *testing.T) {
 	assert.Contains(t, run(t, target.Path, "dump", m.DataDir()), text, "a pipe gets the exact bytes")
 }
 
-// The exit code must be 64, for which systemd does not restart the member.
+// The exit code must be 64, because systemd does not restart the member after that code.
 func TestSecureURLWithoutCertificate(t *testing.T) {
 	t.Parallel()
 	urls, err := server.FreeURLs(3)

@@ -48,11 +48,11 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 	return strconv.Itoa(resp.StatusCode), all.String()
 }
 
-// counting is the text of a console page that is not ready yet, and must be reloaded.
+// counting is the text that a console page shows while it is not ready. Such a page must be reloaded.
 const counting = "is being counted"
 
-// denial matches the texts of etcd's permission errors. Some have no specific code, and a watch
-// reports them inside a response.
+// denial matches the texts of etcd's permission errors. Codes are not enough: some of these errors have no specific
+// code, and a watch reports them inside a response.
 var denial = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
 
 // call makes a gRPC call. request is the method, a blank, and the message in protobuf's text format.

@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
 
-// objects are stored in this order, from revision 2 on. The user shop may read the first.
+// objects lists the test's objects. They are stored in this order, from revision 2 on. The user shop may read only
+// the first.
 var objects = []struct {
 	name, key string
 	// telltale is a part of the key that no other key has.
@@ -89,14 +90,14 @@ func (m *member) ask(t *testing.T, listener string, c caller, request string) (r
 		return fetch(t, nil, m.metrics+request)
 	}
 	require.Equal(t, "operators", listener)
-	// Without TLS there is no certificate, and a password does not replace it.
+	// Over plain http the caller has no certificate, and a password alone is not accepted.
 	result, _ = fetch(t, nil, withPassword(m.plain, c.name)+request)
 	require.Equal(t, "401", result, "%s asks for %s by http", c.name, request)
 	return fetch(t, c.tls, m.secure+request)
 }
 
-// shown lists the objects whose value appears in a response and, in parentheses, those of which
-// only the name appears. A name that was in the request does not count.
+// shown lists the objects that a response reveals. An object is in parentheses if only its name appears, without its
+// value. A name that was in the request does not count.
 func shown(request, body string) string {
 	var all strings.Builder
 	for _, o := range objects {

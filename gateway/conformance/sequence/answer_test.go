@@ -14,7 +14,8 @@ import (
 // sortedExactly is the largest number of elements for which etcd's sort is stable.
 const sortedExactly = 12
 
-// normal removes the parts of a response that may differ (see doc.go). It modifies the response.
+// normal removes the parts of a response that may differ between etcd and Pebbledash (see doc.go). It modifies the
+// response.
 func normal(req proto.Message, a answer) answer {
 	if a.err != nil {
 		return a

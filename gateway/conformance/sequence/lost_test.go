@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestLostWatches compacts right after the start of watches of past revisions. etcd reads their events ten
-// times a second, and ends a watch if the compaction came first.
+// TestLostWatches compacts right after it has opened watches that start in the past. etcd reads past events only ten
+// times a second, and cancels a watch if the compaction comes first.
 func TestLostWatches(t *testing.T) {
 	reference, under := programs(t)
 	r := newRunner(t, []kind{reference, {name: "one member", members: 1, lax: under.Target == server.Etcd, binary: under.Path}})
@@ -29,7 +29,8 @@ func TestLostWatches(t *testing.T) {
 	ask := func(op evaluate.Op) step { return step{req: request(op), op: op} }
 	put := func(key string) step { return ask(&evaluate.Put{Key: []byte(key), Value: []byte("v")}) }
 
-	// A watch in the future suppresses progress on the stream, so the other watches never count as synced.
+	// A watch that starts at a future revision suppresses progress on the stream, so the other watches never count as
+	// synced.
 	run(put("quiet"), watch(0, 1_000_000))
 	number := 0
 	for ; r.tally.lost == 0; number++ {

@@ -20,7 +20,7 @@ var (
 
 var maxRequest = fmt.Sprintf("--max-request-bytes=%d", requestBytes)
 
-// programs returns the reference and the program under test.
+// programs returns the reference etcd and the program under test.
 func programs(t *testing.T) (reference kind, under *server.Binary) {
 	t.Helper()
 	if testing.Short() {
@@ -86,7 +86,7 @@ func TestSequence(t *testing.T) {
 	}
 }
 
-// tally counts the requests and events, to show that a run was not idle.
+// tally counts requests and events, to show how much a run has exercised.
 type tally struct {
 	requests, errors, watches, events, fragments, progress, hashes, canceled, lost, behind int
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// families are sets of related keys: one for each resource group and its borders, and the last for core.
+// families holds sets of related keys. Each resource group has one set, which includes the keys at its borders. The
+// last set belongs to the group core.
 var families = [][]string{
 	{
 		"/registry/event", "/registry/events", "/registry/events/", "/registry/events/default/a",
@@ -30,8 +31,7 @@ var families = [][]string{
 }
 
 const (
-	// lanes is the number of watch streams per system, and maxWatches the number of watches that
-	// may be open at once.
+	// lanes is the number of watch streams per system. maxWatches is the number of watches that may be open at once.
 	lanes, maxWatches = 6, 16
 	// bigValue is the maximum length of the occasional large value.
 	bigValue = 48 << 10
@@ -50,11 +50,11 @@ type planner struct {
 
 	created int
 	open    []openWatch
-	// queue has steps that come next.
+	// queue holds steps that are already planned. They are returned before any new ones.
 	queue []step
 }
 
-// openWatch is a watch that is not cancelled yet, by number.
+// openWatch identifies a watch that is not cancelled yet.
 type openWatch struct{ number, lane int }
 
 func newPlanner(seed uint64) *planner {
@@ -80,7 +80,7 @@ func (p *planner) plan(n int) []step {
 
 func (p *planner) oneIn(n int) bool { return p.rng.IntN(n) == 0 }
 
-// focus chooses the keys of the next request: of all families, of one, or of two.
+// focus chooses the keys that the next request may use. They come from one, two or all families.
 func (p *planner) focus() {
 	order := p.rng.Perm(len(families))[:[]int{1, 2, len(families)}[p.rng.IntN(3)]]
 	p.gen.Keys = nil
@@ -120,7 +120,7 @@ func (p *planner) next() step {
 	}
 }
 
-// generate returns an op that Pebbledash accepts if etcd does; see doc.go.
+// generate returns a random op. It skips the transactions that etcd accepts and Pebbledash refuses; see doc.go.
 func (p *planner) generate() evaluate.Op {
 	for {
 		op := p.gen.Next(p.model)
@@ -130,7 +130,7 @@ func (p *planner) generate() evaluate.Op {
 	}
 }
 
-// rewrites reports whether a transaction among ops puts a key that a later one may delete.
+// rewrites reports whether a nested transaction in ops puts a key that a later nested transaction may delete.
 func rewrites(ops []evaluate.Op) bool {
 	var puts []*evaluate.Put
 	for _, op := range ops {
@@ -153,8 +153,7 @@ func rewrites(ops []evaluate.Op) bool {
 	return false
 }
 
-// of lists the ops of one type in a transaction, at any depth and in both
-// branches.
+// of returns all ops of type Op in a transaction, at any depth and in both branches.
 func of[Op evaluate.Op](t *evaluate.Txn) []Op {
 	var all []Op
 	for _, op := range append(append([]evaluate.Op(nil), t.Success...), t.Failure...) {
@@ -178,7 +177,7 @@ func covers(d *evaluate.DeleteRange, key []byte) bool {
 	}
 }
 
-// ask makes a step of an op, and applies it to the model.
+// ask turns an op into a step, and applies the op to the model.
 func (p *planner) ask(op evaluate.Op) step {
 	p.arrange(op)
 	s := step{req: request(op), op: op}
@@ -189,7 +188,7 @@ func (p *planner) ask(op evaluate.Op) step {
 	case *pb.TxnRequest:
 		serialize(r, all)
 	}
-	// The error does not matter: the servers fail in the same way.
+	// Ignore the model's error: the servers will refuse the request in the same way.
 	_, _ = p.model.Do(op)
 	return s
 }
@@ -315,7 +314,7 @@ func (p *planner) refused() proto.Message {
 	return all[p.rng.IntN(len(all))]
 }
 
-// burst queues puts of large values and a watch of them.
+// burst queues puts of large values, and a watch that receives them.
 func (p *planner) burst() {
 	from := p.model.Revision()
 	for range burstPuts {

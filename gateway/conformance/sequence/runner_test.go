@@ -18,18 +18,18 @@ import (
 )
 
 const (
-	// checkEvery is the number of steps between two comparisons of the watches. They are also
-	// compared before each compaction.
+	// checkEvery is the number of steps between two comparisons of the watches' events. The events are also compared
+	// before each compaction.
 	checkEvery = 100
-	// traceSteps is the number of preceding steps that a difference prints.
+	// traceSteps is the number of preceding steps that are printed with a difference.
 	traceSteps = 20
 )
 
-// runner sends a sequence to several systems, of which the first is the
-// reference.
+// runner sends a sequence to several systems. The first system is the reference.
 type runner struct {
 	systems []*system
-	// model gives the number of events that a watch must get. The reference gives their contents.
+	// model predicts how many events a watch must get. Their contents are compared with those of the reference
+	// system.
 	model *sim.Model
 	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
@@ -43,7 +43,7 @@ type runner struct {
 type watched struct {
 	number, lane int
 	req          *pb.WatchCreateRequest
-	// next is the least revision whose events are not compared yet.
+	// next is the lowest revision whose events have not been compared yet.
 	next int64
 	// over is set if the watch began below the compacted revision.
 	over bool
@@ -52,7 +52,7 @@ type watched struct {
 	lost bool
 }
 
-// difference is a disagreement of two systems.
+// difference describes how a system's response differs from the reference's.
 type difference struct {
 	step      int
 	system    string
@@ -96,7 +96,7 @@ func startRunner(ctx context.Context, kinds []kind, folder string) (*runner, err
 
 func (r *runner) close() {
 	for _, s := range r.systems {
-		_ = s.close() // The checks are done.
+		_ = s.close() // All checks are done, so the error does not matter.
 	}
 	r.systems = nil
 }
@@ -112,7 +112,8 @@ func (r *runner) each(do func(i int, s *system) error) error {
 	return errors.Join(errs...)
 }
 
-// run sends the steps and returns the first difference, or an error if a system breaks a rule.
+// run sends the steps and returns the first difference. It returns an error if a system violates a guarantee of the
+// API.
 func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 	var trace []string
 	complete := func(i int, d *difference, err error) (*difference, error) {
@@ -152,7 +153,7 @@ func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 	return complete(len(steps)-1, d, err)
 }
 
-// step sends one request to all and compares the answers.
+// step sends one request to all systems and compares their responses.
 func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -183,7 +184,7 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	return nil, r.follow(st, answers[0])
 }
 
-// leases reports whether a step is about leases, which have no revisions.
+// leases reports whether a step reads or renews leases. Changes of leases do not advance the revision.
 func leases(st step) bool {
 	switch st.req.(type) {
 	case *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.LeaseKeepAliveRequest:
@@ -193,8 +194,8 @@ func leases(st step) bool {
 	}
 }
 
-// leaveOut reports whether a step must be skipped: see doc.go. It also skips the cancellation of a refused
-// watch.
+// leaveOut reports whether a step must be skipped, because it is an exception in doc.go or cancels a watch that was
+// refused.
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
@@ -238,7 +239,7 @@ func (r *runner) follow(st step, a answer) error {
 	return nil
 }
 
-// startOf is the first revision that a new watch gets.
+// startOf returns the first revision whose events a new watch receives.
 func startOf(req *pb.WatchCreateRequest, head int64) int64 {
 	if req.StartRevision == 0 {
 		return head + 1
@@ -312,7 +313,7 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	return nil, nil
 }
 
-// loses reports whether an etcd has ended a watch that it had not yet synced.
+// loses reports whether any etcd system has cancelled w before it sent w an event or a progress notification.
 func (r *runner) loses(w *watched) bool {
 	for i, s := range r.systems {
 		if in := s.lanes[w.lane].inbox(w.number); !w.over && in.ended != nil && !in.synced && (i == 0 || s.lax) {
@@ -343,7 +344,7 @@ func filter(events []*mvccpb.Event, w *watched) []*mvccpb.Event {
 	})
 }
 
-// collect waits for the events of all watches of a system, requests progress, and checks the
+// collect waits until all watches of a system have received their events. It also requests progress, and checks the
 // notifications.
 func (s *system) collect(
 	ctx context.Context, r *runner, head int64, want, got map[int][]*mvccpb.Event, ends map[int]string,
@@ -357,7 +358,7 @@ func (s *system) collect(
 				quiet = quiet && !w.over && !w.lost && w.req.StartRevision <= head
 			}
 		}
-		// Request progress before the events have arrived, to check that it does not overtake them.
+		// Request progress before the events have arrived, to check that the notification does not overtake them.
 		ask := quiet && len(mine) > 0
 		if ask {
 			if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{

@@ -24,15 +24,15 @@ type step struct {
 	// req is a request of one of the types in send, or a WatchCreateRequest or
 	// WatchCancelRequest.
 	req proto.Message
-	// op is the request for the model, or nil if the model does not need it.
+	// op is the same request in the model's form, or nil if the model does not need it.
 	op evaluate.Op
-	// stream sends a RangeRequest as RangeStream.
+	// stream is set if a RangeRequest is to be sent as a RangeStream.
 	stream bool
-	// watch is the number of the watch to create or cancel, and lane the index of its stream.
+	// watch is the number of the watch to create or cancel. lane is the index of its stream.
 	watch, lane int
 }
 
-// local reports whether a member answers from its own state.
+// local reports whether a member answers the step from its own state, without asking the leader.
 func (s step) local() bool {
 	switch r := s.req.(type) {
 	case *pb.RangeRequest:
@@ -104,7 +104,7 @@ func (a answer) equal(b answer) bool {
 	return proto.Equal(a.resp, b.resp)
 }
 
-// give wraps a call's results.
+// give converts a call's results to an answer.
 func give[R proto.Message](r R, err error) answer {
 	if err != nil {
 		return answer{err: err}
@@ -146,7 +146,7 @@ func send(ctx context.Context, conn *grpc.ClientConn, s step) answer {
 	}
 }
 
-// rangeStream puts the chunks together, as a client does.
+// rangeStream calls RangeStream and joins the chunks into one response, as a client does.
 func rangeStream(ctx context.Context, kv pb.KVClient, r *pb.RangeRequest) answer {
 	stream, err := kv.RangeStream(ctx, r)
 	if err != nil {

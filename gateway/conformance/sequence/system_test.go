@@ -21,7 +21,7 @@ const (
 	requestTimeout = 30 * time.Second
 	// pause is the interval of polling.
 	pause = 2 * time.Millisecond
-	// maxMessageBytes is more than any answer has.
+	// maxMessageBytes exceeds the size of any response.
 	maxMessageBytes = 256 << 20
 )
 
@@ -35,16 +35,16 @@ type kind struct {
 	lax bool
 }
 
-// system is a running kind.
+// system is a running single server or cluster, started as its kind describes.
 type system struct {
 	kind
 	clk     clock.Clock
 	servers []*server.Server
 	conns   []*grpc.ClientConn
 	lanes   []*lane
-	// settled is the revision that each member is known to have.
+	// settled holds, for each member, the revision that it is known to have reached.
 	settled []int64
-	// settles counts how often a member was behind.
+	// settles counts how often settle had to wait for a lagging member.
 	settles int
 }
 
@@ -93,7 +93,7 @@ func (s *system) close() error {
 	return errors.Join(errs...)
 }
 
-// logs are the ends of the members' logs.
+// logs returns the last lines of each member's log.
 func (s *system) logs() string {
 	var b strings.Builder
 	for _, srv := range s.servers {

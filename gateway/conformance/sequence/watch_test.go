@@ -19,7 +19,7 @@ type lane struct {
 	control chan *pb.WatchResponse
 	done    chan struct{}
 
-	// mu guards the fields below. changed signals each change.
+	// mu guards the fields below. The channel changed is signalled whenever they change.
 	mu       sync.Mutex
 	changed  chan struct{}
 	err      error
@@ -34,8 +34,8 @@ type lane struct {
 	fragments int
 }
 
-// note is a progress notification: its revision, and the number of events that each watch had received by
-// then. A notification for one watch counts only that watch.
+// note records a progress notification: its revision, and how many events each watch had received by then. If the
+// notification was sent to a single watch, only that watch is recorded.
 type note struct {
 	revision int64
 	had      map[int]int
@@ -54,7 +54,7 @@ type inbox struct {
 	synced bool
 	// ended is the response that cancelled the watch because of a compaction.
 	ended *pb.WatchResponse
-	// partial is set while a response is incomplete.
+	// partial is set while further fragments of a response are expected.
 	partial bool
 }
 
@@ -158,7 +158,7 @@ func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
 	select {
 	case resp, ok := <-l.control:
 		if !ok {
-			return answer{err: l.err} // NB: written before the channel was closed.
+			return answer{err: l.err} // l.err was set before the channel was closed, so no lock is needed.
 		}
 		return answer{resp: resp}
 	case <-ctx.Done():
@@ -166,7 +166,7 @@ func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
 	}
 }
 
-// create opens a watch under a number.
+// create opens a watch and registers it under the given number.
 func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
 	// Events may follow the response at once, so register the inbox first, under the expected ID.
 	// The server assigns IDs in ascending order.

@@ -81,7 +81,7 @@ func TestPages(t *testing.T) {
 			case c.clients:
 				require.Equal(t, http.StatusOK, code)
 				require.Regexp(t, c.body, body)
-			case code == http.StatusOK: // etcd's page of that name
+			case code == http.StatusOK: // etcd has a page with the same path
 				require.NotContains(t, body, "group_")
 			default:
 				require.Equal(t, http.StatusNotFound, code)

@@ -29,8 +29,8 @@ const (
 	loaders  = 4
 )
 
-// secure returns the configuration of a member that requires client certificates on all its URLs
-// and reads its own from f. ops is its metrics URL.
+// secure returns the configuration of a member that requires client certificates on all its URLs. The member reads
+// its own certificates from f. ops is its metrics URL.
 func secure(t *testing.T, f folder) (cfg server.Config, ops string) {
 	t.Helper()
 	urls, err := server.FreeURLs(3)
@@ -93,8 +93,8 @@ func refused(t *testing.T, endpoint string, config *tls.Config, why string) {
 	}, patience, pause, "%s does not say %q", endpoint, why)
 }
 
-// refusal returns the error with which a server rejects a client. If the server accepts the client, the
-// read fails after a second.
+// refusal returns the error with which a server rejects a client. If the server accepts the client, refusal returns a
+// read error after a second.
 func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
 	u, err := url.Parse(endpoint)
@@ -113,8 +113,8 @@ func refusal(t *testing.T, endpoint string, config *tls.Config) error {
 	return err
 }
 
-// load runs several clients continuously, each on one long-lived connection and on new ones. A watch
-// must see all their writes.
+// load runs several clients continuously. Each client uses one long-lived connection, and also keeps opening new
+// ones. A watch must see all their writes.
 type load struct {
 	t        *testing.T
 	endpoint string
@@ -130,7 +130,7 @@ func (l *load) start() {
 	}
 }
 
-// put keeps writing a key, and checks that a watch on the lasting connection sees each version.
+// put keeps writing a key, and checks that a watch on the long-lived connection sees each version.
 func (l *load) put(key string) {
 	staying := connect(l.t, l.endpoint, l.config())
 	defer staying.Close()
@@ -171,7 +171,8 @@ func (l *load) put(key string) {
 	}
 }
 
-// during calls change while the load runs, and waits for some requests before and after it.
+// during calls change while the load runs. It waits for some requests to complete before the call, and again after
+// it.
 func (l *load) during(change func()) {
 	l.t.Helper()
 	for range 2 {
@@ -189,7 +190,8 @@ func (l *load) stop() {
 	l.all.Wait()
 }
 
-// Certificate, key and authorities are rotated in the required order while clients work. No request fails.
+// The certificate, the key and the CAs are rotated in the required order while clients send requests. No request may
+// fail.
 func TestRotationUnderLoad(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
@@ -224,7 +226,7 @@ func TestRotationUnderLoad(t *testing.T) {
 			await(e, name)
 		}
 	}
-	// A broken file is ignored.
+	// The member ignores a broken key or CA file.
 	l.during(func() {
 		f.write(t, "server.key")
 		f.write(t, "ca.crt")
@@ -237,7 +239,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	}
 	l.during(func() { mine.Store(&renewed) })
 	f.trust(t, "ca.crt", second)
-	// A certificate of the old authority is refused everywhere, with a reason.
+	// Every listener refuses a certificate that the first CA has signed, and sends the reason.
 	for _, e := range endpoints {
 		refused(t, e, as(&old), "tls: unknown certificate authority")
 		refused(t, e, &tls.Config{RootCAs: pool(second)}, "tls: certificate required")
@@ -253,8 +255,8 @@ func TestRotationUnderLoad(t *testing.T) {
 	require.Contains(t, string(log), "certificate signed by unknown authority")
 }
 
-// Members keep talking to each other over TLS while their certificates and authorities are replaced. New
-// connections use the new ones.
+// Members keep talking to each other over TLS while their certificates and authorities are replaced. New connections
+// use the new certificates.
 func TestRotationBetweenMembers(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
@@ -331,8 +333,8 @@ func startSecureCluster(t *testing.T, f folder) []*server.Server {
 	return members
 }
 
-// A member generates its own certificates. They work for a client that does not verify them and for one
-// that trusts them, and they survive a restart.
+// With --auto-tls a member generates its own certificates, and keeps them across a restart. A client can connect if
+// it trusts them or skips verification.
 func TestAutoTLS(t *testing.T) {
 	cfg, ops := secure(t, folder(t.TempDir()))
 	cfg.Args = []string{"--auto-tls", "--peer-auto-tls", "--listen-metrics-urls=" + ops}

@@ -15,7 +15,7 @@ import (
 	"k8s.io/apiserver/pkg/storage/testing/correctness"
 )
 
-// This file has the code that fits only k8s.io/apiserver 1.38. kube138.sh compiles it in place of
+// This file holds the code that is specific to k8s.io/apiserver 1.38. kube138.sh compiles it in place of
 // version_test.go.
 
 const versionFile = "testdata/version138_test.go"

@@ -31,8 +31,8 @@ import (
 	"k8s.io/kubernetes/cmd/kubemark/app"
 )
 
-// defaultRegistry is the registry in which every kubelet registers collectors under the same names,
-// so a second kubelet would panic. Kubernetes offers no other way to replace it.
+// defaultRegistry is Kubernetes' global metrics registry. All kubelets register collectors under the same names, so a
+// second kubelet would panic unless the registry is replaced. Only linkname allows that.
 //
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry

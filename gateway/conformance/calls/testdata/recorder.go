@@ -12,7 +12,7 @@ import (
 	"syscall"
 )
 
-// to receives the calls. It is nil until the program gets SIGUSR2.
+// to is the file that calls are written to. It is nil until the program receives SIGUSR2.
 var to atomic.Pointer[os.File]
 
 func init() {
