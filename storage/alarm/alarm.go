@@ -24,7 +24,7 @@ const (
 
 var kinds = [...]string{NoSpace: "NOSPACE", Corrupt: "CORRUPT"}
 
-// String returns etcd's name of a kind.
+// String returns the name that etcd uses for k.
 func (k Kind) String() string {
 	if k > 0 && int(k) < len(kinds) {
 		return kinds[k]
@@ -36,11 +36,11 @@ func (k Kind) String() string {
 type Alarm struct {
 	Kind   Kind
 	Member uint64
-	// Group names the group that has reached its quota. It is empty for the whole store.
+	// Group names the group that has reached its quota. It is empty if the alarm concerns the whole store.
 	Group string
 }
 
-// Row returns the alarm's name in the table.
+// Row returns the name of the alarm's row in Table.
 func (a Alarm) Row() string {
 	row := a.Kind.String() + "/" + strconv.FormatUint(a.Member, 16)
 	if a.Group != "" {
@@ -58,7 +58,7 @@ func Parse(row string) (a Alarm, ok bool) {
 	return Alarm{Kind(k), member, group}, k > 0 && err == nil
 }
 
-// etcd's alarm bucket has no values. Its keys are encoded etcdserverpb.AlarmMember messages.
+// In etcd's alarm bucket the values are empty. The keys are encoded etcdserverpb.AlarmMember messages.
 const (
 	bucket      = "alarm"
 	fieldMember = 1
@@ -114,7 +114,7 @@ func decode(b []byte) (a Alarm, err error) {
 				a.Member = v
 			case fieldKind:
 				a.Kind = Kind(v)
-			default: // a field of a newer etcd
+			default: // Ignore a field that a newer etcd has added.
 			}
 		}
 		b = b[n:]

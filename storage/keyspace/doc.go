@@ -1,6 +1,6 @@
-// Package keyspace shows the states of all groups as one key space: reads, events and checksums
-// over any keys, whichever groups own them. storage/route determines which group owns a key, and
-// storage/mvcc keeps the state of each group.
+// Package keyspace presents the states of all groups as one key space: reads, events and checksums over any keys,
+// whichever groups own them. storage/route determines which group owns a key, and storage/mvcc keeps the state of
+// each group.
 //
 // A [Space] does not choose revisions. It must be read at a revision up to which everything is
 // applied here, in all groups that the read touches. That is the member's closed revision, or one

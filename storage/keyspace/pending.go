@@ -12,8 +12,8 @@ type Pending struct {
 	revisions []int64
 }
 
-// Add adds a compaction, unless one at the same or a later revision was added. The parameter most bounds the
-// length of the queue. If the queue is full, rev replaces the newest entry.
+// Add adds a compaction, unless a compaction at the same or a later revision was added before. The parameter most
+// bounds the length of the queue. If the queue is full, rev replaces the newest entry.
 func (p *Pending) Add(rev int64, most int) {
 	if rev <= p.Decided {
 		return
@@ -25,7 +25,7 @@ func (p *Pending) Add(rev int64, most int) {
 	p.revisions = append(p.revisions, rev)
 }
 
-// First returns the revision of the first compaction, or 0.
+// First returns the revision of the oldest pending compaction, or 0 if there is none.
 func (p *Pending) First() int64 {
 	if len(p.revisions) == 0 {
 		return 0
@@ -36,7 +36,8 @@ func (p *Pending) First() int64 {
 // Len returns the number of pending compactions.
 func (p *Pending) Len() int { return len(p.revisions) }
 
-// Take removes the compactions up to a revision, and returns the last of them, or 0.
+// Take removes the compactions at or below upTo. It returns the revision of the newest removed one, or 0 if there
+// is none.
 func (p *Pending) Take(upTo int64) (rev int64) {
 	n := 0
 	for n < len(p.revisions) && p.revisions[n] <= upTo {

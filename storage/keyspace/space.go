@@ -18,11 +18,11 @@ import (
 type Router interface {
 	Of(key []byte) mvcc.GroupID
 	Segments(span mvcc.Span, dst []route.Segment) []route.Segment
-	// Touches returns the owners of a span's keys.
+	// Touches returns the groups that own keys in span.
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// maxGroups is how many groups a mvcc.GroupSet can have.
+// maxGroups is how many groups a mvcc.GroupSet can hold.
 const maxGroups = 64
 
 // Space is the key space of all groups.
@@ -38,7 +38,7 @@ type Space struct {
 }
 
 // New returns the Space of the groups' stores. Every group of the router must have a store. The initial compacted
-// revision is the greatest of any store.
+// revision is the greatest among the stores.
 func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	s := &Space{Router: router}
 	for _, g := range slices.Sorted(maps.Keys(stores)) {
@@ -52,7 +52,7 @@ func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	return s
 }
 
-// Store returns a group's store, nil if there is no such group.
+// Store returns a group's store, or nil if there is no such group.
 func (s *Space) Store(g mvcc.GroupID) *mvcc.Store {
 	if g >= maxGroups {
 		return nil
@@ -62,7 +62,7 @@ func (s *Space) Store(g mvcc.GroupID) *mvcc.Store {
 
 func (s *Space) of(key []byte) *mvcc.Store { return s.stores[s.Of(key)] }
 
-// only returns the store that holds all keys of the span, or nil if there are several.
+// only returns the store that holds all keys of the span, or nil if the span covers several stores.
 func (s *Space) only(span mvcc.Span) *mvcc.Store {
 	if g, ok := s.Touches(span).Only(); ok {
 		return s.stores[g]
@@ -79,13 +79,12 @@ func (s *Space) Revision() int64 {
 	return rev
 }
 
-// Compacted returns the revision below which reads are refused: that of the last effective
-// compaction, or the floor if that is higher. It is 0 if there is neither.
+// Compacted returns the revision below which reads are refused. That is the revision of the last effective
+// compaction, or the one passed to RaiseFloor if it is higher. It is 0 if there is neither.
 func (s *Space) Compacted() int64 { return s.compacted.Load() }
 
-// SetCompacted makes a compaction at rev effective in all groups, unless a later
-// one is.
-// REQUIRES: every group has all its changes up to rev.
+// SetCompacted makes a compaction at rev effective in all groups, unless a later compaction is already effective.
+// REQUIRES: every group has applied all its changes up to rev.
 func (s *Space) SetCompacted(rev int64) {
 	s.RaiseFloor(rev)
 	for _, st := range s.all {
@@ -93,8 +92,8 @@ func (s *Space) SetCompacted(rev int64) {
 	}
 }
 
-// RaiseFloor raises Compacted to rev, so that reads below rev are refused. Unlike SetCompacted, it does not
-// require that every group has its changes up to rev. It is called before a snapshot that may lack older versions
+// RaiseFloor raises Compacted to rev, so that reads below rev are refused. Unlike SetCompacted, it does not require
+// that every group has applied its changes up to rev. It is called before a snapshot that may lack older versions
 // is applied.
 func (s *Space) RaiseFloor(rev int64) {
 	for {
@@ -147,7 +146,7 @@ func (s *Space) scan(ctx context.Context, span mvcc.Span, rev int64) (*mvcc.Scan
 	return mvcc.ScanSegments(ctx, s.StoresOf(span), rev)
 }
 
-// StoresOf returns the stores that have the keys of a span, in the order of keys.
+// StoresOf returns the stores that hold the keys of a span, in key order.
 func (s *Space) StoresOf(span mvcc.Span) []mvcc.Segment {
 	parts := s.Segments(span, nil)
 	segments := make([]mvcc.Segment, len(parts))
@@ -162,8 +161,8 @@ func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, 
 	return s.scan(ctx, span, mvcc.Latest)
 }
 
-// KnownCount returns the number of keys in span at rev, if an earlier page has counted them. It returns false for
-// a compacted revision, so that the caller counts again and gets mvcc.ErrCompacted.
+// KnownCount returns the number of keys in span at rev, if they were counted for an earlier page of a list. It
+// returns false for a compacted revision, so that the caller counts again and gets mvcc.ErrCompacted.
 func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		return 0, false
@@ -171,7 +170,7 @@ func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
 	return s.counts.Known(span, rev)
 }
 
-// NoteCount remembers the number of keys of span at rev.
+// NoteCount remembers the number of keys in span at rev.
 func (s *Space) NoteCount(span mvcc.Span, rev, n int64) { s.counts.Note(span, rev, n) }
 
 // LeaseKeys returns the keys that are attached to a lease, in order.
@@ -179,7 +178,8 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// AttachedKeys returns the keys of a lease, in order. If the parameter most is not 0, it limits their number.
+// AttachedKeys returns the keys that are attached to a lease, in order. If most is not 0, it returns no more than
+// that many keys.
 func (s *Space) AttachedKeys(ctx context.Context, id int64, most int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {

@@ -116,7 +116,7 @@ func (p *pair) commit(b *mvcc.Batch, e []byte) *mvcc.Outcome {
 	return &out
 }
 
-// step applies a random request to both sides.
+// step applies a random request to the single store and to the Space.
 func (p *pair) step() {
 	op := p.gen.Next(p.model)
 	if sim.Writes(op) {
@@ -170,7 +170,7 @@ func (p *pair) write(op evaluate.Op) {
 	}
 }
 
-// A reader has the methods that both sides share.
+// A reader has the methods that the single store and the Space share.
 type reader interface {
 	evaluate.Reader
 	Revision() int64
@@ -178,7 +178,8 @@ type reader interface {
 	Changes(ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error) error
 }
 
-// compare runs a random query on both sides, requires equal results, and returns a description of the query.
+// compare runs a random query on the single store and on the Space, requires equal results, and returns a
+// description of the query.
 func (p *pair) compare() string {
 	var what string
 	var ask func(r reader) string
@@ -381,7 +382,7 @@ func TestReadsEnd(t *testing.T) {
 	require.EqualValues(t, 3, count)
 }
 
-// clearOut deletes every key of filled(n), compacts, and scrubs the compacted versions.
+// clearOut deletes every key that filled has written, compacts, and scrubs the compacted versions.
 func clearOut(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupID]*mvcc.Store) {
 	t.Helper()
 	deleted := int64(4*n + 2)
@@ -478,7 +479,7 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 		}
 	}
 
-	// A floor has the same effect, but leaves the groups unchanged until there is a compaction.
+	// RaiseFloor also makes all groups refuse reads, but does not compact their stores.
 	space.RaiseFloor(35)
 	space.RaiseFloor(20)
 	require.EqualValues(t, 35, space.Compacted())
@@ -492,7 +493,7 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 	}
 }
 
-// A count that a page has cached is not returned once its revision is compacted.
+// A key count that was cached for a paginated list is not returned once its revision is compacted.
 func TestCountsAreCompacted(t *testing.T) {
 	space, _ := filled(t, 10)
 	page := &evaluate.Range{Key: []byte("/"), End: []byte("0"), Limit: 5, Revision: 30}
@@ -512,7 +513,7 @@ func TestCountsAreCompacted(t *testing.T) {
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
 
-// A compaction takes effect in all groups at once: after one group has refused a revision, all do.
+// A compaction takes effect in all groups at once: after one group has refused a revision, all groups refuse it.
 func TestCompactionIsOne(t *testing.T) {
 	const revisions = 4000
 	space, stores := filled(t, revisions/4)
@@ -556,7 +557,7 @@ func TestCompactionIsOne(t *testing.T) {
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
 
-// Groups are bits in masks, which limits their number.
+// The number of groups is limited, because a mvcc.GroupSet has one bit for each group.
 func TestStores(t *testing.T) {
 	space, _, stores := newSpace(t)
 	for g, s := range stores {

@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// As in etcd, Promote schedules at most 750 expiries per second, of the 1000 that can be revoked. The rest is
-	// left for ordinary expiries.
+	// After Promote at most 750 leases expire per second, as in etcd, which can revoke 1000 per second. The
+	// remaining capacity is left for ordinary expiries.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000
@@ -53,16 +53,14 @@ type Config struct {
 	CheckpointInterval time.Duration
 	// RetryInterval is the delay before a failed revocation or checkpoint is retried.
 	RetryInterval time.Duration
-	// MaxExpiriesPerSecond bounds how many leases a promotion lets expire within
-	// any one second.
+	// MaxExpiriesPerSecond bounds how many leases Promote schedules to expire within any one second.
 	MaxExpiriesPerSecond int
 	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
 }
 
-// MinTTL returns the minimum TTL, in seconds, that etcd grants with a heartbeat of tick and an
-// election timeout of electionTicks ticks. A shorter lease could end before its owner finds a new
-// leader.
+// MinTTL returns the minimum TTL, in seconds, that etcd would grant. tick is the heartbeat interval, and
+// electionTicks is the election timeout in ticks. A shorter lease could end before its owner finds a new leader.
 func MinTTL(tick time.Duration, electionTicks int) int64 {
 	return int64(math.Ceil((time.Duration(3*electionTicks/2) * tick).Seconds()))
 }
@@ -79,7 +77,7 @@ func GrantTTL(ttl, least int64) (int64, error) {
 // Lessor is one member's view of all leases.
 type Lessor struct {
 	clock   clock.Clock
-	base    time.Time // the origin of the durations below
+	base    time.Time // all times are durations since base
 	cfg     Config
 	metrics metrics
 	// wake notifies Wait of an earlier deadline. It has a buffer of one.
@@ -92,7 +90,7 @@ type Lessor struct {
 	// paused is set while no lease may expire.
 	paused bool
 	leases map[int64]*lease
-	// queues holds the scheduled expiries and checkpoints. They are empty except on the primary.
+	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
 	queues [numQueues]queue
 	// revoking counts the leases that Expired has returned.
 	revoking int
@@ -107,9 +105,9 @@ type Lessor struct {
 type lease struct {
 	id  int64
 	ttl int64 // seconds
-	// remaining is the time left at the last checkpoint, in seconds, or 0 without one.
+	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due and pos are the lease's key and index in each queue. due[byExpiry] is valid even while
+	// due is the lease's due time in each queue. pos is its index in each queue. due[byExpiry] is valid even while
 	// the lease is in no queue.
 	//
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
@@ -123,7 +121,7 @@ type lease struct {
 	unsettled bool
 }
 
-// left returns the seconds that a new primary has to give the lease.
+// left returns the time to live, in seconds, that a new primary must give the lease.
 func (l *lease) left() int64 {
 	if l.remaining > 0 {
 		return l.remaining
@@ -162,7 +160,7 @@ func (le *Lessor) Granted(id, ttl int64) {
 	le.Load(id, ttl, 0)
 }
 
-// Load adds a lease from the store. remaining is the value of its last checkpoint, or 0.
+// Load adds a lease from the store. remaining is the time left at its last checkpoint, or 0 if it has none.
 func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -197,8 +195,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed applies a checkpoint from the log; 0 resets an earlier one. A checkpoint affects
-// the lease's expiry only on the next primary.
+// Checkpointed applies a checkpoint from the log. If remaining is 0, it clears the earlier checkpoint. A checkpoint
+// affects the lease's expiry only on the next primary.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -208,8 +206,8 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Reset forgets all leases, because a raft snapshot is about to replace the store. The caller then
-// calls Load for the new ones. REQUIRES: not primary.
+// Reset forgets all leases, because a raft snapshot is about to replace the store. The caller then calls Load for
+// the new ones. REQUIRES: this member is not the primary.
 func (le *Lessor) Reset() {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -224,16 +222,15 @@ func (le *Lessor) Reset() {
 // last checkpoint, plus extend. If more than MaxExpiriesPerSecond leases would expire within a
 // second, as after an outage, the later ones are extended further.
 //
-// REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can
-// follow.
+// REQUIRES: all entries of earlier leaders are applied, so that none of their revocations can be applied later.
 func (le *Lessor) Promote(extend time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	le.promoteLocked(extend)
 }
 
-// Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary
-// gives the leases the same time as Promote does.
+// Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary extends the
+// leases as Promote does.
 func (le *Lessor) Pause(on bool, extend time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -290,7 +287,7 @@ func (le *Lessor) Exists(id int64) bool {
 	return ok
 }
 
-// TTL returns the TTL with which the lease was granted, on any member.
+// TTL returns the TTL with which the lease was granted. It works on any member.
 func (le *Lessor) TTL(id int64) (ttl int64, ok bool) {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
@@ -326,8 +323,8 @@ func (le *Lessor) Len() int {
 	return len(le.leases)
 }
 
-// Leases returns the IDs of all leases. On the primary they are sorted by expiry, as in etcd, and on other members
-// by ID.
+// Leases returns the IDs of all leases. On the primary they are sorted by expiry, as in etcd. On other members they
+// are sorted by ID.
 func (le *Lessor) Leases() []int64 {
 	le.mu.RLock()
 	all := le.entriesLocked(func(l *lease) time.Duration { return l.due[byExpiry] })
@@ -381,7 +378,7 @@ func (le *Lessor) stopLocked() {
 	le.settleAllLocked()
 }
 
-// dropLocked removes l from everything but the map of leases.
+// dropLocked removes l from the queues and the other bookkeeping. It leaves l in le.leases.
 func (le *Lessor) dropLocked(l *lease) {
 	for q := range le.queues {
 		le.queues[q].remove(l)

@@ -148,7 +148,7 @@ func TestWait(t *testing.T) {
 		clk.Advance(1)
 		require.NoError(t, <-woken)
 
-		// Wait returns at once until the expired lease has been taken.
+		// Wait returns at once until the expired lease has been returned by Expired.
 		wait()
 		require.NoError(t, <-woken)
 		require.Equal(t, []int64{1}, le.Expired(1))
@@ -196,7 +196,7 @@ func TestWait(t *testing.T) {
 	})
 }
 
-// A promotion leaves room for other expiries in every second, whatever the TTLs.
+// Promote spreads the expiries so that no second has too many, whatever the TTLs are.
 func TestPromoteSpreads(t *testing.T) {
 	const rate = 50
 	rng := rand.New(rand.NewPCG(1, 2))

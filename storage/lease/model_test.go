@@ -169,7 +169,7 @@ func runModel(t *testing.T, seed uint64) bool {
 		Clock:              clk,
 		CheckpointInterval: 20 * time.Second,
 		RetryInterval:      700 * time.Millisecond,
-		// The scripts test the spreading of expiries.
+		// Disable the spreading of expiries, which TestScripts covers.
 		MaxExpiriesPerSecond: 1 << 20,
 	}
 	le := New(cfg)
@@ -234,7 +234,7 @@ func runModel(t *testing.T, seed uint64) bool {
 				m.grant(id, ttl, 0)
 			}
 
-		case op < 35: // A client revokes.
+		case op < 35: // A client revokes the lease.
 			if !slices.ContainsFunc(batch, func(r Remaining) bool { return r.ID == id }) {
 				le.Revoked(id)
 				delete(m.leases, id)

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Remaining is a lease's remaining seconds in a checkpoint.
+// Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again and returns it.
+// Renew gives a lease its full TTL again, and returns that TTL.
 //
 // If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges
 // the renewal. Otherwise the next primary would use an earlier checkpoint with less time.
@@ -50,8 +50,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is renewed in memory, but the reset must wait: if it overtook the checkpoint in flight, that
-		// checkpoint would undo it.
+		// The lease is renewed in memory, but its checkpoint cannot be reset yet. A checkpoint is in flight, and
+		// would undo the reset if it were applied later.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -61,8 +61,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	return l.ttl, l.remaining > 0 || l.unsettled, nil, nil
 }
 
-// Wait blocks until Expired or DueCheckpoints has work, and returns nil, or until the context ends.
-// It is meant for one caller, the expiry loop:
+// Wait returns nil as soon as Expired or DueCheckpoints has work, or an error when the context ends. It is meant
+// for one caller, the expiry loop:
 //
 //	for le.Wait(ctx) == nil {
 //		for _, id := range le.Expired(limit) {
@@ -136,9 +136,9 @@ func (le *Lessor) RevokeFailed(id int64) {
 	}
 }
 
-// DueCheckpoints returns the remaining time of the leases whose checkpoint is due. It examines at
-// most limit leases, so it may return none although more are due. The caller proposes them in one
-// entry and calls CheckpointDone.
+// DueCheckpoints returns the remaining time of the leases whose checkpoint is due. It examines at most limit
+// leases, so it may return none although more are due. The caller proposes the returned checkpoints in one entry
+// and calls CheckpointDone.
 func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	le.mu.Lock()
 	defer le.mu.Unlock()

@@ -4,14 +4,13 @@ import "time"
 
 // The queues of leases.
 const (
-	byExpiry     = iota // to be revoked
-	byCheckpoint        // to be checkpointed
+	byExpiry     = iota // leases to revoke
+	byCheckpoint        // leases to checkpoint
 	numQueues
 )
 
 // queue is a min-heap of leases, ordered by due time. Ties are broken by ID, so that the order is deterministic.
-// It does not use container/heap, which costs an interface call for each comparison, because renewals are
-// frequent.
+// Renewals are frequent, so it avoids container/heap, which costs an interface call for each comparison.
 type queue struct {
 	by    int
 	items []*lease

@@ -55,7 +55,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.clock.Advance(duration(t, d, "by"))
 		return ""
 
-	// grant id=N ttl=SECONDS grants as the leader does, and applies it.
+	// grant id=N ttl=SECONDS computes the TTL as the leader does, and applies the grant.
 	case "grant":
 		ttl, err := GrantTTL(ttl, 2)
 		if err != nil {
@@ -79,7 +79,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.lessor.Checkpointed(id, remaining)
 		return ""
 
-	// promote [extend=DURATION], demote, reset.
+	// promote [extend=DURATION], demote and reset call the Lessor's methods of the same names.
 	case "promote":
 		s.lessor.Promote(extend)
 		return ""
@@ -137,7 +137,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.lessor.CheckpointDone(s.batch, err)
 		return ""
 
-	// show prints every lease, and when the loop has to wake up.
+	// show prints every lease, and the time at which the expiry loop has to wake up.
 	case "show":
 		var b strings.Builder
 		for _, id := range s.lessor.Leases() {

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// asked is a peer handler that answers a joining member once the channel may is closed.
+// asked is a peer handler for join requests. It answers only after its channel named may is closed.
 type asked struct {
 	peer.Handler // Only Call is used.
 	members      []Info

@@ -14,7 +14,7 @@ const (
 	auditName = "audit"
 	// auditCatchUp is how long a member can be down and still fetch the audit events that it missed.
 	auditCatchUp = time.Hour
-	// The audit log's size limit is that of the history divided by auditShare.
+	// The audit log may use 1/auditShare of the history's size limit.
 	auditShare = 4
 )
 
@@ -49,7 +49,8 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 	return log, err
 }
 
-// RemoveAuditLog deletes the audit log of an earlier run, because nothing would expire its events.
+// RemoveAuditLog deletes an audit log that an earlier process has left. Its events never expire unless it is
+// opened.
 // REQUIRES: OpenAuditLog has not been called.
 func (m *Member) RemoveAuditLog() error { return m.cfg.FS.RemoveAll(m.auditDir()) }
 

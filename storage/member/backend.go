@@ -30,7 +30,7 @@ type backend struct {
 	cache *engine.Cache
 	// flushed is signalled after each flush of state.
 	flushed chan struct{}
-	// replicas are in the order of the groups' IDs; core is the first. groups is the set of these IDs.
+	// replicas is sorted by group ID, so core comes first.
 	replicas []*replica
 	core     *replica
 	groups   mvcc.GroupSet
@@ -49,11 +49,11 @@ type replica struct {
 	laggards laggards
 	// receiving counts the snapshots being received.
 	receiving atomic.Int64
-	// acknowledged is the index in the last response to an append.
+	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
 }
 
-// progress returns raft's progress of the other replicas. It is empty unless this replica leads.
+// progress returns the replication progress of the other replicas. It is empty unless this replica is the leader.
 func (r *replica) progress(ctx context.Context) (map[uint64]group.Progress, error) {
 	got := make(chan map[uint64]group.Progress, 1)
 	if err := r.Progress(func(all map[uint64]group.Progress) { got <- all }); err != nil {
@@ -89,7 +89,7 @@ func (be *backend) openDatabases() error {
 	return err
 }
 
-// founders returns the initial voters of a new cluster, and their rows.
+// founders returns the IDs of a new cluster's initial voters, and the encoded Info of each.
 func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 	var ids []uint64
 	rows := map[uint64][]byte{}
@@ -121,7 +121,7 @@ func (be *backend) flushState() error {
 	return be.err()
 }
 
-// stores returns the groups' states, core's first.
+// stores returns the groups' states, starting with core's.
 func (be *backend) stores() []*mvcc.Store {
 	stores := make([]*mvcc.Store, len(be.replicas))
 	for i, r := range be.replicas {

@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// copyCacheBytes is enough for a scan, which reads each block once.
+	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
+	// small cache is enough.
 	copyCacheBytes = 4 << 20
 	// A state that is smaller than the block cache divided by smallShare is scanned in place, because copying it
 	// would take longer than reading it.
 	smallShare = 16
 )
 
-// withCopy calls fn with a read-only copy of the state, which has everything applied before the call. A
-// small state is not copied. Full scans use the copy, so that they do not evict hot blocks from the block
-// cache.
-// REQUIRES: the member is held.
+// withCopy calls fn with a read-only copy of the state, which includes everything that was applied before the call.
+// A small state is not copied. Full scans use the copy, so that they do not evict hot blocks from the block cache.
+// REQUIRES: the caller has called env.hold.
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if be.bytes() < be.cfg.CacheBytes/smallShare {
 		return fn(be.state)
@@ -37,7 +37,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 }
 
 // withCopiedStores is like withCopy, but passes the groups' stores.
-// REQUIRES: the member is held.
+// REQUIRES: the caller has called env.hold.
 func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 	return be.withCopy(func(db *engine.DB) error {
 		stores := be.stores()
@@ -77,7 +77,7 @@ func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err
 	}
-	// After a failure the flush may be incomplete.
+	// If the member has failed, the flush may be incomplete.
 	if err := be.err(); err != nil {
 		return "", err
 	}

@@ -24,7 +24,7 @@ const maxCheckpoints = 2
 // ErrTooManyBackups means that too many backups of this member are in progress.
 var ErrTooManyBackups = fmt.Errorf("pebbledash: %d backups of this member are already in progress", maxCheckpoints)
 
-// backups makes checkpoints, change sets and snapshot files of the running member.
+// backups creates checkpoints, change sets and snapshot files of the running member.
 type backups struct {
 	*env
 	backend *backend
@@ -53,10 +53,11 @@ type Checkpoint struct {
 
 	ClusterID, MemberID uint64
 	Name, Routes        string
-	// Revision is the backup's revision. The files have every change up to it, and some later ones.
-	// Compacted is the compacted revision.
+	// Revision is the backup's revision. The files contain every change up to it, and some later ones. Compacted is
+	// the compacted revision.
 	Revision, Compacted int64
-	// Mark identifies Revision. Time is when Revision was the newest revision.
+	// Mark identifies Revision in this cluster's history. Time is a moment at which Revision was the newest
+	// revision.
 	Mark backup.Mark
 	Time time.Time
 	// Files are sorted by name.
@@ -111,8 +112,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Compacted is read after the files were linked, so they contain every version above it. If a compaction
-		// has overtaken the revision, try again.
+		// Compacted is read after the files were linked, so they contain every version above c.Compacted. If it is
+		// greater than c.Revision, try again.
 		c.Compacted = bk.backend.compactedFor()
 		named := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.ReplacedIn(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (named || tries >= maxBulkTries) {
@@ -128,7 +129,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 // a restored state, where they would delete later puts. This release removes them in mvcc.Adopt.
 const maxBulkTries = 5
 
-// revision returns the revision for a backup, once it is applied here.
+// revision chooses the revision of a backup, and waits until this member has applied it.
 func (bk *backups) revision(ctx context.Context) (int64, error) {
 	rev, err := bk.reads.readIndex(ctx)
 	if errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader) {

@@ -16,25 +16,27 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a mark is not part of this cluster's history, or too old to be confirmed.
+// ErrDiverged means that a backup's mark is not part of this cluster's history, or too old to be confirmed.
 var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
-// lineage is the content of backup.Mark.Lineage. The cluster ID and the origin do not distinguish two clusters
-// that were restored from one backup, or a cluster that was rolled back. Moment does, and it survives compactions.
-// The JSON is part of the file format.
+// lineage is the content of backup.Mark.Lineage. The cluster ID and the origin do not distinguish two clusters that
+// were restored from one backup, or a cluster that was rolled back. Moment distinguishes them, even after a
+// compaction. The JSON is part of the file format.
 type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment is the last revision up to the mark that has a recorded time, and that time in Unix milliseconds.
+	// Moment holds a revision and its time in Unix milliseconds. It is the last revision up to the mark whose time
+	// was recorded.
 	Moment [2]int64 `json:"moment"`
-	// Leases is the end of the member's leaseJournal. It is no part of the history, so checkMark ignores it.
+	// Leases is the cursor at the end of the member's leaseJournal. It is not part of the history, so checkMark
+	// ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
 // mark returns the mark of a closed revision. If the revision is compacted, it returns
 // mvcc.ErrCompacted and a mark without a sum.
-// REQUIRES: the databases are held.
+// REQUIRES: the caller has called env.hold.
 func (bk *backups) mark(ctx context.Context, rev int64) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(), Leases: bk.leases.journal.cursor()}
@@ -112,7 +114,7 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.reading(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes the change set from the mark after up to a revision that includes every write acknowledged
+// WriteChanges writes a change set to out. The set starts at the given mark, and includes every write acknowledged
 // before the call. If a compaction has freed some of the changes, it writes a set with a gap if allowGap is true,
 // and otherwise returns mvcc.ErrCompacted. Nothing has been written if the error is mvcc.ErrCompacted or
 // ErrDiverged.
@@ -164,7 +166,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, al
 	if err != nil {
 		return err
 	}
-	// The state is read after head.To was made, so it has every change of a lease up to the new cursor.
+	// The leases are read after head.To was created, so they include every change up to the lease cursor in
+	// head.To.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err
@@ -197,8 +200,7 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases, and the records that a restore keeps.
-// It sets head.AllLeases.
+// backupState returns the leases and the records to store in a change set. It sets head.AllLeases.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
 	var after lineage

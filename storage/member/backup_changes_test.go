@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// changesAfter returns a change set and its head.
+// changesAfter returns the change set that follows a mark, and the set's head.
 func changesAfter(t *testing.T, m *member.Member, after backup.Mark, allowGap bool) (*bytes.Buffer, backup.ChangesHead, error) {
 	t.Helper()
 	var changes bytes.Buffer
@@ -62,7 +62,8 @@ func addSegment(t *testing.T, m *member.Member, r *backup.Repository, mark *back
 	_, err = r.AddSegment(t.Context(), backup.LineName("test"), head, changes)
 	require.NoError(t, err)
 	*mark = head.To
-	// Segments with the same revision are ordered by their times, which have milliseconds.
+	// Segments with the same revision are ordered by their times, which have a resolution of one millisecond. So
+	// wait that long.
 	<-clock.Real{}.NewTimer(time.Millisecond).C()
 	return nil
 }
@@ -176,8 +177,8 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
 
-// TestRestoreLeasesAndUsers checks the restore of leases and users, which have no revisions, to a point inside a
-// segment and to its end.
+// TestRestoreLeasesAndUsers checks that leases and users are restored although they have no revisions. It restores
+// a point inside a segment, and the segment's end.
 func TestRestoreLeasesAndUsers(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
@@ -221,8 +222,8 @@ func TestRestoreLeasesAndUsers(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestIncrementCarriesChanges checks that an increment after a compaction contains only the changed keys. It must
-// also carry a bulk delete whose tombstones the compaction has removed.
+// TestIncrementCarriesChanges checks that an incremental backup after a compaction contains only the changed keys.
+// It must also carry a bulk delete whose tombstones the compaction has removed.
 func TestIncrementCarriesChanges(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)

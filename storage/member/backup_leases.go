@@ -12,12 +12,12 @@ import (
 // maxJournaledLeases bounds a leaseJournal. A full journal drops its older half.
 const maxJournaledLeases = 1 << 17
 
-// leaseJournal keeps the recent grants, checkpoints and revocations of leases in memory. Leases have no
-// revisions, so without the journal every change set would have to list them all. The journal starts with
-// the first call of cursor, and costs nothing before.
+// leaseJournal keeps the recent grants, checkpoints and revocations of leases in memory. Leases have no revisions,
+// so without the journal every change set would have to list them all. The journal starts with the first call of
+// cursor, and records nothing until then.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
-	// id is random, so a journal never accepts another journal's cursor. It is "" before the start.
+	// id is random, so a journal never accepts another journal's cursor. It is "" until cursor is called.
 	id string
 	// first is the position of changes[0].
 	first   int
@@ -31,7 +31,7 @@ type leaseCursor struct {
 }
 
 // add appends the new state of a lease.
-// REQUIRES: core's store has the change.
+// REQUIRES: the change is applied to core's store.
 func (j *leaseJournal) add(l mvcc.Lease) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -52,7 +52,7 @@ func (j *leaseJournal) reset() {
 	j.id, j.first, j.changes = "", 0, nil
 }
 
-// cursor returns the end of the journal.
+// cursor returns the position after the journal's last change.
 func (j *leaseJournal) cursor() leaseCursor {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -72,7 +72,7 @@ func (j *leaseJournal) since(c leaseCursor) (changes []mvcc.Lease, ok bool) {
 	return slices.Clone(j.changes[c.Position-j.first:]), true
 }
 
-// journalChange adds a change that the Lessor has just applied to the journal.
+// journalChange records a lease change in the journal. The Lessor must already have applied the change.
 func (l *leases) journalChange(c mvcc.LeaseChange) {
 	if c.Kind != mvcc.LeaseJoined && c.Kind != mvcc.LeaseLeft {
 		l.journal.add(mvcc.Lease{ID: c.ID, TTL: l.grantedTTL(c.ID), Remaining: c.Remaining})
@@ -89,8 +89,8 @@ func (l *leases) grantedTTL(id int64) int64 {
 	return backup.RevokedTTL
 }
 
-// changedSince returns the changes of leases after a cursor. If the journal does not have them, it returns
-// all leases instead, and sets all.
+// changedSince returns the changes of leases after a cursor. If the journal no longer holds them, it returns every
+// lease instead, and all is true.
 func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, all bool, err error) {
 	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil

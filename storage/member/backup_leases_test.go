@@ -23,7 +23,8 @@ func leasesAfter(t *testing.T, m *member.Member, after backup.Mark) ([]mvcc.Leas
 	return r.State.Leases, r.Head
 }
 
-// restoredTTLs restores a revision, or the newest moment for 0, and returns the TTLs of its leases by ID.
+// restoredTTLs restores revision rev, or the newest moment if rev is 0. It returns the TTL of each restored lease,
+// keyed by ID.
 func restoredTTLs(t *testing.T, r *backup.Repository, rev int64) map[int64]int64 {
 	t.Helper()
 	plan, err := planAt(t, r, rev)
@@ -79,7 +80,7 @@ func TestRestoredKeysHaveTheirLeases(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
 	mark := backUp(t, m, fs).Mark
-	// The segment with this grant is lost. It has no revisions, so it leaves no gap.
+	// The segment with this grant is lost. It contains no revisions, so its loss leaves no gap.
 	do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 1000})
 	_, lost := leasesAfter(t, m, mark)
 	mark = lost.To

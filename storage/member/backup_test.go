@@ -238,7 +238,8 @@ func TestBackupIsIncremental(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestCheckpoints: open checkpoints are bounded, and a start removes leftover ones.
+// TestCheckpoints checks that the number of open checkpoints is limited, and that a restart removes leftover
+// checkpoints.
 func TestCheckpoints(t *testing.T) {
 	fs := engine.NewMem()
 	m := start(t, fs, nil)

@@ -66,7 +66,7 @@ func BenchmarkGet(b *testing.B) {
 	})
 }
 
-// each runs b.N calls, spread over clients.
+// each runs b.N calls, spread over the given number of clients.
 func each(b *testing.B, clients int, call func(client, i int) error) {
 	b.Helper()
 	b.ReportAllocs()
@@ -90,8 +90,8 @@ func each(b *testing.B, clients int, call func(client, i int) error) {
 	b.StopTimer()
 }
 
-// BenchmarkCluster puts through all three members, in batches like the gateway. The members share the process, so
-// the reported CPU time is their sum.
+// BenchmarkCluster sends puts to all three members, in batches as the gateway does. The members share the process,
+// so the reported CPU time is their sum.
 func BenchmarkCluster(b *testing.B) {
 	for name, groups := range map[string]string{"groups=1": "", "groups=4": route.DefaultResourceGroups} {
 		for _, clients := range []int{3, 512} {
@@ -168,7 +168,7 @@ func (w *benchWriter) put(ps []*group.Proposal) {
 			w.running.Done()
 			continue
 		}
-		// One of 10,000 keys, in mixed order. Each group has a quarter of them.
+		// Pick one of 10,000 keys, in scattered order. Each group owns a quarter of the keys.
 		resource := [...]string{"configmaps", "events", "leases", "pods"}[n%4]
 		key := fmt.Appendf(nil, "/registry/%s/%06d", resource, n*7919%10_000)
 		p.Set(context.Background(), &evaluate.Put{Key: key, Value: w.value}, w)

@@ -38,7 +38,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		return known, nil
 	}
 	if cfg.ForceNewCluster {
-		// Otherwise a mistyped path would serve an empty cluster.
+		// Starting a new member here would let a mistyped path serve an empty cluster.
 		return Identity{}, fmt.Errorf("--force-new-cluster: %s holds no member: correct --data-dir, or restore a snapshot there (pebbledash snapshot restore)", cfg.Dir)
 	}
 	if err != nil {
@@ -82,7 +82,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 const newTimeout = time.Second
 
 // checkNew returns an error if the cluster already runs with different routes, or if this member has served in it
-// before. Such a member has lost its votes and the writes that it acknowledged.
+// before. With an empty data directory, such a member has lost its votes and the writes that it acknowledged.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -144,7 +144,7 @@ func sameRoutes(cfg Config, answer joinAnswer) error {
 	return nil
 }
 
-// hasServed reports whether a member has served clients, and so has had data.
+// hasServed reports whether a member has ever served clients, which means that it once held data.
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
 func errBootstrapped(m Info) error {

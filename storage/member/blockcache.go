@@ -23,7 +23,7 @@ const (
 func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, stored func() int64) {
 	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + stored()/cachedShare }
 	cache.Fit(0, least())
-	// Use the real clock: cache misses cost real time, and tests count the timers of the member's clock.
+	// Use the real clock: cache misses cost real time, and tests count the timers on the member's clock.
 	c := clock.Real{}
 	ticker := c.NewTicker(fitInterval)
 	defer ticker.Stop()

@@ -12,8 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestBulkDeletes deletes many keys of several groups by a range, a transaction and a lease, through every member,
-// and immediately puts some of them again. All members end up with the same keys, and the log stays small.
+// TestBulkDeletes deletes many keys of several groups with a range delete, a transaction and a lease revocation. It
+// sends these through every member, and immediately puts some of the keys again. All members end up with the same
+// keys, and the log stays small.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -81,7 +82,7 @@ func TestBulkDeletes(t *testing.T) {
 	}
 }
 
-// TestBulkDeletesWait: the log lists each deleted key until all members read the bulk format.
+// TestBulkDeletesWait: the log lists each deleted key until all members can read the bulk format.
 func TestBulkDeletesWait(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -122,8 +123,8 @@ func attached(t *testing.T, n *node, id int64) [][]byte {
 	return keys
 }
 
-// TestAnswersAreBounded: a forwarded request whose answer is too long to send fails without effect. Sent to
-// the leader, it succeeds.
+// TestAnswersAreBounded: a forwarded request whose answer is too long to send fails without effect. The same
+// request succeeds if it is sent directly to the leader.
 func TestAnswersAreBounded(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)

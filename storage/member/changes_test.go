@@ -31,8 +31,8 @@ type mortals struct {
 	lost int
 }
 
-// newMortals starts a cluster with the given number of founding members. The functions in more modify
-// each Config.
+// newMortals starts a cluster with the given number of founding members. Each optional function can modify the
+// members' Config.
 func newMortals(t *testing.T, lost, founders int, more ...func(*member.Config)) *mortals {
 	t.Helper()
 	c := &mortals{dead: map[string]*atomic.Bool{}, lost: lost}
@@ -65,7 +65,7 @@ func (c *mortals) mortal(join bool) *node {
 	return n
 }
 
-// joined adds a new member through the member by, and starts it.
+// joined asks the given member to add a new member, and starts the new one.
 func (c *mortals) joined(by *node, learner bool) *node {
 	c.t.Helper()
 	n := c.mortal(true)
@@ -101,7 +101,8 @@ func (c *mortals) kill(nodes ...*node) {
 	ended.Wait()
 }
 
-// has requires that a linearizable read on the member returns exactly the given keys, one letter each.
+// has requires that a linearizable read on the member returns exactly the given keys. Each letter in keys is one
+// key.
 func (n *node) has(keys string) {
 	n.c.t.Helper()
 	n.c.eventually(func() bool {
@@ -120,7 +121,7 @@ func (n *node) has(keys string) {
 	}, "no linearizable read")
 }
 
-// findNoLeader requires that members elect no leader during many election timeouts.
+// findNoLeader requires that the given members elect no leader for many election timeouts.
 func (c *mortals) findNoLeader(nodes ...*node) {
 	c.t.Helper()
 	require.Never(c.t, func() bool {
@@ -183,8 +184,8 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive crashes two of three founders after two members were added. The two must not elect a leader: they
-// are no longer a majority, and lack the writes that the others have acknowledged since.
+// TestTwoOfFive crashes two of three founders after two members were added. After their restart these two must not
+// elect a leader: they are no longer a majority, and lack the writes that the others have acknowledged since.
 func TestTwoOfFive(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {

@@ -18,7 +18,7 @@ type clocks struct {
 	network *network
 
 	mu sync.Mutex // guards ahead; no lock is taken after it
-	// ahead is how far each member's time is ahead of this member's.
+	// ahead maps each member's ID to how far its clock is ahead of this member's.
 	ahead map[uint64]time.Duration
 }
 
@@ -68,12 +68,12 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	if len(reply) != 8 {
 		return 0, errors.New("member: bad answer to a time request")
 	}
-	// Assume that the answer was made halfway through the call.
+	// Assume that the other member read its clock halfway through the call.
 	between := asked.Add(ck.now().Sub(asked) / 2)
 	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
 }
 
-// serve returns this member's time, in reply to another member's ask.
+// serve returns this member's encoded time. It handles the request that ask sends.
 func (ck *clocks) serve() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(ck.now().UnixNano()))
 }

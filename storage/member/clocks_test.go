@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// wrong is a clock that runs at the right speed, with an offset.
+// wrong is a clock that runs at the right speed, but is off by a fixed offset.
 type wrong struct {
 	clock.Real
 	by time.Duration

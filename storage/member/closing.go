@@ -16,9 +16,9 @@ const (
 	failedLimit = 3 * time.Second
 )
 
-// giveUp releases the resources of a member that could not be opened, and returns the reason. If a disk operation
-// hangs, the resources are released when the operation returns. Until then the data directory stays locked,
-// because the operation may still write to it.
+// giveUp releases the resources of a member that could not be opened, and returns why opening failed. If a disk
+// operation hangs, the resources are released when the operation returns. Until then the data directory stays
+// locked, because the operation may still write to it.
 func (m *Member) giveUp(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {

@@ -99,10 +99,10 @@ func TestStartOnAFullDisk(t *testing.T) {
 	require.Greater(t, refused, 10)
 }
 
-// silence is a disk whose writes hang while the flag on is set.
+// silence is a disk whose writes hang while silence.on is true.
 type silence struct {
 	on atomic.Bool
-	// met is closed when the first operation hangs. Closing the channel over releases all operations.
+	// met is closed when the first operation hangs. Closing silence.over releases all operations.
 	met, over chan struct{}
 	once      sync.Once
 }
@@ -326,7 +326,7 @@ func testReadsWhileStopping(t *testing.T, routes *route.Table) {
 	readers.Wait()
 }
 
-// onSilentLogs starts a cluster of three members whose logs can be made to hang.
+// onSilentLogs starts a cluster of three members whose log writes the test can block.
 func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[string]*silence) {
 	t.Helper()
 	disks := map[string]*silence{"a": newSilence(), "b": newSilence(), "c": newSilence()}
@@ -366,7 +366,7 @@ func TestHandOverWaits(t *testing.T) {
 	case err := <-closed:
 		t.Errorf("Close did not wait for the pending write: %v", err)
 		closed <- err
-	case <-clock.Real{}.After(time.Second): // the latency of the disks
+	case <-clock.Real{}.After(time.Second): // simulates the latency of the disks
 	}
 	for _, n := range others {
 		disks[n.name].on.Store(false)

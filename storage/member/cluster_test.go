@@ -27,7 +27,7 @@ import (
 // patience bounds every wait. A longer wait counts as a hang.
 const patience = 60 * time.Second
 
-// groupKeys has one key of each group.
+// groupKeys holds one key from each group.
 var groupKeys = []string{"/registry/events/e", "/registry/leases/l", "/registry/pods/p", "core"}
 
 // cluster is a set of members in one process, connected over loopback.
@@ -62,7 +62,7 @@ type sink struct {
 	events   []*mvccpb.Event
 	restored int
 	revision int64
-	// bulk has the spans of each revision's bulk deletes.
+	// bulk maps each revision to the spans of its bulk deletes.
 	bulk map[int64][]mvcc.Span
 }
 
@@ -177,8 +177,8 @@ func (l *logged) count(message string) (n int) {
 	return n
 }
 
-// besideOthers holds the tests that have called t.Parallel. Cluster tests run in parallel because they mostly wait
-// for elections.
+// besideOthers records which tests have already called t.Parallel. Cluster tests run in parallel because they
+// mostly wait for elections.
 var besideOthers sync.Map
 
 // newCluster starts a cluster of the given size, and waits until all members are ready.
@@ -266,7 +266,7 @@ func (n *node) open() (err error) {
 	return err
 }
 
-// refused requires that opening the member fails with an error that contains why.
+// refused requires that opening the member fails with an error whose text contains the given string.
 func (n *node) refused(why string) {
 	n.c.t.Helper()
 	require.ErrorContains(n.c.t, n.open(), why)
@@ -401,7 +401,8 @@ func TestClusterWrites(t *testing.T) {
 				rev := n.put(key, value)
 				require.Greater(t, rev, last)
 				last = rev
-				// The write is visible on the member that answered it, and to a linearizable read on any member.
+				// The write is visible to any read on the member that answered it, and to a linearizable read on
+				// any member.
 				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, member.TableVersion{})
 				require.NoError(t, err)
 				require.Equal(t, value, string(res.KVs[0].Value))
@@ -483,8 +484,7 @@ func TestMembersNow(t *testing.T) {
 	}
 }
 
-// TestClusterLeases grants, attaches, renews and revokes through different
-// members.
+// TestClusterLeases grants a lease, attaches keys to it, renews it and revokes it, using different members.
 func TestClusterLeases(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -523,8 +523,8 @@ func TestClusterLeases(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestMoveLead moves the sequencer from member to member, with writers on all of them. No acknowledged
-// write is lost, and no revision is used twice.
+// TestMoveLead moves the sequencer from member to member, while clients write to all members. No acknowledged write
+// is lost, and no revision is used twice.
 func TestMoveLead(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	stop := make(chan struct{})
@@ -543,7 +543,7 @@ func TestMoveLead(t *testing.T) {
 				res, err := n.Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte(value)}, member.TableVersion{})
 				mu.Lock()
 				if err != nil {
-					t.Errorf("%s: %v", n.name, err) // Not even a change of the leader may fail a write.
+					t.Errorf("%s: %v", n.name, err) // Not even a leader change may fail a write.
 				} else {
 					if other := owner[res.Revision]; other != "" {
 						t.Errorf("revision %d for %s and %s", res.Revision, other, value)
@@ -691,7 +691,7 @@ func TestMemberUpdate(t *testing.T) {
 	require.True(t, slices.ContainsFunc(members, func(i member.Info) bool {
 		return i.ID == id && i.Name == n.name && slices.Equal(i.PeerURLs, []string{url}) && len(i.ClientURLs) == 1
 	}))
-	// The others reach it at the new address.
+	// The other members must reach the updated member at its new address.
 	n.listener, n.addr = l, l.Addr().String()
 	c.open(n)
 	require.NotZero(t, n.put("k", "v"))
@@ -768,7 +768,7 @@ func TestLaggingMember(t *testing.T) {
 	c.nodes[0].do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
 	c.same()
 	lags.close()
-	// Delete the keys that the stopped member has, to check that the snapshot removes them.
+	// Delete the keys that the stopped member still holds, to check that the snapshot removes them.
 	c.nodes[0].do(&evaluate.DeleteRange{Key: []byte{0}, End: []byte{0}})
 	c.nodes[0].do(&evaluate.LeaseRevoke{ID: 7})
 	c.nodes[1].do(&evaluate.LeaseGrant{ID: 8, TTL: 600})
@@ -799,7 +799,7 @@ func TestLaggingMember(t *testing.T) {
 	c.eventually(func() bool { return len(lags.sink.from(rev)) == 1 }, "the put was not published")
 }
 
-// TestRoutesAreChecked: a member refuses a data directory or a cluster with other routes.
+// TestRoutesAreChecked: a member refuses a data directory or a cluster whose routes differ from its own.
 func TestRoutesAreChecked(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	c.nodes[0].put("/registry/pods/p", "x")
@@ -860,7 +860,7 @@ func TestJoinIsRefused(t *testing.T) {
 	added.refused("has already been bootstrapped, but its data directory is empty")
 }
 
-// TestLastVoterStays: the last voter cannot be removed, even with learners and without the strict checks.
+// TestLastVoterStays: the last voter cannot be removed, even if there are learners and LaxReconfig is set.
 func TestLastVoterStays(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.LaxReconfig = true })
 	added := c.add(true)

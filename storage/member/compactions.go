@@ -18,14 +18,14 @@ type compactions struct {
 	*env
 	backend *backend
 
-	// decided is pending.Decided, next is pending.First.
+	// decided and next mirror pending.Decided and pending.First(), so that they can be read without mu.
 	decided, next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
 	// scrubDue wakes the scrubber.
 	scrubDue chan struct{}
 
-	mu      sync.Mutex // guards pending, and makes a compaction effective in all stores at once
+	mu      sync.Mutex // guards pending; held while a compaction takes effect in the stores
 	pending keyspace.Pending
 }
 
@@ -59,7 +59,7 @@ func (c *compactions) advance() {
 	}
 }
 
-// compacts returns the revision at which a request compacts, 0 if it does not.
+// compacts returns the revision at which a request compacts, or 0 if it is not a compaction.
 func compacts(op evaluate.Op) int64 {
 	switch op := op.(type) {
 	case *evaluate.Compact:

@@ -29,8 +29,8 @@ type Comparison struct {
 	// Different lists the members whose keys differ from the majority's, sorted. Without a majority it
 	// lists all compared members.
 	Different []uint64
-	// Compared lists the members whose checksums were comparable, including this one. Missing lists the
-	// others.
+	// Compared lists the members whose checksums were comparable, including this one. Missing lists all other
+	// members.
 	Compared, Missing []uint64
 }
 
@@ -103,7 +103,7 @@ type hashAnswer struct {
 
 // compareAt asks all members concurrently to hash their keys up to rev. It returns when all have answered, or when
 // enough members, counting this one, have either the same checksum or a different compacted revision. The other
-// members may take twice as long as this member, plus the request time.
+// members may take twice as long as this member, plus the request timeout.
 func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, enough int) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -119,7 +119,7 @@ func (cp *comparer) compareAt(ctx context.Context, rev int64, members []Info, en
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // After a start, this gives the connection time to come up.
+				<-hashing.Done() // A member that has just started may connect in the meantime.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}

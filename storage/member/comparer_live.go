@@ -16,15 +16,15 @@ import (
 // only a moment, but it persists if the members began with different states. Such members are compared by the keys
 // that are live at a revision, because no compaction up to that revision changes those keys.
 
-// liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Older versions
-// answer it with an error. Part of the protocol between members.
+// liveQuestion is the payload of methodHash that asks for the checksum of the live keys. Older versions answer it
+// with an error. It is part of the protocol between members.
 type liveQuestion struct {
 	Revision int64 `json:"live_at"`
 }
 
 // recheck lists the members that compareAt could not compare because of their compacted revision.
 type recheck struct {
-	// The members in unlike can still read the compared revision. The members in beyond have compacted it.
+	// The members in unlike can still read the compared revision. The members in beyond have compacted past it.
 	unlike, beyond []uint64
 	// limit is how long these members may take to compute another checksum.
 	limit time.Duration
@@ -40,8 +40,8 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive extends c to the members in ids by comparing live keys, unless c already shows a difference. It
-// waits at most limit for their answers.
+// compareLive compares the live keys of the members in ids, and adds the outcome to c. It does nothing if c already
+// shows a difference. It waits at most limit for the answers.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	if len(c.Different) > 0 || len(ids) == 0 {
 		return c, nil
@@ -62,7 +62,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			hashes[id] = ^own.Hash // Its compacted revision is one that the cluster has never reached.
+			hashes[id] = ^own.Hash // Force a mismatch: the cluster never reached that compacted revision.
 		}
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)

@@ -93,7 +93,7 @@ func TestCompare(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, got.Different, id)
 
-	// Of two members that differ, neither is a majority.
+	// If only two members are compared and they differ, neither has a majority.
 	c.nodes[2].close()
 	got, err = c.nodes[0].Compare(t.Context())
 	require.NoError(t, err)

@@ -23,10 +23,9 @@ import (
 type Config struct {
 	// Dir is the data directory. Required.
 	Dir string
-	// FS is the file system; nil is the operating system's.
+	// FS is the file system. If it is nil, the operating system's file system is used.
 	FS engine.FS
-	// Name, PeerURLs, ClientURLs, InitialCluster and ClusterToken are etcd's
-	// flags of those names.
+	// Name, PeerURLs, ClientURLs, InitialCluster and ClusterToken correspond to etcd's flags.
 	Name           string
 	PeerURLs       []string
 	ClientURLs     []string
@@ -63,13 +62,13 @@ type Config struct {
 	// CatchUpEntries is etcd's --snapshot-catchup-entries: each log keeps this many entries, so that slow
 	// members need no snapshot. It defaults to 5,000.
 	CatchUpEntries uint64
-	// HeldLogBytes bounds the log that a group keeps for replicas that receive a snapshot. It defaults to 1
-	// GiB.
+	// HeldLogBytes bounds the size of the log entries that a group retains for replicas that are receiving a
+	// snapshot. It defaults to 1 GiB.
 	HeldLogBytes int64
 	// Version is the program's version. A new data directory records it.
 	Version string
-	// TickInterval is raft's tick, etcd's heartbeat interval; ElectionTicks is
-	// the election timeout in ticks.
+	// TickInterval is the duration of a raft tick, which etcd calls the heartbeat interval. ElectionTicks is the
+	// election timeout in ticks.
 	TickInterval  time.Duration
 	ElectionTicks int
 	Clock         clock.Clock
@@ -85,8 +84,8 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is the maximum number of deleted keys that a log entry lists individually. It defaults to the
-	// value of group.Limits.
+	// MaxListed is the maximum number of deleted keys that a log entry lists individually. The default comes from
+	// group.Limits.
 	MaxListed int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats. Tests set
 	// it to run members of several versions.
@@ -106,7 +105,7 @@ type Config struct {
 	// Fatal is called once, after a failure that stops the member. From then on every request fails with
 	// group.ErrStopped, and the member should be closed. May be nil.
 	Fatal func(error)
-	// CacheBytes bounds the state's block cache, and MemTableBytes its memtable.
+	// CacheBytes bounds the state's block cache. MemTableBytes bounds the state's memtable.
 	CacheBytes    int64
 	MemTableBytes uint64
 }
@@ -122,10 +121,10 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes is small, because a log is only read at the start and for lagging replicas.
+	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the log's memtable, as a multiple of the state's memtable. The state is thus
-	// flushed, and the log truncated, before the log is flushed, so the log's flush has little to write.
+	// logMemTables is the size of the log's memtable, as a multiple of the state's memtable. The state is therefore
+	// flushed first. That truncates the log, so the log's own flush has little to write.
 	logMemTables = 2
 )
 

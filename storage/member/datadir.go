@@ -82,8 +82,8 @@ type Identity struct {
 	ClusterID, MemberID uint64
 	// Routes is the text of the cluster's route.Table.
 	Routes string
-	// Voters are the cluster's initial members, including this one, sorted by name. Joined means that this
-	// member has joined an existing cluster.
+	// Voters are the cluster's initial members, including this one, sorted by name. Joined is true if this member
+	// joined an existing cluster instead.
 	//
 	// Invariant: Voters is empty if and only if Joined is set.
 	Voters []InitialMember
@@ -129,7 +129,7 @@ func (id Identity) check() error {
 // DataDirConfig specifies the data directory to open.
 type DataDirConfig struct {
 	Dir string
-	// FS defaults to the operating system's.
+	// FS defaults to the operating system's file system.
 	FS engine.FS
 	// Logger receives warnings. May be nil.
 	Logger *slog.Logger
@@ -144,9 +144,9 @@ type DataDir struct {
 	lock io.Closer
 	// newest is the newest readable format level.
 	newest group.Formats
-	// version is the content of VERSION, nil in a new directory.
+	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
-	// others lists the foreign files in a new directory.
+	// others lists the files in a new directory that Pebbledash did not create.
 	others []string
 }
 
@@ -239,9 +239,9 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind durably assigns a new directory to want, which must be complete, and returns created as true. For an
-// existing directory it only checks the fields that are set in want, except Voters and Joined: as in etcd, the
-// initial members matter only at the first start.
+// Bind durably stores the identity want in a new directory; want must then be complete, and created is true. For an
+// existing directory Bind only compares the stored identity with the fields that are set in want. It ignores Voters
+// and Joined there: as in etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -297,7 +297,7 @@ func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 
 // Close unlocks the directory. The databases in it must be closed.
 func (d *DataDir) Close() error {
-	// A leftover file does no harm.
+	// Ignore the error, because a leftover file does no harm.
 	_ = d.fs.Remove(d.path(holderName))
 	return d.lock.Close()
 }
@@ -360,9 +360,9 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// inspectNew returns an error if a directory without VERSION holds etcd's data, data under one of our
-// names, or too many foreign files. A few are allowed, because RKE2, OpenShift and Bitnami's images keep
-// some there.
+// inspectNew returns an error if a directory without VERSION holds etcd's data, data under one of our names, or too
+// many foreign files. A few foreign files are allowed, because RKE2, OpenShift and Bitnami's images keep some
+// there.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		data, err := d.list(d.fs.PathJoin("member", sub))
@@ -412,7 +412,7 @@ func (d *DataDir) list(sub string) ([]string, error) {
 	return names, err
 }
 
-// holds is like list, but omits lost+found, which a mount point has.
+// holds is like list, but omits lost+found, which exists in a mount point.
 func (d *DataDir) holds(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
@@ -476,7 +476,7 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// Check the round trip, because JSON cannot hold invalid UTF-8 and a name may be too long.
+	// Check that the content decodes to v again. JSON cannot hold invalid UTF-8, and a name may be too long.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("%s with name %q cannot be decoded after encoding", versionName, v.identity.Name)
 	}
@@ -568,8 +568,8 @@ func (d *DataDir) takeLock() error {
 		d.lock = lock
 		return nil
 	}
-	// A held lock gives a bare errno, or Pebble's own error if this process holds it. A *PathError means
-	// that LOCK cannot be created.
+	// If the lock is already held, the error is a bare errno, or Pebble's own error if this process is the holder.
+	// A *PathError means that LOCK cannot be created.
 	var pathErr *fs.PathError
 	var errno syscall.Errno
 	held := !errors.As(err, &pathErr)

@@ -105,7 +105,7 @@ func TestDataDir(t *testing.T) {
 	require.Equal(t, []string{"LOCK", "VERSION", "raft", "state"}, names)
 	content, err := d.readFile(versionName)
 	require.NoError(t, err)
-	// A binary that keeps the raft logs in a database writes format 1.
+	// An older binary, which keeps the raft logs in a database, writes format 1. This binary writes format 6.
 	want := strings.NewReplacer(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8").Replace(testVersion)
 	require.Equal(t, strings.Split(want, "\n"), strings.Split(string(content), "\n"))
 
@@ -251,7 +251,7 @@ func TestDataDirRefuses(t *testing.T) {
 	}
 }
 
-// crowd returns n foreign files.
+// crowd returns n files that do not belong to Pebbledash.
 func crowd(n int) map[string]string {
 	files := map[string]string{}
 	for i := range n {
@@ -260,7 +260,7 @@ func crowd(n int) map[string]string {
 	return files
 }
 
-// Foreign files in a data directory are accepted, and kept.
+// Foreign files in a data directory do not prevent a start, and are not deleted.
 func TestDataDirWithFilesOfOthers(t *testing.T) {
 	fsys := engine.NewMem()
 	others := []string{
@@ -491,7 +491,7 @@ func TestDataDirFaults(t *testing.T) {
 		mem := engine.NewMem()
 		ops, failed := 0, ""
 		faulty := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			// A failure to close a file cannot be handled.
+			// Do not fail the closing of a file, because the caller cannot handle that error.
 			if op.Kind == errorfs.OpFileClose {
 				return nil
 			}
@@ -524,7 +524,7 @@ func TestDataDirLockedHere(t *testing.T) {
 		require.ErrorIs(t, err, ErrLocked)
 		require.ErrorContains(t, err, fmt.Sprintf("data directory is in use: %s is locked by process %d on host ", dir, os.Getpid()))
 
-		// The error is clear without LOCK.pid, too.
+		// The error must also be clear if LOCK.pid is missing.
 		require.NoError(t, d.fs.Remove(d.path(holderName)))
 		_, _, err = openAndBind(fsys, dir, testIdentity)
 		require.ErrorContains(t, err, "is locked by another process")

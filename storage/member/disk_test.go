@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A member whose disk fails reports that once and stops. It does not retry for ever.
+// A member whose disk fails reports the failure once and stops. It does not retry for ever.
 func TestDiskGoesAway(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	failed := make(chan error, 1)

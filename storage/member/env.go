@@ -14,7 +14,7 @@ import (
 // env holds the configuration, identity and lifetime that all parts of a member share.
 type env struct {
 	cfg Config
-	// id is set when the data directory is open.
+	// id is set once the data directory has been opened.
 	id      Identity
 	metrics *metrics
 	// began is the time at which the member was created.
@@ -23,10 +23,10 @@ type env struct {
 	// stopCtx ends when the member stops or fails.
 	stopCtx context.Context
 	stop    context.CancelFunc
-	// workers counts the goroutines started by run, and the holds that are not yet released.
+	// workers counts the goroutines started by run, and the calls of hold that have not been released yet.
 	workers sync.WaitGroup
-	// starting is read-locked to add a worker, and locked once after stopCtx has ended. No worker starts
-	// after that.
+	// starting is read-locked while a worker is added. Member.close locks it once after stopCtx has ended, so that
+	// no worker starts afterwards.
 	starting sync.RWMutex
 	failure  atomic.Pointer[error]
 	// failed is closed when failure is set.
@@ -86,10 +86,10 @@ func (e *env) hold() bool {
 	return true
 }
 
-// release ends a hold.
+// release undoes a successful call of hold.
 func (e *env) release() { e.workers.Done() }
 
-// reading calls fn while it holds the databases. fn's context ends when the member stops.
+// reading calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.
 func (e *env) reading(ctx context.Context, fn func(context.Context) error) error {
 	if !e.hold() {
 		return group.ErrStopped
@@ -115,7 +115,7 @@ func (c untilStop) Err() error {
 
 func (e *env) untilStop(ctx context.Context) context.Context { return untilStop{ctx, e.stopCtx} }
 
-// bounded limits ctx to the request time, unless the request is patient (patience.go).
+// bounded applies the request timeout to ctx, unless the request is exempt from it (see isPatient).
 func (e *env) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	if isPatient(ctx) {
 		return context.WithCancel(ctx)

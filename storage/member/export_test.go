@@ -17,7 +17,7 @@ func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
 	return c.catchUpBehind(log, index)
 }
 
-// HeldBytes returns how many log bytes are kept for a replica that was sent a snapshot up to the index behind.
+// HeldBytes returns how many log bytes are kept for a replica that was sent a snapshot up to the given index.
 func HeldBytes(log *group.Log, behind uint64) int64 {
 	r := replica{log: log}
 	r.laggards.all = map[uint64]*laggard{1: {to: 1, behind: behind}}
@@ -38,10 +38,10 @@ func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 // CompactUnnoticed compacts core without waking the scrubber, as a received snapshot does.
 func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
 
-// Scrubbed returns the revision up to which core is scrubbed.
+// Scrubbed returns the revision up to which core has deleted its compacted versions.
 func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
 
-// CountLeases starts or stops the expiry of leases, like the start or end of an epoch.
+// CountLeases starts or stops the expiry of leases, as the start or the end of an epoch does.
 func (m *Member) CountLeases(on bool) {
 	if on {
 		m.leases.Promote(0)
@@ -63,7 +63,7 @@ func Bind(ctx context.Context, cfg Config) error {
 	return errors.Join(err, dir.Close())
 }
 
-// CanWait reports for each message of a replica whether it may be delayed.
+// CanWait reports, for each of the given raft messages, whether it may be delayed.
 func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
 	m, r := newMember(Config{}), &replica{}
 	m.seq.isLocal.Store(atSequencer)
@@ -73,8 +73,7 @@ func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
 	return can
 }
 
-// Unshown returns the number of writes that the sequencer has answered, and this member has not applied
-// yet.
+// Unshown returns the number of writes that the sequencer has answered but this member has not applied yet.
 func (m *Member) Unshown() int {
 	m.writes.pending.mu.Lock()
 	defer m.writes.pending.mu.Unlock()
@@ -98,7 +97,7 @@ func (m *Member) LeadsAreSettled() bool {
 	return true
 }
 
-// NoteLeaving notifies the member that the member id is stopping.
+// NoteLeaving notifies the member that the member with the given ID is stopping.
 func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 	return m.handover.serveLeaving(ctx, id)
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// A member whose flags describe a new cluster, although the cluster is running, is refused before it writes its
-// data directory. So correcting the flags is enough.
+// A member is refused if its flags describe a new cluster although the cluster is already running. It has not
+// written its data directory by then, so the operator only has to correct the flags.
 func TestJoinWithoutStateExisting(t *testing.T) {
 	c := newCluster(t, 1, steady)
 	first, second := c.nodes[0], c.add(false)

@@ -56,7 +56,7 @@ func TestForceNewCluster(t *testing.T) {
 			require.Empty(t, left.get("leased"))
 			id := left.id()
 
-			// Start once more with the flag, which has no effect now, and once without.
+			// Restart once with --force-new-cluster, which has no effect now, and once without it.
 			for _, force = range []string{left.name, ""} {
 				left.close()
 				c.open(left)

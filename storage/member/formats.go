@@ -27,8 +27,8 @@ import (
 // its level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a
 // restored cluster starts again at the first level.
 
-// formatsTable has one row, formatsLevel, with the level in decimal. Without it the level
-// is group.FirstFormats. Part of the file format, and should not be changed.
+// formatsTable has one row, formatsLevel, with the level in decimal. If the row is missing, the level is
+// group.FirstFormats. Both names are part of the file format, and should not be changed.
 const (
 	formatsTable = "formats"
 	formatsLevel = "level"
@@ -47,7 +47,7 @@ type formats struct {
 
 	// applied is the level in this member's replica of core.
 	applied atomic.Int64
-	// binding is held to raise the level of the data directory.
+	// binding is held while the format level of the data directory is raised.
 	binding sync.Mutex
 }
 
@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Every member bound its directory before the record was written, except a member that joined through a
-	// lagging member.
+	// Usually the directory was bound to this level before the record was written. It was not if this member joined
+	// through a lagging member.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -98,8 +98,8 @@ func (fm *formats) bind(level group.Formats) error {
 	return nil
 }
 
-// raise calls maybeRaise while this member is the sequencer, until the level is the newest that this member
-// reads.
+// raise calls maybeRaise while this member is the sequencer, until the level is the newest that this member can
+// read.
 func (fm *formats) raise(ctx context.Context) {
 	for fm.level() < fm.cfg.Formats {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
@@ -114,7 +114,7 @@ func (fm *formats) raise(ctx context.Context) {
 	}
 }
 
-// maybeRaise raises the level if all members read a newer one.
+// maybeRaise raises the level if all members can read a newer one.
 func (fm *formats) maybeRaise(ctx context.Context) error {
 	level := fm.cfg.Formats
 	for _, i := range fm.membership.list() {
@@ -148,8 +148,8 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	return err
 }
 
-// ask returns the newest level that a member can read. If bind is not 0, the member also binds its directory to
-// the level bind.
+// ask returns the newest level that a member can read. If bind is not 0, the member also records that level in its
+// data directory.
 func (fm *formats) ask(ctx context.Context, id uint64, bind group.Formats) (group.Formats, error) {
 	payload := binary.AppendUvarint(nil, uint64(bind))
 	if id == fm.id.MemberID {

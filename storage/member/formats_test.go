@@ -14,8 +14,8 @@ const (
 	newer = group.NewestFormats + 1
 )
 
-// TestFormats upgrades a cluster member by member. Newer formats are written only when the last member
-// reads them. Until then each member can be downgraded.
+// TestFormats upgrades a cluster member by member. Newer formats are written only once the last member can read
+// them. Until then each member can be downgraded.
 func TestFormats(t *testing.T) {
 	reads := map[string]group.Formats{"a": newer, "b": older, "c": newer}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
@@ -50,7 +50,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
-	for _, n := range c.nodes { // First the level rises to the newest that all members read.
+	for _, n := range c.nodes { // First the level rises to the newest that all members can read.
 		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 	}
 
@@ -70,7 +70,7 @@ func TestFormats(t *testing.T) {
 	reads["b"] = older
 	b.refused("written by a newer Pebbledash")
 
-	// A joining member must read the cluster's formats.
+	// A joining member must be able to read the cluster's formats.
 	e := c.add(true)
 	_, _, err := a.MemberAdd(t.Context(), []string{e.url}, true)
 	require.NoError(t, err)

@@ -61,7 +61,7 @@ func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked TableVers
 
 // forward sends writes to the sequencer. The transport delivers the answers to writePath.returned.
 func (wp *writePath) forward(fs []*forwarded) {
-	const overhead = 64 // roughly the bytes before key and value
+	const overhead = 64 // approximate size of an encoded write without its keys and values
 	size := 0
 	for _, f := range fs {
 		size += f.proposal.Size() + overhead
@@ -75,7 +75,7 @@ func (wp *writePath) forward(fs []*forwarded) {
 		wp.trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls[i] = &f.AsyncCall
 	}
-	wp.network.peers.CallAsync(wp.seq.remote(), calls) // Calls to member 0 fail as not sent.
+	wp.network.peers.CallAsync(wp.seq.remote(), calls) // Without a known sequencer, the calls fail as not sent.
 }
 
 // returned receives the sequencer's answers. It must not block, so a long answer gets a goroutine.
@@ -136,7 +136,7 @@ func (wp *writePath) releaseAnswers() {
 	group.Finish(shown...)
 }
 
-// failAnswers fails the pending answers of a member that stops.
+// failAnswers fails all pending answers. It is called when the member stops.
 func (wp *writePath) failAnswers() {
 	rest := wp.pending.upTo(math.MaxInt64)
 	for _, p := range rest {
@@ -181,7 +181,7 @@ func (u *pendingAnswers) add(fs []*forwarded) {
 	}
 }
 
-// upTo removes and returns the writes up to a revision.
+// upTo removes and returns the writes whose answers are at or below revision.
 func (u *pendingAnswers) upTo(revision int64) []*group.Proposal {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -198,8 +198,8 @@ func (u *pendingAnswers) upTo(revision int64) []*group.Proposal {
 	return shown
 }
 
-// serveBatch receives the calls of one frame from another member. It submits the short writes as one
-// batch. Every other call gets a goroutine, and goes to handler.Call.
+// serveBatch receives the calls of one frame from another member. It submits the short writes as one batch. Every
+// other call is passed to handler.Call on its own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
 	for _, c := range calls {
@@ -230,7 +230,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	return b.addLocal(p)
 }
 
-// serveWrite runs a forwarded write that has to wait for more than its commit.
+// serveWrite runs a forwarded write that cannot be part of a WriteBatch, and blocks until it is done.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {
@@ -273,7 +273,8 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	answers.Send()
 }
 
-// needsGoroutine reports whether a group has refused a write that doLocal can run.
+// needsGoroutine reports whether a group has refused a write that must be retried with doLocal, on its own
+// goroutine.
 func needsGoroutine(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.Uncounted](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

@@ -23,7 +23,7 @@ import (
 // crowd is a group.Listener that waits for the requests of a batch.
 type crowd struct {
 	sync.WaitGroup
-	// each is called for each answered request. May be nil.
+	// each, if not nil, is called for every answered request.
 	each func(*group.Proposal)
 }
 
@@ -82,7 +82,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 			require.Equal(t, fmt.Sprint(i), string(res.KVs[0].Value))
 		}
 
-		// A put with a long answer, a transaction, and a multi-group transaction.
+		// Test a put with a long answer, a transaction, and a multi-group transaction.
 		key, long := []byte(groupKeys[0]+n.name+"0"), strings.Repeat("x", 200_000)
 		n.put(string(key), long)
 		old := &evaluate.Put{Key: key, PrevKV: true}
@@ -208,7 +208,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 			return nil
 		}))
 	})
-	t.Cleanup(goOn) // before the members are closed
+	t.Cleanup(goOn) // must run before the members are closed
 	behind := c.nodes[2]
 	c.eventually(func() bool {
 		leader := c.leader()

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// beside is a context that calls fn for each lookup of a value. Evaluation looks up the answer's size limit
-// after the last step of a transaction.
+// beside is a context that calls fn whenever its Value method is called. Evaluation looks up the answer's size
+// limit after the last step of a transaction.
 type beside struct {
 	context.Context
 	fn func()

@@ -41,7 +41,7 @@ func (h handler) Notice(_ uint64, payload []byte) {
 	}
 	h.m.promises.newest.Store(&p)
 	h.m.backend.line.Promised(p)
-	// The first promise is the revision that this member must reach before it serves.
+	// The first promise gives the revision that this member must reach before it serves.
 	h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	h.m.readiness.update()
 }

@@ -45,7 +45,7 @@ func (ho *handover) beforeStop() {
 // giveCoreForGood pauses the sequencer permanently, and transfers core's leadership to a successor.
 func (ho *handover) giveCoreForGood(ctx context.Context) {
 	to := ho.successor(ctx)
-	// NB: the sequencer is not resumed, because a write that began now would be cut off.
+	// NB: the sequencer is not resumed, because the shutdown would interrupt any new write.
 	_, _ = ho.seq.local.Rest(ctx)
 	for to != 0 {
 		err := ho.giveLead(ctx, to)
@@ -53,7 +53,7 @@ func (ho *handover) giveCoreForGood(ctx context.Context) {
 		case errors.Is(err, ErrUnhealthy):
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
-		case err != nil && !errors.Is(err, group.ErrTimeout): // Any other leader will do.
+		case err != nil && !errors.Is(err, group.ErrTimeout): // Any successor is fine.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -92,7 +92,7 @@ func (ho *handover) moveLead(ctx context.Context, to uint64) error {
 }
 
 // giveLead transfers core's leadership to another voter, and waits until that voter leads. It returns ErrUnhealthy
-// if the voter or the quorum is lost, and group.ErrTimeout if a third member becomes the leader.
+// if that voter or a quorum becomes unreachable, and group.ErrTimeout if a third member becomes the leader.
 func (ho *handover) giveLead(ctx context.Context, to uint64) error {
 	for {
 		news := ho.seq.changed.wait()
@@ -150,7 +150,7 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 }
 
 // serveLeaving handles another member's announceStop. It returns once that member no longer leads core and has
-// answered all calls to the sequencer from this member.
+// answered all the calls that this member sent to it as the sequencer.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -178,7 +178,7 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	return 0
 }
 
-// successorNow is successor, bounded by half an election timeout.
+// successorNow is like successor, but waits at most half an election timeout.
 func (ho *handover) successorNow() uint64 {
 	ctx, cancel := context.WithTimeout(ho.stopCtx, ho.cfg.electionTimeout()/2)
 	defer cancel()

@@ -56,8 +56,8 @@ func TestHashOfMuch(t *testing.T) {
 	require.Equal(t, compacted, read)
 }
 
-// TestHashAtTheCompactedRevision: a compaction and its scrub do not change the hash at its revision, even
-// if no key is left, or an earlier compaction has left versions.
+// TestHashAtTheCompactedRevision: a compaction and its scrub do not change the hash at its revision, even if no key
+// remains, or if versions from before an earlier compaction remain.
 func TestHashAtTheCompactedRevision(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()

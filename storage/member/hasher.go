@@ -23,7 +23,7 @@ type hasher struct {
 // HashResult is a checksum of the store; see mvcc.Store.HashKV.
 type HashResult struct {
 	Hash uint32
-	// Revision is the store's revision, and HashRevision the last one that the hash covers.
+	// Revision is the store's current revision. HashRevision is the last revision that the hash covers.
 	Revision, HashRevision, CompactRevision int64
 }
 
@@ -43,7 +43,7 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
 
-// hashCopy is Space.HashKV on a copy of the state, which spares the block cache.
+// hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
 		// The compacted revision is read after the copy was made, so the copy has every version above it.
@@ -59,7 +59,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// After this wait the scrubber has saved the tail, unless saving it failed.
+			// After this wait the scrubber has stored the compaction's checksum data in scrubber.tail, unless that
+			// failed.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -92,7 +93,7 @@ func (hs *hasher) hashAt(
 	case rev <= 0:
 		rev = present
 	}
-	// Only the wait is bounded. Reading all keys may take any time.
+	// The timeout applies only to this wait, because reading all keys may take arbitrarily long.
 	wait, cancel := hs.bounded(ctx)
 	defer cancel()
 	if err := hs.backend.line.WaitClosed(wait, rev); err != nil {
@@ -112,7 +113,7 @@ func (hs *hasher) hashAt(
 	return HashResult{Hash: hash, Revision: hs.backend.line.Present(), HashRevision: rev, CompactRevision: compacted}, nil
 }
 
-// Hash returns a checksum of all kept versions, and the store's revision.
+// Hash returns a checksum of all versions that are not compacted, and the store's revision.
 func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashNow(ctx, 0)
@@ -120,8 +121,8 @@ func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
 	return res.Hash, res.Revision, err
 }
 
-// hashLive returns the checksum of the keys that are live at rev. If rev is compacted, the result has only
-// the compacted revision.
+// hashLive returns the checksum of the keys that are live at rev. If rev is compacted, the result contains the
+// compacted revision and no checksum.
 func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, func(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 		err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
@@ -187,7 +188,7 @@ func (s *sharedHashes) do(ctx context.Context, span hashSpan, hash func(context.
 	}
 }
 
-// hashShared is hashNow, shared between concurrent comparisons.
+// hashShared is like hashNow, but concurrent calls for the same revisions share one computation.
 func (hs *hasher) hashShared(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.shared.do(ctx, hashSpan{hs.backend.space.Compacted(), rev}, func(ctx context.Context) (HashResult, error) {
 		return hs.hashNow(ctx, rev)

@@ -17,8 +17,8 @@ const (
 	maxLag = 5000
 	// minFreeBytes is the free disk space that the log and a flush of the state need.
 	minFreeBytes = 64 << 20
-	// stallTimeouts is the number of election timeouts after which pending work without progress is
-	// unhealthy.
+	// stallTimeouts is the number of election timeouts for which pending work may make no progress before a health
+	// check fails.
 	stallTimeouts = 3
 )
 
@@ -27,7 +27,7 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing have a counter for each replica. closing is the counter for the closed revision.
+	// applying and committing hold one counter for each replica. closing counts the stalls of the closed revision.
 	applying, committing []stallCounter
 	closing              stallCounter
 }
@@ -44,12 +44,13 @@ type Check struct {
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.Complete(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // A snapshot has taken one group ahead of the others.
+		return nil // A snapshot has moved one group ahead of the others.
 	}
 	return err
 }
 
-// Checks returns a check for each group, for the closed revision, and for the disk. The set never changes.
+// Checks returns a check for each group, for the closed revision, and for the disk. The list of checks never
+// changes.
 func (m *Member) Checks() []Check { return m.health.checks() }
 
 func (hl *health) checks() []Check {
@@ -118,7 +119,7 @@ func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.e
 
 // stallCounter counts the ticks for which a position has not advanced towards its goal.
 type stallCounter struct {
-	// at is the position at the last tick. Only the caller of look uses it.
+	// at is the position at the last tick. Only look accesses it.
 	at    uint64
 	ticks atomic.Int64
 }

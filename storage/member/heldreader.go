@@ -39,7 +39,7 @@ func (h heldReader) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.C
 	return &heldCursor{cursor, h.env}, nil
 }
 
-// heldCursor holds the databases until it is closed.
+// heldCursor keeps the databases open until the cursor is closed.
 type heldCursor struct {
 	mvcc.Cursor
 	env *env

@@ -88,7 +88,7 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// revisionAt returns the revision at a Moment. For the zero Moment it returns the argument unset.
+// revisionAt returns the revision at a Moment. If at is the zero Moment, it returns the value of unset.
 func (kh *keyHistory) revisionAt(at Moment, unset, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:
@@ -132,7 +132,7 @@ func (m *Member) MadeAt(ctx context.Context, rev int64) (t time.Time, err error)
 }
 
 // timeOf implements MadeAt.
-// REQUIRES: the member is held.
+// REQUIRES: the caller has called env.hold.
 func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	for _, r := range kh.backend.replicas {
 		at, ok, err := r.store.MomentOf(rev)
@@ -146,13 +146,13 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// extent describes how much history there is. If the extent has changed, versions may have been dropped.
+// extent describes how far back the history reaches. If the extent has changed, versions may have been dropped.
 type extent struct {
-	// unbroken is the revision since which the member has seen all changes without a gap. since is its
+	// unbroken is the revision since which the member has seen all changes without a gap. The field since is its
 	// approximate time, or zero if that is unknown.
 	unbroken int64
 	since    time.Time
-	// forgotten counts the slots that were dropped.
+	// forgotten counts the slots that the history store has dropped.
 	forgotten int64
 }
 
@@ -175,8 +175,8 @@ func (kh *keyHistory) extent() (e extent) {
 	return e
 }
 
-// checkNotForgotten returns ErrForgotten if versions that h announces were dropped after the extent have was
-// taken.
+// checkNotForgotten returns ErrForgotten if the history has dropped versions that h promises. have is the extent
+// from before the versions were read.
 func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *VersionsHead) error {
 	if h.From == 0 || kh.extent() == have {
 		return nil
@@ -191,7 +191,7 @@ func (kh *keyHistory) checkNotForgotten(have extent, span mvcc.Span, h *Versions
 	return nil
 }
 
-// since fills in the revision and the time since which the history of span is complete.
+// since sets h.Since and h.SinceTime to the revision and the time from which the history of span is complete.
 func (kh *keyHistory) since(span mvcc.Span, h *VersionsHead) (err error) {
 	a, e := kh.usable(), kh.extent()
 	h.Since, h.SinceTime = e.unbroken, e.since

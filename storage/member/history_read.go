@@ -24,12 +24,12 @@ type Moment struct {
 
 // VersionsRequest asks for the versions of keys that were current at From, and all later ones up to To.
 type VersionsRequest struct {
-	// Key and End are as in a Range.
+	// Key and End select the keys, as in a Range request.
 	Key, End []byte
 	// Namespace selects a Kubernetes namespace and its objects. Key is then kube-apiserver's --etcd-prefix
 	// with a trailing slash.
 	Namespace string
-	// Start omits the keys below it.
+	// If Start is set, keys that sort before it are omitted.
 	Start    []byte
 	From, To Moment
 	// Serializable reads this member's state without consulting the sequencer.
@@ -51,7 +51,7 @@ type VersionsHead struct {
 	// SinceTime is its approximate time, or zero if that is unknown.
 	Since     int64
 	SinceTime time.Time
-	// Partly means that some of the keys have no history beyond the last compaction.
+	// Partly means that some of the keys have no history from before the last compaction.
 	Partly bool
 }
 
@@ -71,13 +71,14 @@ var (
 )
 
 const (
-	// versionsBytes is roughly the memory that a call of Versions uses, and fewBytes that with Few.
+	// versionsBytes is roughly the memory that a call of Versions uses. fewBytes replaces it if Few is set.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
 
-// Versions calls begin, and then emit for each version, ordered by key and then from oldest to newest. It includes
-// deletions after From, and the compacted versions that the history still has. emit may retain its argument.
+// Versions calls begin once, and then calls emit for each version, ordered by key and then from oldest to newest.
+// It includes deletions after From, and the compacted versions that the history still has. emit may retain its
+// argument.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
 	return m.history.versions(ctx, r, begin, emit)
 }
@@ -133,7 +134,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		for more := true; more; {
 			err := kh.reading(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
-					// The blocks also hold other keys' values, which would fill the cache.
+					// The blocks that are read also hold other keys' values. Keep them from filling the cache.
 					defer kh.backend.cache.Hold()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {

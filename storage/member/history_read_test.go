@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// versions returns a member's versions of a span, and their head.
+// versions calls Member.Versions, and returns the head and the formatted versions.
 func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all []string, err error) {
 	err = n.Versions(n.c.t.Context(), r,
 		func(head *member.VersionsHead) error {
@@ -155,7 +155,7 @@ func TestVersions(t *testing.T) {
 	require.Error(t, n.Versions(ctx, &member.VersionsRequest{Key: []byte(keys[0])}, nil, nil))
 }
 
-// TestEachVersion: a full scan sees the latest writes, spares the block cache, and leaves no files.
+// TestEachVersion: a full scan sees the latest writes, does not fill the block cache, and leaves no files.
 func TestEachVersion(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
@@ -182,7 +182,7 @@ func TestEachVersion(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, names)
 
-	// It also works without room for a copy.
+	// The scan must also work if the state cannot be copied.
 	require.NoError(t, n.fs.RemoveAll("data/checkpoints"))
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)
@@ -198,8 +198,8 @@ func TestEachVersion(t *testing.T) {
 	require.InDelta(t, before, n.CachedBytes(), 100_000, "the cache has grown")
 }
 
-// TestVersionsForgotten compacts versions while they are read. With a history the reader gets all of them,
-// and without one an error.
+// TestVersionsForgotten compacts versions while they are read. With a history the reader gets all of them. Without
+// a history it gets an error.
 func TestVersionsForgotten(t *testing.T) {
 	for _, with := range []bool{true, false} {
 		c := newCluster(t, 1, func(cfg *member.Config) {

@@ -20,7 +20,7 @@ func withHistory(cfg *member.Config) {
 	cfg.History = &member.HistoryConfig{Limits: history.Limits{Retention: time.Hour, MaxBytes: 1 << 30}, Prefix: "/registry"}
 }
 
-// TestHistory reads compacted versions from the data directories, including that of a killed member.
+// TestHistory reads compacted versions from the data directories, including the directory of a killed member.
 func TestHistory(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
@@ -64,7 +64,7 @@ func TestHistory(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
-// history verifies the data directory, and returns the versions of a key in it.
+// history verifies the data directory, and returns the versions of a key that it contains.
 func (n *node) history(key string) (all []string) {
 	t := n.c.t
 	t.Helper()

@@ -21,8 +21,8 @@ func (p place) compare(key []byte, rev mvcc.Revision) int {
 	return p.rev.Compare(rev)
 }
 
-// window collects the requested versions between two places, up to its size limit. Versions may be added in any
-// order, and more than once. The next window begins where this one ends.
+// window collects the requested versions from lo up to hi, within a size limit. Versions may be added in any order,
+// and more than once. The next window begins where this one ends.
 type window struct {
 	wanted VersionsHead
 	// changed and visible are copied from the VersionsRequest.
@@ -37,8 +37,8 @@ type window struct {
 	all   []PastVersion
 	bytes int
 
-	// last is the key that was last passed to wants. isNewer reports whether this key has a requested version
-	// after From, and isOlder whether it has one at or before From.
+	// last is the key that was last passed to wants. isNewer reports whether this key has a requested version after
+	// From. isOlder reports whether it has one at or before From.
 	last             []byte
 	isNewer, isOlder bool
 }
@@ -104,8 +104,8 @@ func (w *window) add(v *mvcc.Version) error {
 	return nil
 }
 
-// shrink sorts the versions, drops duplicates and those replaced before From, and ends the window at its
-// limit.
+// shrink sorts the versions, and drops duplicates and versions that were replaced before From. If the remaining
+// versions exceed the limit, it sets hi and drops those that do not fit.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return place{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -121,7 +121,7 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.ended = place{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.wanted.From {
-				// The version that was current at From may still arrive.
+				// The version that was current at From may still be added.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestWindow adds more versions than fit, in several sorted runs with duplicates. Each requested version must be
-// returned once, in order.
+// TestWindow adds more versions than fit into one window, in several sorted runs with duplicates. Each requested
+// version must be returned once, in order.
 func TestWindow(t *testing.T) {
 	windows := 0
 	for seed := range uint64(300) {

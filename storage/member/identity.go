@@ -86,7 +86,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	return c, nil
 }
 
-// Member returns the member of that name.
+// Member returns the member with the given name.
 func (c InitialCluster) Member(name string) (InitialMember, error) {
 	for _, m := range c.Members {
 		if m.Name == name {
@@ -120,8 +120,8 @@ func ResolveTCP(ctx context.Context, hostPort string) (string, error) {
 	return net.JoinHostPort(best.Unmap().String(), port), nil
 }
 
-// CheckAdvertised checks that the cluster has a member of that name with exactly these
-// --initial-advertise-peer-urls. It resolves host names only if the URLs differ as text.
+// CheckAdvertised checks that the cluster has a member with the given name, and that its peer URLs equal advertised
+// (--initial-advertise-peer-urls). It resolves host names only if the URLs differ as text.
 func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advertised []string, resolve Resolver) error {
 	m, err := c.Member(name)
 	if err != nil {
@@ -179,7 +179,7 @@ func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	})
 }
 
-// differ compares two lists of URLs after mapping their hosts with host.
+// differ compares two lists of URLs after applying the function host to each.
 func differ(a, b []string, host func(*url.URL) (string, error)) error {
 	var lists [2][]string
 	for i, urls := range [][]string{a, b} {
@@ -204,7 +204,7 @@ func differ(a, b []string, host func(*url.URL) (string, error)) error {
 	return nil
 }
 
-// normalizeHost writes an IP address in host:port in its shortest form.
+// normalizeHost rewrites the IP address in a host:port to its shortest form.
 func normalizeHost(hostPort string) string {
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {
@@ -261,8 +261,8 @@ func addedMemberID(peerURLs []string, now time.Time) uint64 {
 	return memberID(peerURLs, strconv.FormatInt(now.Unix(), 10))
 }
 
-// memberID hashes the URLs, as ParseURLs returns them, with the cluster token or
-// the time.
+// memberID hashes peerURLs, which must come from ParseURLs, with suffix. The suffix is the cluster token, or the
+// time at which the member was added.
 func memberID(peerURLs []string, suffix string) uint64 {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + suffix))
 }

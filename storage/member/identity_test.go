@@ -102,7 +102,7 @@ func TestInitialClusterErrors(t *testing.T) {
 			"m1=http://a:1,m1=http://a:1",
 			"initial cluster m1=http://a:1,m1=http://a:1 has duplicate url http://a:1",
 		},
-		// The URLs of both members are equal when joined.
+		// Concatenating each member's URLs gives the same string, and so the same ID.
 		{
 			"m1=unix://a,m1=unix://b,m2=unix://aunix://b",
 			`error setting up initial cluster: the id 730c4f07a1e4cc85 of member "m2" cannot be used; change its peer URLs`,
@@ -190,7 +190,7 @@ func TestCheckAdvertised(t *testing.T) {
 func TestAddedMemberID(t *testing.T) {
 	urls := []string{"http://127.0.0.1:24700", "http://127.0.0.1:24802"}
 	now := time.Unix(1795351046, 999)
-	require.EqualValues(t, 6695790055411928505, addedMemberID(urls, now)) // etcd 3.7.3, at that second
+	require.EqualValues(t, 6695790055411928505, addedMemberID(urls, now)) // the ID that etcd 3.7.3 assigned at that time
 	require.Equal(t, memberID(urls, "1795351046"), addedMemberID(urls, now))
 	require.NotEqual(t, addedMemberID(urls, now), addedMemberID(urls, now.Add(time.Second)))
 	require.Equal(t, ClusterID([]uint64{1, 2}), ClusterID([]uint64{2, 1}))

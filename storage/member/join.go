@@ -19,13 +19,13 @@ type joinAnswer struct {
 	ClusterID uint64 `json:"cluster_id"`
 	Routes    string `json:"routes"`
 	Members   []Info `json:"members"`
-	// Formats is the level that the cluster writes. 0 means the first.
+	// Formats is the format level that the cluster writes. 0 means group.FirstFormats.
 	Formats group.Formats `json:"formats,omitempty"`
 	Origin  origin        `json:"origin,omitzero"`
 }
 
 // joinQuestion selects the members in a joinAnswer. On the wire it is followed by the caller's newest readable
-// format level, as a uvarint; a missing level means the first. It is part of the protocol between members.
+// format level, as a uvarint; a missing level means group.FirstFormats. It is part of the protocol between members.
 type joinQuestion byte
 
 const (
@@ -71,7 +71,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if err != nil {
 		return Identity{}, joinAnswer{}, fmt.Errorf("cannot reach the cluster to join: %w", err)
 	}
-	// As in etcd, the flag must name exactly the cluster's members.
+	// As in etcd, --initial-cluster must name exactly the cluster's members.
 	named := map[string]string{}
 	for _, m := range initial.Members {
 		for _, u := range m.PeerURLs {
@@ -133,8 +133,8 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// meet connects a member that has just joined to the other members. It returns once core's state, which lists
-// them, has arrived.
+// meet connects a member that has just joined to the other members. It returns once this member has received the
+// member list with core's state.
 func (ms *membership) meet(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return

@@ -31,7 +31,7 @@ func (h halfRemoved) RemoveAll(dir string) error {
 	return err
 }
 
-// TestJoinIsKilled: a member that joins is killed at its first start, and starts again.
+// TestJoinIsKilled: a joining member that is killed during its first start can start again.
 func TestJoinIsKilled(t *testing.T) {
 	killed := false
 	c := newCluster(t, 1, func(cfg *member.Config) {

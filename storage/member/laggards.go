@@ -11,17 +11,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A replica that needs truncated log entries receives a snapshot, and then needs the entries after the snapshot.
-// If those were truncated during the transfer, it would need another snapshot, and never catch up. So the leader
-// keeps the log from the snapshot's index until the replica has fetched the rest.
+// A replica that needs truncated log entries receives a snapshot, and then needs the entries after the snapshot. If
+// those were truncated during the transfer, it would need another snapshot, and never catch up. So the leader keeps
+// the log from the snapshot's index until the replica has fetched those entries.
 
 const (
-	// defaultHeldLogBytes is about ten minutes of a busy cluster's writes.
+	// defaultHeldLogBytes holds about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardPatience is the number of election timeouts for which a laggard may be silent.
+	// laggardPatience is the number of election timeouts for which a laggard may be silent before the leader stops
+	// keeping the log for it.
 	laggardPatience = 10
-	// minPause and maxPause bound the backoff after a failed snapshot. The pause also lasts as long as the
-	// attempt did, up to maxCostlyPause.
+	// minPause and maxPause bound the backoff after a failed snapshot. After a long attempt, the backoff is
+	// extended to the attempt's duration, up to maxCostlyPause.
 	minPause       = 500 * time.Millisecond
 	maxPause       = 5 * time.Second
 	maxCostlyPause = time.Minute
@@ -46,7 +47,7 @@ type laggard struct {
 	state    laggardState
 	// behind is the index after which the log is kept, unless state is laggardFailed.
 	behind uint64
-	// failures counts consecutive failed snapshots, and reason is the last error.
+	// failures counts consecutive failed snapshots. reason is the text of the last error.
 	failures int
 	reason   string
 }
@@ -140,9 +141,9 @@ func (ls *laggards) lacks(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// follow takes the leader's progress of all replicas, and drops the laggards that have caught up or are gone. A
-// replica that is receiving a snapshot never counts as gone, because the transfer may delay all its other
-// messages. A replica has caught up when it reaches the index enough, after which the log is kept anyway.
+// follow drops the laggards that have caught up or are gone, according to the replication progress in all. A
+// replica that is receiving a snapshot never counts as gone, because the transfer may delay all its other messages.
+// A replica has caught up when its index is at least enough, because later entries are kept anyway.
 func (ls *laggards) follow(all map[uint64]group.Progress, enough uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leadKeeper moves the leadership of each group to the member that should have it. Only the goroutine of loop uses
-// its state.
+// leadKeeper moves the leadership of each group to the member that should lead it. Only the goroutine that runs
+// loop accesses its fields.
 type leadKeeper struct {
 	*env
 	backend  *backend
@@ -30,12 +30,12 @@ type leadKeeper struct {
 	ledCore bool
 	// waiting counts the ticks for which this member has led core without being the sequencer.
 	waiting int
-	// isSlow reports whether the log write in progress was logged as slow.
+	// isSlow reports whether the log write in progress has already caused a warning that the disk is slow.
 	isSlow bool
 }
 
 // loop makes core's leader lead all groups or, with SpreadLeaders, moves each group to its home member. At each
-// tick it also resends the promise, which may have been lost, and checks for pauses and stalls.
+// tick it also resends the sequencer's promise, which may have been lost, and checks for pauses and stalls.
 func (g *leadKeeper) loop(ctx context.Context) {
 	ticker := g.cfg.Clock.NewTicker(g.cfg.TickInterval)
 	defer ticker.Stop()
@@ -85,7 +85,7 @@ func (g *leadKeeper) lookAt(i int, r *replica, leadsCore bool) {
 	if !leaderless {
 		g.leader[i], g.since[i] = s.Leader, max(g.since[i], 0) // An election is over.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// The leader is lost, so stop waiting for a transfer that was requested from it.
+		// The leader is lost, so stop waiting for a transfer that this member asked it for.
 		g.leader[i], g.since[i] = 0, g.cfg.ElectionTicks
 	}
 	if g.since[i] < g.cfg.ElectionTicks/2 {
@@ -192,9 +192,10 @@ func (g *leadKeeper) lost(id uint64) {
 	g.run(func(ctx context.Context) { g.campaign(ctx, id, rank) })
 }
 
-// campaign starts elections in core to replace the leader gone, until core has a new leader.
+// campaign starts elections in core until core has a new leader. gone is the ID of the lost leader.
 func (g *leadKeeper) campaign(ctx context.Context, gone uint64, rank int) {
-	// The others need a moment to notice the loss. Each member also gives those of lower rank time to win.
+	// The other members need a moment to notice that the leader is lost. Each member also waits for those of lower
+	// rank, so that they can win first.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	for range g.cfg.ElectionTicks / 2 {

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// expiryBatch bounds the number of revocations that are proposed together, and expiryKeys roughly bounds the
-	// number of keys that they delete. Other requests run between two batches. kube-apiserver attaches up to 1,000
-	// events to a lease.
+	// expiryBatch bounds the number of revocations that are proposed together. expiryKeys roughly bounds the number
+	// of keys that they delete; kube-apiserver attaches up to 1,000 events to one lease. Other requests run between
+	// two batches.
 	expiryBatch = 512
 	expiryKeys  = 1000
 	// checkpointBatch bounds the number of leases in one checkpoint.
@@ -34,7 +34,7 @@ type leaseKeeper struct {
 // LeaseInfo describes a lease.
 type LeaseInfo struct {
 	ID int64
-	// GrantedTTL is the full time to live, and TTL the remaining one, in seconds.
+	// GrantedTTL is the full time to live, in seconds. TTL is the number of seconds that remain.
 	GrantedTTL, TTL int64
 	// Keys are the attached keys, sorted, if they were requested.
 	Keys [][]byte
@@ -55,7 +55,7 @@ func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
 
 var errBadLease = errors.New("member: bad lease request or answer")
 
-// serveRenew is LeaseRenew at the sequencer.
+// serveRenew implements LeaseRenew on the sequencer.
 func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
 	id, n := binary.Varint(payload)
 	if n <= 0 {
@@ -109,7 +109,7 @@ func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (Leas
 	return info, err
 }
 
-// serveTimeToLive is LeaseTimeToLive at the sequencer, without the keys.
+// serveTimeToLive implements LeaseTimeToLive on the sequencer. It does not list the keys.
 func (lk *leaseKeeper) serveTimeToLive(ctx context.Context, payload []byte) ([]byte, error) {
 	id, n := binary.Varint(payload)
 	if n <= 0 {
@@ -125,7 +125,7 @@ func (lk *leaseKeeper) serveTimeToLive(ctx context.Context, payload []byte) ([]b
 	return binary.AppendVarint(binary.AppendVarint(nil, granted), remaining), nil
 }
 
-// LeaseKeys returns the keys that are attached to a lease here, in order.
+// LeaseKeys returns the keys that are attached to a lease in this member's state, in order.
 func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	if !m.hold() {
 		return nil, group.ErrStopped
@@ -168,7 +168,7 @@ func (lk *leaseKeeper) expire(ctx context.Context) {
 // expired returns the leases that are to be revoked next, the oldest first.
 func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	return revocationBatch(lk.leases.Expired, func(id int64) int {
-		// This is an estimate. The revocation itself finds all keys.
+		// The count may be inexact, because it only sizes the batch. The revocation itself finds all keys.
 		attached, _ := lk.backend.space.AttachedKeys(ctx, id, expiryKeys)
 		return len(attached)
 	})
@@ -187,7 +187,8 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 	return ids
 }
 
-// revokeExpired proposes the revocations together, so that they share an entry. Each gets its own revision.
+// revokeExpired revokes a batch of expired leases concurrently, so that the revocations share a log entry. Each
+// gets its own revision.
 func (lk *leaseKeeper) revokeExpired(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, id := range lk.expired(ctx) {

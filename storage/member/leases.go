@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leases tracks the applied leases, and for each lease the groups with keys attached to it (docs/protocol.md, 7).
-// It implements evaluate.Leases.
+// leases tracks the applied leases. For each lease it also records which groups have keys attached to it
+// (docs/protocol.md, 7). It implements evaluate.Leases.
 type leases struct {
 	*env
 	backend *backend

@@ -43,7 +43,7 @@ var (
 )
 
 // openLogs opens the logs. Logs in a database stay there as long as an older binary may open the directory. Once
-// the format level rules that out, the first start with enough disk space moves them to files.
+// the format level excludes such binaries, the first start with enough disk space moves them to files.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -90,7 +90,7 @@ func (be *backend) openLogRows() (logRows, error) {
 	return logRows{group.NewRowLogs(db), db}, nil
 }
 
-// movedBytes is roughly how much of a log is moved at once.
+// movedBytes is roughly the size of one batch of entries that moveLogs copies.
 const movedBytes = 4 << 20
 
 // moveLogs copies the logs to files in a temporary directory, and renames it when the copy is complete. After a

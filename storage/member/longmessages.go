@@ -16,10 +16,10 @@ import (
 )
 
 // A raft message may exceed the transport's limit, because the first release logged entries of any length. Such a
-// message gets its own connection, like a snapshot, so that it does not delay other messages. Members of the first
-// release do not accept it.
+// message gets its own connection, like a snapshot, so that it does not delay other messages. Members that run the
+// first release do not accept such connections.
 
-// maxLongMessage is protobuf's limit.
+// maxLongMessage is the maximum size of a protobuf message.
 const maxLongMessage = math.MaxInt32
 
 // longMessages tracks the long messages that are being sent.
@@ -82,7 +82,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 	})
 }
 
-// receiveLong receives a long message for the replica at index place.
+// receiveLong receives a long message for backend.replicas[place].
 func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) error {
 	var payload []byte
 	for {

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestLongMessages: an entry beyond the transport's limit reaches all members, and does not delay other
+// TestLongMessages: an entry that exceeds the transport's size limit reaches all members, and does not delay other
 // entries.
 func TestLongMessages(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// LookIn opens the data directory of a stopped member read-only, and locks it against a start of the member. It
+// LookIn opens the data directory of a stopped member read-only, and locks it so that the member cannot start. It
 // returns ErrLocked if the member is running.
 func LookIn(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.FS == nil {

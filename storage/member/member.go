@@ -11,21 +11,21 @@ import (
 
 // Member is one running member. All methods may be called concurrently.
 //
-// Its parts own their state and their locks. Only Member refers to all of them.
+// Its parts own their state and their locks. Only Member refers to all the parts.
 type Member struct {
 	*env
 	backend *backend
 	network *network
 	seq     *sequencerLink
 
-	// Requests.
+	// The parts that serve requests.
 	reads       *readPath
 	writes      *writePath
 	records     *records
 	leases      *leases
 	leaseKeeper *leaseKeeper
 
-	// The cluster.
+	// The parts that manage the cluster.
 	membership *membership
 	reconfig   *reconfig
 	formats    *formats
@@ -36,7 +36,7 @@ type Member struct {
 	clocks     *clocks
 	tokenKeys  *tokenKeys
 
-	// Old versions, and copies of the data.
+	// The parts that handle old versions and backups.
 	compactions *compactions
 	scrubber    *scrubber
 	tombstones  *tombstoneWriter
@@ -44,7 +44,7 @@ type Member struct {
 	history     *keyHistory
 	backups     *backups
 
-	// The member's condition.
+	// The parts that monitor the member.
 	readiness *readiness
 	health    *health
 	pauses    *pauses

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// start opens a single member on fs. The functions in more modify its Config.
+// start opens a single member on fs. Each optional function can modify its Config.
 func start(t *testing.T, fs engine.FS, routes *route.Table, more ...func(*member.Config)) *member.Member {
 	t.Helper()
 	cfg := member.Config{
@@ -57,8 +57,7 @@ func do(t *testing.T, m *member.Member, op evaluate.Op) evaluate.Result {
 	return res
 }
 
-// TestLeaseBetweenSequencers: a lease request that arrives just after the end of an epoch waits for the
-// next one.
+// TestLeaseBetweenSequencers: a lease request that arrives just after the end of an epoch waits for the next epoch.
 func TestLeaseBetweenSequencers(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	defer func() { require.NoError(t, m.Close()) }()
@@ -178,7 +177,8 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 }
 
 // onlyNewest returns the disk after a power loss in which name is the only unsynced directory entry that survives.
-// File systems need not persist entries in order. It returns nil if name was synced, or its directory was not.
+// File systems need not persist entries in order. onlyNewest returns nil if name is already durable, or if its
+// directory is not.
 func onlyNewest(mem *engine.MemFS, name string) *engine.MemFS {
 	left := mem.CrashClone(engine.CrashCloneCfg{})
 	if _, err := left.Stat(name); err == nil {

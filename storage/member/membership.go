@@ -41,7 +41,8 @@ type membership struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// members is sorted by ID.
 	members []Info
-	// removed holds the former members. refused holds the former members that no local group needs any more.
+	// removed holds the former members. refused holds those whose connections are refused, because no local group
+	// needs them any more.
 	removed, refused map[uint64]bool
 }
 
@@ -68,8 +69,7 @@ func find(members []Info, id uint64) (Info, bool) {
 	return members[i], true
 }
 
-// MembersNow returns the cluster's members with every change that was acknowledged
-// before the call.
+// MembersNow returns the cluster's members, including every change that was acknowledged before the call.
 func (m *Member) MembersNow(ctx context.Context) ([]Info, error) {
 	reply, err := m.seq.ask(ctx, methodMembersNow, nil)
 	if err != nil {

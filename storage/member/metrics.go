@@ -27,7 +27,7 @@ type metrics struct {
 	slowApplies           atomic.Int64
 	ranges, txns, reading atomic.Int64
 	slowReads, badReads   atomic.Int64
-	// compacted is the Unix time at which the last scrub ended.
+	// compacted is the Unix time at which the scrubber last finished deleting compacted versions.
 	compacted atomic.Int64
 
 	logStalls, stateStalls engine.Stalls
@@ -36,7 +36,7 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics makes and registers the metrics that other code updates. reg may be nil.
+// newMetrics creates and registers the metrics that other code updates. reg may be nil.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -80,7 +80,7 @@ func (m *metrics) Observe(seconds float64) {
 	}
 }
 
-// promotion counts an attempt to promote a learner. The label is one of a fixed set of errors.
+// promotion counts an attempt to promote a learner. A failure is labelled with one of a fixed set of errors.
 func (m *metrics) promotion(err error) {
 	if err == nil {
 		m.promoted.Inc()
@@ -95,7 +95,7 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation counts a linearizable read that could not be confirmed.
+// confirmation takes the outcome of a linearizable read's confirmation, and counts it if it is a failure.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

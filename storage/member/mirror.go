@@ -7,7 +7,7 @@ const (
 	MirrorOn    = "on"
 )
 
-// loadMirroring loads MirrorTable from this member's replica of core. It runs before the write to the table is
+// loadMirroring loads MirrorTable from this member's replica of core. It runs before a write to the table is
 // acknowledged, so the sequencer evaluates every later request with the new value. A Mirror request waits for the
 // requests that were already in flight.
 func (m *Member) loadMirroring() error {
@@ -17,7 +17,8 @@ func (m *Member) loadMirroring() error {
 	}
 	_, on := rows[MirrorOn]
 	m.mirroring.Store(on)
-	// Clients have renewed their leases at the source, so the leases get extra time when mirroring ends.
+	// During mirroring, clients renew their leases at the source cluster, so the leases get extra time when
+	// mirroring ends.
 	m.leases.Pause(on, m.cfg.electionTimeout())
 	return nil
 }

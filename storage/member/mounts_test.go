@@ -54,7 +54,7 @@ func (m *mounts) RemoveAll(dir string) error {
 	names, lerr := m.List(dir)
 	err = errors.Join(err, lerr)
 	for _, name := range names {
-		if name != "lost+found" { // It belongs to root.
+		if name != "lost+found" { // The root user owns lost+found.
 			err = errors.Join(err, m.FS.RemoveAll(m.PathJoin(dir, name)))
 		}
 	}
@@ -68,8 +68,8 @@ func (m *mounts) Rename(from, to string) error {
 	return m.FS.Rename(from, to)
 }
 
-// TestMountPoints: each subdirectory of a data directory may be a mount point, whether the member uses it or not, in a
-// new data directory and in one of an older binary.
+// TestMountPoints: each subdirectory of a data directory may be a mount point, whether the member uses it or not.
+// The test covers a new data directory, and one that an older binary has created.
 func TestMountPoints(t *testing.T) {
 	for _, dir := range []string{"log", "raft", "state", "history", "checkpoints"} {
 		for _, older := range []bool{false, true} {
@@ -82,7 +82,7 @@ func TestMountPoints(t *testing.T) {
 					require.Equal(t, rev, do(t, m, &evaluate.Put{Key: []byte("k")}).Revision)
 				}
 				if older {
-					if dir != "raft" { // Only newer binaries have it.
+					if dir != "raft" { // Only newer binaries create this directory.
 						disk.mount(t, "data/"+dir)
 					}
 					m := start(t, disk, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })

@@ -17,8 +17,8 @@ type network struct {
 
 	// peers is nil if the member has no peer listeners.
 	peers *peer.Transport
-	// ticks counts the ticks of leadKeeper.loop. heard has, for each other member, the tick of its last raft
-	// message.
+	// ticks counts the ticks of leadKeeper.loop. heard maps each other member to the tick at which its last raft
+	// message arrived.
 	ticks atomic.Uint64
 	heard sync.Map
 	// leaving holds the IDs of the members that have announced that they are stopping, until they reconnect.
@@ -48,7 +48,7 @@ func (nw *network) callMember(ctx context.Context, id uint64, method byte, paylo
 	return reply, nil
 }
 
-// untilAnswered repeats ask until it succeeds or the member disconnects.
+// untilAnswered repeats ask until it succeeds or the member with the given ID disconnects.
 func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
 	for nw.isConnected(id) && ask(ctx, id) != nil {
 		if nw.sleep(ctx, nw.cfg.electionTimeout()); ctx.Err() != nil {
@@ -85,16 +85,16 @@ func (nw *network) isConnected(id uint64) bool {
 // isAway reports whether a member is disconnected or silent.
 func (nw *network) isAway(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
 
-// heardFrom records that a raft message of a member has arrived.
+// heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.heard.Store(id, nw.ticks.Load()) }
 
-// isSilent reports whether a member has sent nothing for about an election timeout. It is then cut off or
+// isSilent reports whether a member has sent nothing for about an election timeout. Such a member is partitioned or
 // paused, though its connection may still be open.
 func (nw *network) isSilent(id uint64) bool {
 	return nw.silentTicks(id) > max(nw.cfg.ElectionTicks-2, 0)
 }
 
-// silentTicks returns the ticks since a member's last raft message, 0 if it has never sent one.
+// silentTicks returns the number of ticks since a member's last raft message, or 0 if it has never sent one.
 func (nw *network) silentTicks(id uint64) int {
 	at, ok := nw.heard.Load(id)
 	if !ok {
@@ -109,13 +109,13 @@ func (nw *network) isGone(id uint64) bool {
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardPatience*nw.cfg.ElectionTicks)
 }
 
-// isLeaving reports whether a member has announced its stop.
+// isLeaving reports whether a member has announced that it is stopping.
 func (nw *network) isLeaving(id uint64) bool {
 	_, ok := nw.leaving.Load(id)
 	return ok
 }
 
-// connectedSince returns the time at which a member has connected, or zero if it is not connected.
+// connectedSince returns the time at which a member connected, or zero if it is not connected.
 func (nw *network) connectedSince(id uint64) time.Time {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
@@ -131,8 +131,8 @@ func (nw *network) connectedMembers() (ids []uint64) {
 	return ids
 }
 
-// countHealthy counts this member, plus the other members that are not silent and have been connected for the
-// duration atLeast.
+// countHealthy counts this member, plus the other members that are not silent and have been connected for atLeast
+// or longer.
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()

@@ -2,7 +2,7 @@ package member
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// observer passes the events of the replica at index place to the parts of the member.
+// observer passes the events of backend.replicas[place] to the parts of the member.
 type observer struct {
 	m     *Member
 	place int
@@ -36,7 +36,7 @@ func (o observer) Restoring(floor int64) {
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
 	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
-	// The snapshot may have versions that were already deleted here.
+	// The snapshot may contain compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
 	if !o.isCore() {

@@ -86,7 +86,7 @@ func (m *Member) open(ctx context.Context) error {
 	return nil
 }
 
-// openReplicas opens every group's state and log, and bootstraps new ones.
+// openReplicas opens every group's state and log, and bootstraps the groups that are new.
 func (m *Member) openReplicas() error {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	voters, rows, err := m.backend.founders()
@@ -161,7 +161,7 @@ func (m *Member) openLine() error {
 	return nil
 }
 
-// evaluation returns the configuration of evaluation that all groups share.
+// evaluation returns the evaluate.Config that all groups share.
 func (m *Member) evaluation() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: m.minTTL(), Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
@@ -242,7 +242,7 @@ func (m *Member) advanced() {
 	m.writes.releaseAnswers()
 }
 
-// forgot is called when the revision line has dropped events that waited for a slow group.
+// forgot is called when the revision line has dropped events that it had buffered while a slow group caught up.
 func (m *Member) forgot() {
 	if skipped, ok := m.forgotten.Allow(m.cfg.Clock.Now()); ok {
 		m.cfg.Logger.Warn("dropped buffered events because a group lags behind; watches will read them from the store",

@@ -22,9 +22,9 @@ func TestFailureWhileOpening(t *testing.T) {
 	failed := make(chan error, 1)
 	clk := &countingClock{}
 	reg := &stepRegisterer{Registerer: prometheus.NewRegistry(), steps: map[string]func(){
-		// Before the groups start.
+		// This metric is registered before the groups start.
 		"etcd_debugging_lease_granted_total": func() { broken.Store(true) },
-		// After the groups start, and before the member's workers do.
+		// This metric is registered after the groups start, and before the member's workers start.
 		"etcd_server_has_leader": func() { require.Error(t, <-failed) },
 	}}
 	m, err := member.Open(t.Context(), member.Config{
@@ -53,7 +53,7 @@ func TestOtherInitialCluster(t *testing.T) {
 			Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})),
 		})
 		require.NoError(t, err)
-		require.NoError(t, m.Close()) // Nothing writes to log any more.
+		require.NoError(t, m.Close()) // After Close it is safe to read log.
 		return log.String()
 	}
 	const warning = "belongs to another cluster"

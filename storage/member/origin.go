@@ -24,7 +24,7 @@ const originName = "ORIGIN"
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
-	// Source names the backup or snapshot. It is empty if an older version has restored the member.
+	// Source names the backup or snapshot. It is empty if the member was restored by an older version.
 	Source string `json:"source,omitempty"`
 }
 
@@ -70,9 +70,9 @@ func (d *DataDir) writeOrigin(o origin) error {
 	return nil
 }
 
-// loadOrigin reads ORIGIN. If an older version has restored the member, and it has never run, the origin
-// is taken from core's state.
-// REQUIRES: this start has not bootstrapped core.
+// loadOrigin reads ORIGIN. If the member was restored by an older version and has never run, there is no such file,
+// and the origin is taken from core's state.
+// REQUIRES: this process has not bootstrapped core.
 func (be *backend) loadOrigin(core *replica) error {
 	content, err := be.dir.readFile(originName)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -91,10 +91,10 @@ func (be *backend) loadOrigin(core *replica) error {
 	return nil
 }
 
-// checkRestored refuses the first start after a restore if this member has already served in the
-// cluster that began with the same restore. It would have forgotten its votes and the writes that it
-// acknowledged. This happens if a volume is lost while an init container still restores.
-// REQUIRES: loadOrigin.
+// checkRestored refuses the first start after a restore if this member has already served in the cluster that began
+// with the same restore. It would have forgotten its votes and the writes that it acknowledged. This happens if a
+// volume is lost and an init container runs the restore again.
+// REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(core *replica) error {
 	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() || len(others) == 0 {

@@ -18,8 +18,7 @@ type patienceKey struct{}
 // isPatient reports whether a request times out on lack of progress instead of after a fixed time.
 func isPatient(ctx context.Context) bool { return ctx.Value(patienceKey{}) != nil }
 
-// patiently runs fn with a context that lasts for the request time, and longer while the sequencer makes
-// progress.
+// patiently runs fn with a context that outlasts the request timeout for as long as the sequencer makes progress.
 func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) error) error {
 	patient, cancel := context.WithCancelCause(context.WithValue(ctx, patienceKey{}, true))
 	defer cancel(nil)
@@ -36,8 +35,8 @@ func (wp *writePath) patiently(ctx context.Context, fn func(context.Context) err
 	return err
 }
 
-// waitForIdle calls worked after the delay first, and then at intervals of step. It returns when two calls in a
-// row return the same value, worked fails, or ctx ends.
+// waitForIdle polls worked. The parameter first is the delay before the first call, and step is the interval
+// between later calls. It returns when two calls in a row return the same value, worked fails, or ctx ends.
 func waitForIdle(ctx context.Context, clk clock.Clock, first, step time.Duration, worked func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(first)
 	defer timer.Stop()
@@ -64,7 +63,7 @@ func (be *backend) worked() (n int64) {
 	return n
 }
 
-// askWorked returns the sequencer's value of worked.
+// askWorked returns the result of backend.worked on the sequencer.
 func (wp *writePath) askWorked(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
 		return wp.backend.worked(), nil

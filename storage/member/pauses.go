@@ -11,8 +11,8 @@ type pauses struct {
 	backend *backend
 	seq     *sequencerLink
 
-	// ticked is the time of the last tick. doubtUntil is one election timeout after the last pause. Both are
-	// durations since env.began.
+	// ticked is the time of the last tick. doubtUntil is one election timeout after the process was last paused.
+	// Both are durations since env.began.
 	ticked, doubtUntil atomic.Int64
 }
 

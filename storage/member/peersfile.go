@@ -11,7 +11,7 @@ import (
 // one per line. It is part of the file format, and should not be changed.
 const peersName = "PEERS"
 
-// rememberPeers writes PEERS. It is durable once the directory is bound.
+// rememberPeers writes PEERS. The file is durable once Bind has returned.
 // REQUIRES: the directory is new.
 func (d *DataDir) rememberPeers(urls []string) error {
 	return d.writeFile(peersName, []byte(strings.Join(urls, "\n")+"\n"), true)

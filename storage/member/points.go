@@ -29,7 +29,7 @@ type pointAnswer struct {
 	err   error
 }
 
-// point returns the read point for a linearizable read of the groups.
+// point returns the read point for a linearizable read of the given groups.
 func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	if rp.seq.isLocal.Load() {
 		return rp.seq.localPoint(ctx, groups)
@@ -54,7 +54,7 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 	}
 }
 
-// askPoints calls the sequencer until no read waits.
+// askPoints calls the sequencer until no more reads are waiting.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {
@@ -128,7 +128,7 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 // localPoint confirms this member's epoch, and returns a read point.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	// Like the point's revision, compacted covers everything that was acknowledged before the call.
+	// Like the point's revision, compacted reflects every compaction that was acknowledged before the call.
 	compacted := sl.backend.space.Compacted()
 	sl.local.ReadPoint(groups, func(p revline.Point, err error) {
 		p.Compacted = compacted

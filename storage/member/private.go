@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 )
 
-// MakePrivate removes the group and other permissions from the member's files in a data directory, which released
-// versions created according to the umask. It does not change the directory itself or the operator's files in it.
-// It continues after errors, and returns the first.
+// MakePrivate removes the group and other permissions from the member's files in a data directory. Earlier releases
+// created these files with whatever permissions the umask allowed. It does not change the directory itself or the
+// operator's files in it. It continues after errors, and returns the first.
 func MakePrivate(dir string) error {
 	var first error
 	note := func(err error) {
@@ -22,7 +22,7 @@ func MakePrivate(dir string) error {
 		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
 		versionName, tempName, lockName, holderName, peersName, originName,
 	} {
-		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // It may be a link to another disk.
+		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // name may be a link to another disk.
 		if err == nil {
 			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
 				if filepath.Base(path) == lostAndFound {
@@ -40,5 +40,5 @@ func MakePrivate(dir string) error {
 	return first
 }
 
-// OthersMode has the permission bits that no file of a member may have.
+// OthersMode holds the permission bits that no file of a member may have.
 const OthersMode = 0o077

@@ -4,10 +4,11 @@ import "encoding/binary"
 
 const (
 	// progressGroup is the raft group number in the messages of WantProgress. No group has this number, so older
-	// members ignore the messages. The payload is the revision as a uvarint, followed by the key. Both are part of
-	// the protocol between members.
+	// members ignore the messages. The payload is the revision as a uvarint, followed by the key. The number and
+	// the payload are part of the protocol between members.
 	progressGroup = 0
-	// maxProgressKey bounds the key. The key of a Kubernetes resource has at most about 320 bytes.
+	// maxProgressKey bounds the length of the key in such a message. The key of a Kubernetes resource has at most
+	// about 320 bytes.
 	maxProgressKey = 1024
 )
 

@@ -17,30 +17,30 @@ const (
 	methodRenew
 	methodTimeToLive
 	methodMembers
-	// methodJoin goes to any member. The caller does not know the cluster yet.
+	// methodJoin may be called on any member. The caller does not know the cluster yet.
 	methodJoin
 	methodRecords
 	methodMembersNow
-	// methodHash goes to any member.
+	// methodHash may be called on any member.
 	methodHash
 	// methodDoChecked is methodDo with a TableVersion before the request.
 	methodDoChecked
-	// methodCaughtUp goes to a group's leader.
+	// methodCaughtUp is called on a group's leader.
 	methodCaughtUp
-	// methodFormats goes to any member.
+	// methodFormats may be called on any member.
 	methodFormats
-	// methodTime goes to any member.
+	// methodTime may be called on any member.
 	methodTime
-	// methodReach goes to any member.
+	// methodReach may be called on any member.
 	methodReach
-	// methodTokenKeys goes to any member.
+	// methodTokenKeys may be called on any member.
 	methodTokenKeys
 	methodWorked
-	// methodLeaving goes to any member. The caller is stopping.
+	// methodLeaving may be called on any member. It announces that the caller is stopping.
 	methodLeaving
-	// methodReport goes to any member.
+	// methodReport may be called on any member.
 	methodReport
-	// methodAudit goes to any member.
+	// methodAudit may be called on any member.
 	methodAudit
 )
 
@@ -55,7 +55,7 @@ func isForSequencer(method byte) bool {
 }
 
 // remoteErrors maps codes to the errors that members send each other. The codes are part of the protocol between
-// members. Code 0 is an error that has only a text.
+// members. Code 0 stands for any other error, of which only the message is sent.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,
 	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, 8: group.ErrTooLargeYet,

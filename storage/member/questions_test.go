@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// deafListener is a listener whose existing connections stop reading when isDeaf is set. Connections accepted
-// after that work normally.
+// deafListener is a listener whose existing connections stop reading once isDeaf is set. Connections accepted after
+// that work normally.
 type deafListener struct {
 	net.Listener
 	isDeaf atomic.Bool
@@ -51,7 +51,7 @@ func (c *deafConn) Close() error {
 	return c.Conn.Close()
 }
 
-// calls returns the number of a member's unanswered calls, or 0 while one is still unsent.
+// calls returns the number of a member's unanswered calls, or 0 while any call is still unsent.
 func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	t.Helper()
 	families, err := reg.Gather()

@@ -45,14 +45,15 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.holdBack(ctx, r, l, max(pauseAfter(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Raft attributes an outcome to its latest request in the current term, so do not report an older one.
+		// Raft applies a reported outcome to its latest snapshot request in the current term. So do not report the
+		// outcome of an older request.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
 	})
 }
 
-// streamSnapshot sends the current rows of r.
+// streamSnapshot sends the current state of r as a snapshot.
 func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *raftpb.Message, l *laggard) error {
 	export, err := r.store.Export(snapshotChunk)
 	if err != nil {
@@ -93,7 +94,7 @@ func pauseAfter(failures int) time.Duration {
 	return min(pause, maxPause)
 }
 
-// holdBack waits for d before the next snapshot to a replica. It returns early if the member reconnects,
+// holdBack waits for d before the next snapshot to a replica. It returns early if that replica's member reconnects,
 // because the fault may have been fixed.
 func (rt *raftTransport) holdBack(ctx context.Context, r *replica, l *laggard, d time.Duration) {
 	before := rt.network.connectedSince(l.to)
@@ -130,7 +131,7 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
-		return nil // The receiver then skips the check.
+		return nil // The receiver then skips checkRoom.
 	}
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
@@ -193,7 +194,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	return nil
 }
 
-// receivedRows are the rows of a received snapshot, in files beside the state.
+// receivedRows holds the rows of a received snapshot. They stay in separate files until Commit adds them to the
+// state.
 type receivedRows struct {
 	*mvcc.Ingest
 	store *mvcc.Store

@@ -39,14 +39,14 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		return len(msg.GetContext()) == 0 // Reads wait for a heartbeat that confirms an epoch.
+		return len(msg.GetContext()) == 0 // A heartbeat with a context confirms an epoch, and reads wait for it.
 	case raftpb.MsgApp:
-		// An empty append only carries the commit index. If this member is the sequencer, it soon sends an entry
-		// or a promise, without which the receiver cannot advance anyway. If another member is the sequencer, it
+		// An empty append only carries the commit index. If this member is the sequencer, it soon sends an entry or
+		// a promise, and the receiver cannot advance before that anyway. If another member is the sequencer, it
 		// needs the commit index at once to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// The response to an empty append repeats the last index.
+		// A response that repeats the previous index answers an empty append, and can wait.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

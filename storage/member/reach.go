@@ -13,8 +13,8 @@ import (
 // it lagged in a group, or was receiving a snapshot, all requests would wait for it. So leadership is not
 // transferred to such a member, and the member delays its own campaigns.
 
-// serveReach returns the applied index of each group, in the order of their IDs, or nothing if this member
-// cannot be the sequencer. The encoding is part of the protocol between members.
+// serveReach returns the applied index of each group, in the order of their IDs, or nil if this member cannot be
+// the sequencer. The encoding is part of the protocol between members.
 func (ho *handover) serveReach() []byte {
 	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
 		return nil

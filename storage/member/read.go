@@ -37,7 +37,7 @@ type readPath struct {
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	groups := m.leases.groupsOf(op)
 	if checked.Version > 0 && !serializable {
-		groups = groups.With(mvcc.CoreGroup) // Core has the records.
+		groups = groups.With(mvcc.CoreGroup) // The records are stored in core.
 	}
 	res, err := m.reads.atHead(ctx, groups, serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
@@ -51,9 +51,9 @@ func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, ch
 	return res, err
 }
 
-// atHead calls read with the revision to read at. It retries at a newer revision if a compaction has
-// overtaken the read. The compaction may have deleted versions that the read needs, or a transaction may
-// have chosen its branch before the compaction and failed in the branch after it.
+// atHead calls read with the revision to read at. It retries at a newer revision if that revision was compacted
+// during the read. The compaction may have deleted versions that the read needs, or a transaction may have chosen
+// its branch before the compaction and failed in the branch after it.
 func (rp *readPath) atHead(
 	ctx context.Context, groups mvcc.GroupSet, serializable bool, read func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
@@ -88,15 +88,15 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 }
 
 // RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the
-// first error from w. The Result has Revision, More and Count, and no KVs. The table version is checked just
-// before w.Begin is called, or at the end if w.Begin is nil.
+// first error from w. In the Result, Revision, More and Count are set, and KVs is empty. The table version is
+// checked just before w.Begin is called, or at the end if w.Begin is nil.
 func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
 	groups := m.leases.groupsOf(r)
 	if checked.Version > 0 && !serializable {
-		groups = groups.With(mvcc.CoreGroup) // Core has the records.
+		groups = groups.With(mvcc.CoreGroup) // The records are stored in core.
 	}
 	walk, begun := *w, false
 	if w.Begin != nil {
@@ -118,7 +118,8 @@ func (m *Member) RangeStream(
 	return res, err
 }
 
-// revision returns the revision for a read of the groups, once they have applied everything up to it.
+// revision chooses the revision for a read of the given groups, and waits until they have applied everything up to
+// it.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
 	// The sequencer needs no confirmation for a serializable read, or if it is the only voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.Sole()) {
@@ -132,8 +133,8 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 	return rp.confirmed(ctx, groups)
 }
 
-// confirmed returns a revision that includes every write acknowledged before the call, once the groups have
-// applied it here.
+// confirmed returns a revision that includes every write acknowledged before the call. It waits until the given
+// groups have applied that revision on this member.
 func (rp *readPath) confirmed(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	ctx, cancel := rp.bounded(ctx)
 	defer cancel()
@@ -175,7 +176,7 @@ func (m *Member) Revision() int64 { return m.backend.line.Present() }
 // Closed returns the greatest revision up to which everything is applied here.
 func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 
-// Compacted returns the compacted revision, 0 if there never was a compaction.
+// Compacted returns the compacted revision, or 0 if there never was a compaction.
 func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 
 // Changes calls fn for every change in the span (key, end) with a main revision in [from, to], in revision
@@ -192,8 +193,8 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes of a closed main revision, or returns mvcc.ErrCompacted. The returned
-// function each works like Changes, and may be called once. The function done releases the view.
+// ChangesAt opens a view of the changes in a closed main revision, or returns mvcc.ErrCompacted. It returns two
+// functions. The first walks the changes as Changes does, and may be called once. The second releases the view.
 func (m *Member) ChangesAt(rev int64) (each func(context.Context, func(*mvccpb.Event) error) error, done func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped

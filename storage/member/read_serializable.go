@@ -32,7 +32,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// The revision in the header may decrease, but no key of a single group reverts to an older version.
+		// The revision in the response header may then decrease. But a read within one group never returns an older
+		// version of a key than before.
 		rev = rp.backend.line.Complete(groups)
 	}
 	return rev, err
@@ -52,14 +53,15 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Nothing can be read below the compacted revision, so this wait has no bound.
+	// Nothing can be read below the compacted revision, so this wait has no timeout.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck returns the result of wait, or errStuck. It interrupts wait at every tick to call isStuck.
+// unlessStuck calls wait and returns its result. At every tick it interrupts wait, and returns errStuck if isStuck
+// reports true.
 func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -72,8 +74,8 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether the closed revision is stalled below the present one, and waiting will not help:
-// the member reaches no quorum, or no sequencer has advanced the revision for an election timeout.
+// isStuck reports whether the closed revision is stalled below Line.Present, and waiting will not help: the member
+// cannot reach a quorum, or no sequencer has advanced the revision for an election timeout.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {

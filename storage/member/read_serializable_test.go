@@ -65,7 +65,7 @@ func (l *lagging) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements revline.Sink.
 func (l *lagging) Restored(int64) {}
 
-// apply makes the group at index place apply an entry with a revision.
+// apply makes the group at index place apply an entry with the given revision.
 func (l *lagging) apply(place int, revision int64, out *mvcc.Outcome) {
 	a := &l.applied[place]
 	a.Index++
@@ -81,7 +81,7 @@ func (l *lagging) decide(revisions ...int64) {
 	}
 }
 
-// promise delivers a promise that the applied entries contain every change up to the revision closed.
+// promise delivers a promise that the applied entries contain every change up to the given revision.
 func (l *lagging) promise(closed int64) {
 	l.backend.line.Promised(revline.Promise{Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index}})
 }
@@ -148,8 +148,8 @@ func TestShownWithoutPromise(t *testing.T) {
 	}
 }
 
-// A member that has applied the snapshot of only one group can serve no read. It still counts as alive, because a
-// restart would not help.
+// A member that has applied a snapshot in only one of its groups cannot serve any read. It still counts as alive,
+// because a restart would not help.
 func TestAliveBetweenSnapshots(t *testing.T) {
 	l := newLagging(t)
 	l.backend.space.SetCompacted(10)

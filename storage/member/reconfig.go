@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Errors of membership changes. They correspond to etcd's.
+// Errors of membership changes. They correspond to etcd's errors.
 var (
-	// ErrRemoved stops a member that was removed from its cluster.
+	// ErrRemoved is the failure with which a member stops after it was removed from its cluster.
 	ErrRemoved = errors.New("member: this member was removed from the cluster")
 	// ErrMemberNotFound means that no member has the ID.
 	ErrMemberNotFound = errors.New("member: no such member")
@@ -27,7 +27,7 @@ var (
 	ErrNotLearner = errors.New("member: only a learner can be promoted")
 	// ErrLearnerNotReady means that a learner lags too far behind to be promoted.
 	ErrLearnerNotReady = errors.New("member: the learner is not in sync with the leader yet")
-	// ErrTooManyLearners means that the cluster has Config.MaxLearners learners.
+	// ErrTooManyLearners means that the cluster already has Config.MaxLearners learners.
 	ErrTooManyLearners = errors.New("member: too many learners")
 	// ErrNotEnoughStarted means that a change would lose the quorum, because too few members have started.
 	ErrNotEnoughStarted = errors.New("member: not enough started members")
@@ -53,12 +53,12 @@ type reconfig struct {
 type memberChange struct {
 	Kind group.ConfChange `json:"kind"`
 	Info Info             `json:"info"`
-	// Promote means that AddVoter promotes a learner. Publish means that UpdateMember sets the name and the
-	// client URLs.
+	// Promote is set if an AddVoter change promotes a learner. Publish is set if an UpdateMember change sets the
+	// name and the client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
-	// Again means that an earlier attempt had an unknown outcome. A change that is already made then counts
-	// as a success.
+	// Again means that an earlier attempt had an unknown outcome. If that attempt made the change, this attempt
+	// succeeds too.
 	Again bool `json:"again,omitempty"`
 }
 
@@ -82,7 +82,7 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	}
 }
 
-// MemberRemove removes a member, and returns the others.
+// MemberRemove removes a member, and returns the remaining members.
 func (m *Member) MemberRemove(ctx context.Context, id uint64) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.RemoveReplica, Info: Info{ID: id}})
 }
@@ -97,8 +97,8 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 	return m.reconfig.request(ctx, memberChange{Kind: group.AddVoter, Info: Info{ID: id}, Promote: true})
 }
 
-// request asks the sequencer for a change, and returns the resulting members. The sequencer often loses its
-// leadership or its connection through a change. The request is then repeated at the next sequencer.
+// request asks the sequencer for a change, and returns the resulting members. A change often makes the sequencer
+// lose its leadership or its connection. The request is then repeated at the next sequencer.
 func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, error) {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
@@ -114,7 +114,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isMade(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// The others no longer talk to this member, which may not even have applied its removal.
+			// This member may never apply its own removal, because the others no longer talk to it. So omit it from
+			// the list here.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
@@ -126,8 +127,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	return decodeMembers(reply)
 }
 
-// serveMembersNow is MembersNow at the sequencer. Once it has confirmed its epoch, it has applied every
-// acknowledged change.
+// serveMembersNow implements MembersNow on the sequencer. Once the sequencer has confirmed its epoch, it has
+// applied every acknowledged change.
 func (rc *reconfig) serveMembersNow(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -178,10 +179,10 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// noteChange waits until each group has committed an entry after the change. A member that has such an
-// entry knows after a crash that the change is committed. So any majority of the new members can elect a
-// leader, even if all are killed right after the answer. A cluster of two needs no such entry, because its
-// majority is both members.
+// noteChange waits until each group has committed an entry after the change. A member that has such an entry knows
+// after a crash that the change is committed. So any majority of the new members can elect a leader, even if all
+// members are killed right after the change is acknowledged. A cluster of two needs no such entry, because its
+// majority consists of both members.
 //
 // As in etcd, a change is acknowledged even if it loses the quorum because the new member has not started. In that
 // case noteChange returns at once, because without a quorum this member soon stops leading. If the quorum is lost
@@ -207,7 +208,7 @@ func (rc *reconfig) noteChange(ctx context.Context) error {
 		}
 	})
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, group.ErrTimeout) {
-		return nil // The change is made.
+		return nil // The change itself has succeeded.
 	}
 	return err
 }
@@ -227,7 +228,8 @@ func (rc *reconfig) isMade(change memberChange) bool {
 	}
 }
 
-// makeChange makes a change in core, after the steps that the other groups must take first.
+// makeChange checks a membership change, makes the changes that the other groups need first, and then makes it in
+// core.
 func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.checkChange(ctx, &change); err != nil {
 		return err
@@ -287,7 +289,7 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	})
 }
 
-// followInAll changes the replicas of every group except core, one step at a time, until they equal to.
+// followInAll changes the replicas of every group except core, one step at a time, until they equal the given set.
 func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
@@ -305,8 +307,8 @@ func (rc *reconfig) followInAll(ctx context.Context, to group.Replicas) error {
 	return nil
 }
 
-// step returns the next step from one set of replicas to another. Additions come before removals, so that
-// the group does not shrink on the way.
+// step returns the next change that is needed to turn one set of replicas into another. Additions come before
+// removals, so that the group does not shrink temporarily.
 func step(from, to group.Replicas) (change group.ConfChange, id uint64, ok bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {

@@ -8,8 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// checkChange applies etcd's checks to a change, and fills in the member's fields that the change leaves as they
-// are.
+// checkChange applies etcd's checks to a change, and completes change.Info with the member's unchanged fields.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
 	have, found := find(members, change.Info.ID)
@@ -67,8 +66,8 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd, assume that the new member never starts, even if it is a learner. A single member is
-	// exempt, or it could never grow.
+	// As in etcd, assume that the new member never starts, even if it is a learner. A single member is exempt,
+	// because otherwise its cluster could never grow.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}
@@ -88,7 +87,7 @@ func (rc *reconfig) checkRemove(members []Info, gone Info) error {
 		return ErrNotEnoughStarted
 	}
 	if gone.ID != rc.id.MemberID && rc.network.isAway(gone.ID) {
-		return nil // It is not part of the current quorum.
+		return nil // The member to remove is not part of the current quorum.
 	}
 	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
 		return ErrUnhealthy

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// caughtUp is the percentage of the log that a learner needs to be promoted, as in etcd. A learner that lacks at
-// most underWay entries also qualifies, because these may still be in flight.
+// caughtUp is the percentage of the log that a learner must have received before it can be promoted, as in etcd. A
+// learner that lacks at most underWay entries also qualifies, because these may still be in flight.
 const (
 	caughtUp = 90
 	underWay = 16
@@ -19,7 +19,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	ctx, cancel := rc.bounded(ctx)
 	defer cancel()
 	err := rc.inSync(ctx, learner.ID)
-	// Retry while a group is between leaders.
+	// Retry while a group has no leader.
 	for errors.Is(err, group.ErrNoLeader) {
 		if err = rc.seq.awaitChange(ctx); err == nil {
 			err = rc.inSync(ctx, learner.ID)
@@ -46,8 +46,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member could be promoted, if it is a learner. Tools promote a learner as soon
-// as it is ready.
+// waitInSync waits until this member is a voter, or a learner that could be promoted. Tools promote a learner as
+// soon as it reports that it is ready.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -57,7 +57,7 @@ func (rc *reconfig) waitInSync(ctx context.Context) {
 	}
 }
 
-// caughtUpQuestion asks a group's leader whether a learner is in sync there.
+// caughtUpQuestion asks a group's leader whether a learner is in sync in that group.
 type caughtUpQuestion struct {
 	// Place is the group's index in the order of the groups' IDs.
 	Place   int    `json:"part"`
@@ -93,7 +93,7 @@ func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, 
 	return nil, rc.isCaughtUp(ctx, q)
 }
 
-// isCaughtUp is askCaughtUp at the leader.
+// isCaughtUp implements askCaughtUp on the group's leader.
 func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpQuestion) error {
 	all, err := rc.backend.replicas[q.Place].progress(ctx)
 	if err != nil {

@@ -22,8 +22,8 @@ type steppedClock struct {
 func (h steppedClock) Now() time.Time                  { return time.Unix(1e9, h.by.Load()) }
 func (h steppedClock) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
 
-// TestAddWhileOneIsDown checks etcd 3.7's rule for additions: the voters that have been connected for five
-// seconds must be a quorum of the enlarged cluster. A single member may always add one.
+// TestAddWhileOneIsDown checks etcd 3.7's rule for additions: the voters that have been connected for five seconds
+// must be a quorum of the enlarged cluster. A single member may always add a second.
 func TestAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
 		clk := steppedClock{by: new(atomic.Int64)}
@@ -60,9 +60,9 @@ func TestAddWhileOneIsDown(t *testing.T) {
 	}
 }
 
-// TestAddThatLosesTheQuorum checks that without the strict checks such an addition is acknowledged at once, as in
-// etcd, so that the operator can start the new member. If the leader waited for a quorum, it would step down and
-// never answer.
+// TestAddThatLosesTheQuorum checks that, without the strict checks, an addition that costs the quorum is
+// acknowledged at once, as in etcd, so that the operator can start the new member. If the leader waited for a
+// quorum, it would step down and never answer.
 func TestAddThatLosesTheQuorum(t *testing.T) {
 	// With an election timeout of 12 s the first election still finishes in time, and a leader without a quorum
 	// stays long enough to answer.

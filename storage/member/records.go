@@ -21,8 +21,8 @@ type records struct {
 	seq     *sequencerLink
 
 	mu sync.Mutex // held while a table is read from core's store, and while tables is replaced
-	// tables has an entry for each table that was ever read, nil if it must be read again. The map is
-	// replaced and never modified, so that a request's lookup takes no lock.
+	// tables has an entry for each table that was ever read. The entry is nil if the table must be read again. The
+	// map is replaced and never modified, so that a request's lookup takes no lock.
 	tables atomic.Pointer[map[string]*table]
 	// changed is notified after every change.
 	changed notifier
@@ -40,7 +40,7 @@ func (rs *records) all() map[string]*table {
 	return nil
 }
 
-// applied invalidates the given tables, or all if tables is nil, and returns their names.
+// applied invalidates the given tables, or all tables if the argument is nil, and returns their names.
 func (rs *records) applied(tables []string) []string {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -58,7 +58,7 @@ func (rs *records) applied(tables []string) []string {
 	return tables
 }
 
-// recordsChanged is called with the tables that core has changed, or nil for all.
+// recordsChanged is called with the tables that core has changed, or with nil if any table may have changed.
 func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.applied(tables)
 	if slices.Contains(tables, MirrorTable) {
@@ -82,8 +82,9 @@ func (m *Member) recordsChanged(tables []string) {
 	m.records.changed.notify()
 }
 
-// Records returns a table of the cluster's records as applied here, and its version, which counts its
-// changes. The caller must not modify the rows. It fails only if the disk does, or the member has stopped.
+// Records returns a table of the cluster's records from this member's state, and the table's version, which counts
+// its changes. The caller must not modify the rows. Records fails only if the disk has failed or the member has
+// stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.get(name)
 }
@@ -100,7 +101,7 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 }
 
 // read loads a table from core's state into the cache.
-// REQUIRES: the member is held.
+// REQUIRES: the caller has called env.hold.
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -140,7 +141,7 @@ func (rs *records) getLatest(ctx context.Context, name string) (version int64, r
 	return rs.get(name)
 }
 
-// serveVersion returns a table's version at the sequencer.
+// serveVersion runs on the sequencer, and returns a table's current version.
 func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, error) {
 	if _, err := rs.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -168,7 +169,7 @@ func (wp *writePath) writeRecords(
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 
-// wait blocks until a table has reached a version here.
+// wait blocks until this member has applied version least of a table, or a later version.
 func (rs *records) wait(ctx context.Context, name string, least int64) error {
 	ctx, cancel := rs.bounded(ctx)
 	defer cancel()

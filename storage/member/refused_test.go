@@ -20,14 +20,14 @@ import (
 // Member IDs for the tests below.
 const stays, leaves, another = 1, 2, 3
 
-// removal is a member with only the states of two groups.
+// removal is a member that consists only of the states of two groups.
 type removal struct {
 	*Member
 	t       *testing.T
 	indexes [2]uint64
 }
 
-// newRemoval creates the states. Each flush first calls the function flushing.
+// newRemoval creates a removal with empty states. It calls flushing before each flush.
 func newRemoval(t *testing.T, flushing func()) *removal {
 	t.Helper()
 	r := &removal{Member: newMember(Config{}), t: t}
@@ -71,8 +71,8 @@ func (r *removal) apply(place int, voters []uint64, removed ...uint64) {
 	require.NoError(r.t, err)
 }
 
-// TestRemovalsAtOnce has another group apply a member's removal while core's removal of the same member is being
-// handled, during the flush for a second removed member. Both members must be refused.
+// TestRemovalsAtOnce makes core remove two members, one of which a second group still needs. During the resulting
+// flush, the second group removes that member too. Both members must be refused.
 func TestRemovalsAtOnce(t *testing.T) {
 	var r *removal
 	var others sync.WaitGroup
@@ -112,7 +112,7 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother has a lagging group add one removed member and remove another in the same batch. The
+// TestRefusalReplacesAnother makes a lagging group add one removed member and remove another in the same batch. The
 // number of refused members stays the same, but the second removal must still be durable before its refusal.
 func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})

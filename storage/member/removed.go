@@ -31,8 +31,8 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush only when another member is about to be refused. After a restart, a group that still needs a member
-	// can reach it only if core still has the member's row.
+	// Flush only when one more removed member is about to be refused. After a restart, a group that still needs a
+	// member can reach it only if core still has the member's row.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err

@@ -16,23 +16,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// RestoreConfig names a backup, and the member to restore it for.
+// RestoreConfig specifies a backup and the member to create from it.
 type RestoreConfig struct {
-	// File is a snapshot in etcd's format, and Files a backup in a repository. Exactly one must be set.
+	// File is a snapshot in etcd's format. Files is a backup in a repository. Exactly one must be set.
 	File  *snapshot.File
 	Files *BackupFiles
 	// Dir is the data directory to create. It must be missing or empty.
 	Dir string
-	// FS is the file system; nil is the operating system's.
+	// FS is the file system. If it is nil, the operating system's file system is used.
 	FS engine.FS
 	// Name, PeerURLs, InitialCluster, ClusterToken and Routes are as in Config.
 	Name           string
 	PeerURLs       []string
 	InitialCluster string
 	ClusterToken   string
-	// Routes must equal those of Files, if that is set.
+	// If Files is set, Routes must equal the routes of that backup.
 	Routes *route.Table
-	// BumpRevision is added to the backup's revision, and the result is compacted. So clients that have
+	// BumpRevision is added to the backup's revision, and the store is compacted at the sum. So clients that have
 	// seen later revisions than the backup's notice that their data is stale.
 	BumpRevision int64
 	// Version is as in Config.
@@ -45,7 +45,7 @@ type Restored struct {
 	ClusterID, MemberID uint64
 	// Revision and Compacted are the member's initial revision and compacted revision.
 	Revision, Compacted int64
-	// Versions and Leases count what was restored from File.
+	// Versions and Leases count the key versions and the leases that were restored from File.
 	Versions, Leases int64
 
 	// source names the backup or the snapshot, for the member's origin.
@@ -60,9 +60,9 @@ type BackupFiles struct {
 	Progress func(n int64)
 }
 
-// Restore creates the data directory of a new cluster's member from a backup. All members must be restored
-// from the same backup (see origin). Keys and their revisions are restored, and the old membership is not.
-// If Restore fails, it leaves nothing behind.
+// Restore creates the data directory of a new cluster's member from a backup. All members must be restored from the
+// same backup (see origin). Keys and their revisions are restored, but the old membership is not. If Restore fails,
+// it leaves nothing behind.
 //
 // VERSION is created last, as for a new member. The first start then bootstraps the logs over the restored state.
 // After a disk failure a goroutine may still be reading cfg.File, so the caller must not close it.
@@ -136,7 +136,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		return nil, fmt.Errorf("cannot read data directory %s: %w", dir, err)
 	default:
 		for _, name := range names {
-			if name != "lost+found" { // the root of a file system
+			if name != "lost+found" { // exists in the root of a file system
 				return nil, fmt.Errorf("data directory %s is not empty (%s): a snapshot is restored into a new directory; give another --data-dir, or move this one out of the way", dir, enumerate(names))
 			}
 		}
@@ -192,7 +192,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 	fail := func(err error) {
 		select {
 		case failed <- err:
-		default: // The first failure is enough.
+		default: // Report only the first failure.
 		}
 	}
 	go func() {
@@ -273,7 +273,7 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// isRestored reports whether a record of the backup is restored. Token keys are not, because anyone with the
+// isRestored reports whether a record of the backup is restored. Token keys are left out, because anyone with the
 // backup could use them to forge tokens.
 func isRestored(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// unzip returns the content of a file of testdata/etcd.
+// unzip returns the decompressed content of a file in testdata/etcd.
 func unzip(t *testing.T, path string) []byte {
 	t.Helper()
 	f, err := os.Open(path)

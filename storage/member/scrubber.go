@@ -24,7 +24,7 @@ type scrubber struct {
 	history     *keyHistory
 
 	// tail holds the data needed to compute the hash at the last compaction. It is nil if there has been no
-	// compaction since the start.
+	// compaction since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
 	// waiters receives channels, each of which is closed after the next scrub.
 	waiters chan chan struct{}
@@ -57,11 +57,12 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	if !s.pending() {
 		return nil
 	}
-	// The hash and the history read every freed version once.
+	// Hashing and copying to the history read each freed version only once. Keep these blocks from filling the
+	// cache.
 	defer s.backend.cache.Hold()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
-		// The scrub finds deleted keys by their tombstones.
+		// The scrub finds deleted keys by their tombstones, so write the missing tombstones first.
 		if err := s.backend.finishDeletes(ctx, to); err != nil {
 			if ctx.Err() != nil {
 				return nil
@@ -85,8 +86,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// remember saves the data that the hash at a compaction needs from the versions about to be deleted. Nothing but
-// that hash depends on it.
+// remember saves checksum data from the versions that are about to be deleted, so that HashKV still works at the
+// compacted revision rev. Nothing else uses this data.
 func (s *scrubber) remember(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
@@ -101,7 +102,7 @@ func (s *scrubber) remember(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// scrubTo deletes what compactions up to rev have freed.
+// scrubTo deletes the versions that compactions up to rev have freed.
 func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	began, worked := s.cfg.Clock.Now(), false
 	s.cfg.Logger.Debug("deleting compacted versions", "up_to_revision", rev)
@@ -128,7 +129,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	return s.forgetTimes()
 }
 
-// scrubbed reports whether all groups have deleted what a compaction at rev has freed.
+// scrubbed reports whether all groups have deleted the versions that a compaction at rev has freed.
 func (s *scrubber) scrubbed(rev int64) bool {
 	for _, r := range s.backend.replicas {
 		if !r.store.HasScrubbed(rev) {
@@ -138,7 +139,7 @@ func (s *scrubber) scrubbed(rev int64) bool {
 	return true
 }
 
-// CompactWait waits until this member has deleted what a compaction at rev has freed.
+// CompactWait waits until this member has deleted the versions that a compaction at rev has freed.
 func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 	return m.scrubber.wait(ctx, rev)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// TestScrubAfterRestore checks that compacted versions that a received snapshot brings back are deleted again,
+// TestScrubAfterRestore covers a received snapshot that brings back compacted versions. They must be deleted again,
 // both in the background and when a caller waits for the scrub.
 func TestScrubAfterRestore(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)

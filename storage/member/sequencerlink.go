@@ -71,7 +71,7 @@ func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) 
 	return reply, err
 }
 
-// callOnce is one attempt of call.
+// callOnce is like call, but does not retry.
 func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	if sl.isLocal.Load() {
 		return sl.serve(ctx, method, payload)
@@ -93,7 +93,7 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asRetryable makes the error of an idempotent call retryable if its outcome is unknown.
+// asRetryable turns the error for an unknown outcome into one that retry repeats. Use it only for idempotent calls.
 func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer

@@ -52,7 +52,8 @@ func (s *silentHost) Close() error {
 	return nil
 }
 
-// A vanished host, which refuses no connection, does not count for the quorum checks of membership changes.
+// A vanished host neither answers nor refuses connections. The quorum checks of membership changes must not count
+// it as connected.
 func TestVanishedHostIsNotConnected(t *testing.T) {
 	clk := steppedClock{by: new(atomic.Int64)}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -85,8 +86,8 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 	leader.put("k", "v")
 }
 
-// TestJoinsWithoutItsFlags: a member that has joined, and stopped before it received any state, finds the
-// others again although the flags no longer name them.
+// TestJoinsWithoutItsFlags: a member joins, and stops before it has received any state. After a restart it must
+// find the other members although its flags no longer name them.
 func TestJoinsWithoutItsFlags(t *testing.T) {
 	joined := false
 	c := newCluster(t, 1, func(cfg *member.Config) {

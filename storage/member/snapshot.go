@@ -20,10 +20,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Snapshot writes the store in etcd's snapshot format. It calls begin with the length, and writes to the returned
-// writer. The snapshot has all groups at one revision, which includes every write acknowledged before the call or,
-// without a quorum, every revision that is closed here. storageVersion and clusterVersion are recorded in the
-// file.
+// Snapshot writes the store in etcd's snapshot format. It calls begin with the snapshot's size, and writes to the
+// writer that begin returns. The snapshot holds all groups at one revision, which includes every write acknowledged
+// before the call. Without a quorum, it is this member's closed revision instead. storageVersion and clusterVersion
+// are recorded in the file.
 func (m *Member) Snapshot(
 	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
 ) error {
@@ -72,7 +72,7 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 		if err := bk.backend.finishDeletes(ctx, rev); err != nil {
 			return nil, err
 		}
-		// Retry if a compaction has overtaken the revision.
+		// Retry if rev was compacted in the meantime.
 		view, err := mvcc.NewView(ctx, stores, rev, bk.backend.space.Compacted)
 		if !errors.Is(err, mvcc.ErrCompacted) {
 			return view, err

@@ -33,7 +33,7 @@ import (
 
 var snapshotSeed = flag.Uint64("snapshot-seed", 0, "replay the history of this seed; 0 is a new one")
 
-// save takes a snapshot into a file.
+// save writes a snapshot of m to a file, and returns the path.
 func save(t *testing.T, m *member.Member) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "snapshot.db")
@@ -100,7 +100,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 			require.True(t, proto.Equal(a.KVs[i], b.KVs[i]), "revision %d", rev)
 		}
 		if rev == want.Compacted() {
-			continue // A member knows the earlier hash only for its own compactions.
+			continue // The hash at the compacted revision is known only to a member that ran the compaction.
 		}
 		x, err := want.HashKV(ctx, rev)
 		require.NoError(t, err)
@@ -124,7 +124,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 	require.Equal(t, want.Bytes() > 0, got.Bytes() > 0)
 }
 
-// fillMember runs random requests.
+// fillMember sends random requests to m.
 func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	t.Helper()
 	model, gen := sim.NewModel(), sim.NewGenerator(seed)
@@ -146,7 +146,7 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	}
 }
 
-// requireUsable checks that the member again, which was restored from m, accepts further requests.
+// requireUsable checks that a member that was restored from m accepts further requests.
 func requireUsable(t *testing.T, m, again *member.Member) {
 	t.Helper()
 	for _, id := range []int64{1 << 40, 1 << 41} {
@@ -198,7 +198,7 @@ func TestSnapshot(t *testing.T) {
 	})
 }
 
-// TestSnapshotAlarms: a restore keeps the alarms, except those of the groups' quotas.
+// TestSnapshotAlarms: a restore keeps the alarms, except the alarms for group quotas.
 func TestSnapshotAlarms(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	_, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{
@@ -246,7 +246,7 @@ func TestSnapshotBump(t *testing.T) {
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, len(groupKeys)-1)
-		// Restore once more. No row has the bumped revision.
+		// Save and restore the bumped member. Its revision must survive, although no row has that revision.
 		third := restored(t, save(t, again), routes)
 		sameStore(t, again, third)
 		require.Equal(t, res.Revision+1, do(t, third, &evaluate.Put{Key: []byte("k")}).Revision)
@@ -264,8 +264,8 @@ func histories(n int) int {
 	return n
 }
 
-// besideWrites copies a member while requests write, compact and revoke. Each copy must equal the state at
-// its revision.
+// besideWrites copies a member while other goroutines write keys, compact and revoke leases. Each copy must equal
+// the state at its revision.
 func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -443,7 +443,7 @@ func TestRestoreRefuses(t *testing.T) {
 			}
 			return nil
 		}))
-		// A failed attempt keeps its lock.
+		// A failed attempt keeps its directory locked, so each attempt uses a new directory.
 		cfg.Dir = fmt.Sprintf("f%d/data", at)
 		_, err := member.Restore(t.Context(), cfg)
 		over.Store(true)

@@ -10,13 +10,13 @@ import (
 // Status describes the member.
 type Status struct {
 	ClusterID, MemberID uint64
-	// Leader is the member that leads the core group, 0 if none is known.
+	// Leader is the member that leads the core group, or 0 if none is known.
 	Leader uint64
 	Term   uint64
-	// Index is the last committed index, and AppliedIndex the last applied one.
+	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is the size that the quota counts: Bytes, plus the size of an empty store. All of it counts as in
-	// use. The size on disk can be smaller because of compression, or larger until Pebble has compacted its
+	// DBSize is the size that the quota counts: Member.Bytes, plus the size of an empty store. All of it counts as
+	// in use. The size on disk can be smaller because of compression, or larger until Pebble has compacted its
 	// tables.
 	DBSize    int64
 	IsLearner bool
@@ -34,7 +34,7 @@ func (m *Member) Status() Status {
 	}
 }
 
-// emptyBytes is the size of an empty etcd. Tools divide by the size, so it must not be 0.
+// emptyBytes is the size of an empty etcd database. Tools divide by the size, so it must not be 0.
 const emptyBytes = 20 << 10
 
 // Leader returns the ID of core's leader, or 0 if none is known.
@@ -66,7 +66,7 @@ type GroupStatus struct {
 func (m *Member) Groups() []GroupStatus {
 	all := make([]GroupStatus, 0, len(m.backend.replicas))
 	for _, r := range m.backend.replicas {
-		first, _ := r.log.FirstIndex() // These never fail.
+		first, _ := r.log.FirstIndex() // FirstIndex and LastIndex never fail.
 		last, _ := r.log.LastIndex()
 		all = append(all, GroupStatus{
 			Name: r.name, Status: r.Status(), Replicas: r.Replicas(),

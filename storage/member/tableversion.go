@@ -14,7 +14,7 @@ type TableVersion struct {
 	Version int64
 }
 
-// isNewest returns evaluate.ErrRecordsChanged if a newer version is applied here.
+// isNewest returns evaluate.ErrRecordsChanged if this member has applied a newer version of the table than v.
 func (rs *records) isNewest(v TableVersion) error {
 	if v.Table == "" {
 		return nil
@@ -39,7 +39,7 @@ func (v TableVersion) append(dst []byte) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(v.Table))), v.Table...)
 }
 
-// decodeTableVersion reverses append, and returns the rest of data.
+// decodeTableVersion decodes the output of TableVersion.append, and also returns the bytes that follow it.
 func decodeTableVersion(data []byte) (v TableVersion, rest []byte, err error) {
 	version, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

@@ -8,8 +8,8 @@ import (
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
 var errDatabaseFailed = errors.New("member: the database has failed")
 
-// task is a call on its own goroutine. It protects the caller from a failed database or a hanging disk, which may
-// terminate the calling goroutine or block it forever.
+// task runs a function on its own goroutine. It protects the caller from a failed database or a hanging disk, which
+// may terminate the calling goroutine or block it forever.
 type task struct {
 	// done is closed when the call has ended. err is then its result.
 	done chan struct{}
@@ -35,7 +35,7 @@ func (t *task) finished() bool {
 	}
 }
 
-// waitForTask waits for a task, for at most limit.
+// waitForTask waits until t has finished, or until limit has passed.
 func (e *env) waitForTask(t *task, limit time.Duration) {
 	timer := e.cfg.Clock.NewTimer(limit)
 	defer timer.Stop()

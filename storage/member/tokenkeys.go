@@ -15,7 +15,7 @@ import (
 
 // tokenKeys holds the keys with which the members sign users' tokens (storage/auth). Each member generates its own
 // keys, and sends them to the others when they connect. The keys are never written to disk, so no backup contains
-// them. A leaked key is valid for at most two days: a member switches to a new key every day, and drops the
+// them. A leaked key stays valid for at most two days: a member switches to a new key every day, and drops the
 // previous key a day later.
 type tokenKeys struct {
 	*env
@@ -25,11 +25,11 @@ type tokenKeys struct {
 	mu sync.Mutex // guards the fields below; no lock is taken after it
 	// own holds this member's keys, the newest first.
 	own []tokenKey
-	// others holds the keys last received from each other member, its signing key first.
+	// others holds the keys last received from each other member. Each list starts with that member's signing key.
 	others map[uint64][][]byte
 }
 
-// tokenKey is one of this member's keys. It is the signing key from the time in from until a newer key takes over.
+// tokenKey is one of this member's keys. The field from is the time at which it becomes the signing key.
 type tokenKey struct {
 	key  []byte
 	from time.Time
@@ -37,13 +37,13 @@ type tokenKey struct {
 
 const (
 	tokenKeyBytes = 32
-	// tokenKeyLife is how long a member signs with a key, and how long it accepts the key after that.
+	// tokenKeyLife is how long a member signs with a key. The key is then accepted for the same time again.
 	tokenKeyLife = 24 * time.Hour
 	// tokenKeyAhead is how long before its first use a key is offered to the other members. They fetch the keys
 	// every tokenKeyInterval.
 	tokenKeyAhead    = time.Hour
 	tokenKeyInterval = 10 * time.Minute
-	// maxTokenKeys bounds a member's keys: the previous, the current and the next one.
+	// maxTokenKeys bounds the number of a member's keys. It allows for the previous, the current and the next key.
 	maxTokenKeys = 3
 )
 
@@ -66,7 +66,7 @@ func (k *tokenKeys) renew(now time.Time) {
 	}
 }
 
-// ownKeys returns this member's keys, the current signing key first.
+// ownKeys returns this member's keys, starting with the current signing key.
 func (k *tokenKeys) ownKeys(now time.Time) [][]byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -80,7 +80,7 @@ func (k *tokenKeys) ownKeys(now time.Time) [][]byte {
 	return keys
 }
 
-// TokenKeys returns the keys that a member's tokens may be signed with, the current one first. It returns
+// TokenKeys returns the keys that a member's tokens may be signed with, starting with the current key. It returns
 // nil if they are unknown, or the member was removed.
 func (m *Member) TokenKeys(id uint64) [][]byte { return m.tokenKeys.of(id) }
 
@@ -99,7 +99,7 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 // HaveTokenKeys reports whether all current and future members support token keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop renews this member's keys, and fetches those of the others.
+// loop renews this member's keys, and fetches the keys of the other members.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
@@ -139,5 +139,5 @@ func (k *tokenKeys) learn(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve returns this member's keys, concatenated, in reply to another member's learn.
+// serve returns this member's keys, concatenated. It handles the request that learn sends.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ownKeys(k.now()), nil) }

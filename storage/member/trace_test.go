@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestTrace checks which steps requests pass, and in which order.
+// TestTrace checks which tracing steps a request passes, and in which order.
 func TestTrace(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -57,7 +57,7 @@ func TestTrace(t *testing.T) {
 	}
 }
 
-// requireSteps requires that a request has passed exactly the steps want, in that order.
+// requireSteps requires that a request has passed exactly the given steps, in that order.
 func requireSteps(t *testing.T, r *tracing.Request, want ...tracing.Step) {
 	t.Helper()
 	var before time.Time

@@ -101,7 +101,8 @@ func (tr *truncator) truncatableUpTo(rep *replica, index uint64) uint64 {
 	return min(tr.cfg.catchUpBehind(rep.log, index), rep.laggards.keptBehind())
 }
 
-// catchUpBehind returns the index after which a log is kept for slightly lagging replicas.
+// catchUpBehind returns the index after which a log is kept for slightly lagging replicas. index is the last entry
+// that the state no longer needs.
 func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(index-min(index, c.CatchUpEntries), first-1), index)
@@ -110,13 +111,14 @@ func (c *Config) catchUpBehind(log *group.Log, index uint64) uint64 {
 	}))
 }
 
-// bytesFor returns the cost of keeping the entries after an index: their size, or that of their files if it
-// is larger.
+// bytesFor returns the disk space needed to keep the entries after the index behind. That is the size of the
+// entries, or the size of their files if it is larger.
 func bytesFor(log *group.Log, behind uint64) int64 {
 	return max(log.BytesBehind(behind), log.BytesKept(behind+1))
 }
 
-// followLaggards releases the log that lagging replicas no longer need, or that exceeds HeldLogBytes.
+// followLaggards stops keeping log entries for lagging replicas that no longer need them, or if the entries exceed
+// HeldLogBytes.
 func (tr *truncator) followLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -24,7 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// metricOf returns a metric of a group, or of all groups if the name is empty.
+// metricOf returns a metric's value for one group, or its sum over all groups if group is empty.
 func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum float64) {
 	t.Helper()
 	families, err := reg.Gather()
@@ -74,14 +74,15 @@ func TestSnapshotCount(t *testing.T) {
 	c.same()
 }
 
-// lagging is a cluster whose third member is stopped, and has missed a truncation of the log of pods.
+// lagging is a cluster whose third member is stopped. Meanwhile the log of the group pods was truncated, so that
+// member needs a snapshot.
 type lagging struct {
 	*cluster
 	registries map[string]*prometheus.Registry
 	lags       *node
 }
 
-// newLagging creates such a cluster. fs is the third member's file system after its restart.
+// newLagging creates a cluster with a lagging member. fs is the third member's file system after its restart.
 func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*member.Config)) *lagging {
 	t.Helper()
 	l := &lagging{registries: map[string]*prometheus.Registry{}}
@@ -107,18 +108,19 @@ func newLagging(t *testing.T, fs func(engine.FS) engine.FS, configure func(*memb
 	for _, n := range l.nodes[:2] {
 		l.truncated(n, applied)
 	}
-	// The tests take core's leader for that of pods, and a later transfer would start another snapshot.
+	// The tests assume that core's leader also leads pods. A later leadership transfer would start another
+	// snapshot.
 	l.eventually(l.leader().LeadsAreSettled, "the leads do not settle")
 	return l
 }
 
-// metric returns a member's metric of the group pods.
+// metric returns the value of a member's metric for the group pods.
 func (l *lagging) metric(n *node, name string) float64 {
 	l.t.Helper()
 	return metricOf(l.t, l.registries[n.name], name, "pods")
 }
 
-// write changes pods the given number of times, to incompressible values.
+// write puts incompressible values into the group pods, the given number of times.
 func (l *lagging) write(times, size int) {
 	l.t.Helper()
 	value := make([]byte, size)
@@ -134,7 +136,7 @@ func (l *lagging) truncated(n *node, index float64) {
 	l.eventually(func() bool { return l.metric(n, "pebbledash_group_log_first_index") > index+1 }, "a log is not truncated")
 }
 
-// gate blocks the rows of snapshots until it is opened.
+// gate returns a file system wrapper that blocks incoming snapshots, and a function that unblocks them.
 func gate() (fs func(engine.FS) engine.FS, open func()) {
 	opened := make(chan struct{})
 	return func(fs engine.FS) engine.FS {
@@ -169,7 +171,7 @@ func TestLogIsHeld(t *testing.T) {
 	// The log is released once no replica needs it.
 	l.write(100, 1000)
 	l.truncated(leader, at+200)
-	// The leader truncates behind a member that is still catching up, and releases the rest at a later check.
+	// The leader may still keep entries for the member that is catching up. It releases them at a later check.
 	l.eventually(func() bool { return l.metric(leader, "pebbledash_member_held_log_bytes") == 0 }, "the log is still held")
 }
 
@@ -233,7 +235,7 @@ func TestIdleLogKeepsLittle(t *testing.T) {
 	require.NoError(t, files.Close())
 }
 
-// largeRows are 100 entries of 100 MiB in a database.
+// largeRows simulates a log in a database that has 100 entries of 100 MiB.
 type largeRows struct{ group.RowLogs }
 
 func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.Stored, begun bool, err error) {
@@ -271,7 +273,7 @@ func TestNoRoom(t *testing.T) {
 	disk.left.Store(1 << 30)
 	l.lags.ready()
 	l.same()
-	// The leader learns of the success after the member has begun to serve.
+	// The leader may learn that the snapshot has succeeded only after the member has begun to serve.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") > 0 }, "the leader did not log the recovery")
 	// Other failures, such as those of other groups or of the stopped member, may add lines.
 	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.lags.log.count("cannot accept a snapshot")} {

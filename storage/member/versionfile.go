@@ -15,7 +15,7 @@ import (
 // cluster's level, and is raised before any member writes a newer format. From then on binaries that cannot read
 // that level refuse the directory.
 
-// maxVersionBytes bounds the size of VERSION. The file has about 1,000 bytes, or more with many routes.
+// maxVersionBytes bounds the size of VERSION. The file is about 1,000 bytes long, or longer with many routes.
 const maxVersionBytes = 1 << 16
 
 // versionFile is the content of VERSION.
@@ -39,9 +39,9 @@ type versionJSON struct {
 	// Routes is the text of a route.Table.
 	Routes string `json:"routes"`
 	Joined bool   `json:"joined"`
-	// Voters is empty if Joined.
+	// Voters is empty if Joined is set.
 	Voters []voterJSON `json:"voters"`
-	// CRC32C is the hexadecimal checksum of the encoded object with this field empty.
+	// CRC32C is the hexadecimal checksum of the encoded object. It is computed while this field is empty.
 	CRC32C string `json:"crc32c"`
 }
 

@@ -81,7 +81,7 @@ func (c hostConn) Close() error {
 	return c.Conn.Close()
 }
 
-// onHosts starts a steady cluster of three members that can be paused.
+// onHosts starts a cluster of three members that can be paused, with the long election timeout of steady.
 func onHosts(t *testing.T) (*cluster, map[string]*host) {
 	t.Helper()
 	hosts := map[string]*host{}
@@ -102,7 +102,8 @@ func (c *cluster) except(n *node) []*node {
 	return slices.DeleteFunc(slices.Clone(c.nodes), func(other *node) bool { return other == n })
 }
 
-// TestVanishedLeader: requests wait for the next leader, and not for the end of the connection to the old one.
+// TestVanishedLeader: requests wait for the next leader. They do not wait until the connection to the old leader
+// times out.
 func TestVanishedLeader(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
@@ -134,7 +135,7 @@ func TestVanishedLeader(t *testing.T) {
 	require.Empty(t, leader.get("sent"))
 }
 
-// TestAllLeadsMoveBeforeTheStop: a member stops only after others lead all groups.
+// TestAllLeadsMoveBeforeTheStop: a member stops only after other members lead all groups.
 func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 	t.Parallel()
 	for name, spread := range map[string]bool{"together": false, "spread": true} {
@@ -149,7 +150,7 @@ func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 			}
 			id, stopped := n.id(), n.Member
 			c.eventually(n.LeadsAreSettled, "the leads do not settle")
-			timeout := clock.Real{}.After(3 * time.Second) // A steady member's election timeout.
+			timeout := clock.Real{}.After(3 * time.Second) // the election timeout that steady sets
 			n.close()
 			select {
 			case <-timeout:
@@ -217,7 +218,7 @@ func TestNoLeadForLeavingMember(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	leader := c.leader()
 	leaving := c.except(leader)[0]
-	leaving.put("k", "v") // The put ensures that the two are connected.
+	leaving.put("k", "v") // The put ensures that leaving is connected to the leader.
 	require.NoError(t, leader.NoteLeaving(t.Context(), leaving.id()))
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), leaving.id()), member.ErrUnhealthy)
 }
@@ -228,8 +229,8 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// Wait until all members know that the stranger's predecessor has served. Otherwise the stranger would refuse
-	// to start.
+	// Wait until all members know that the member that is about to be replaced has served. Otherwise the stranger
+	// would refuse to start.
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
 			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
@@ -274,7 +275,7 @@ func TestJoinOfASilentCluster(t *testing.T) {
 	c.add(true).refused("not sent")
 }
 
-// TestSnapshotsInOneDirection restores a member that the leader can't dial.
+// TestSnapshotsInOneDirection sends snapshots to a member that the leader can't dial.
 func TestSnapshotsInOneDirection(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	for _, key := range groupKeys {

@@ -28,9 +28,9 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs one request that may change something, and returns when its effects are committed and
-// applied here. After an error of package mvcc, evaluate or lease the request had no effect. After
-// any other error its outcome is unknown.
+// Do runs one request that may change something, and returns when its effects are committed and applied here. After
+// an error from package mvcc, evaluate or lease the request had no effect. After any other error its outcome is
+// unknown.
 //
 // If the request was checked against a table of records, and a change of that table was acknowledged before the
 // call, the error is evaluate.ErrRecordsChanged. A change between the sequencer's check and the evaluation is not
@@ -92,7 +92,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request at the sequencer, which has applied every write acknowledged before its epoch.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check the table version on every attempt, because counting may take a long time.
+		// Check the table version on every attempt, because counting the keys to delete may take a long time.
 		if err := wp.records.isNewest(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -128,8 +128,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is how long a request waits for a long entry to be applied before its keys are
-// counted again.
+// unsettledPause is the delay before a request counts its keys again, while it waits for a long log entry to be
+// applied.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request deletes, for the next attempt.

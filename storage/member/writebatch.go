@@ -11,7 +11,7 @@ import (
 // WriteBatch is not safe for concurrent use.
 type WriteBatch struct {
 	writes *writePath
-	// local has the proposals of each group, in the order of the replicas.
+	// local holds the proposals for each group, in the order of backend.replicas.
 	local  [][]*group.Proposal
 	remote []*forwarded
 }
@@ -38,7 +38,7 @@ func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
 	return !wp.pauses.mayBeDeposed() && wp.records.knowsNewest(checked) && b.addLocal(p)
 }
 
-// isShort reports whether op is a put, a delete or a transaction, and deletes no range.
+// isShort reports whether op is a put, a delete or a transaction that does not delete a range of keys.
 func isShort(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:

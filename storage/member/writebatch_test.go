@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestWriteBatchDeletesNoRanges: a request that may delete many keys needs Do.
+// TestWriteBatchDeletesNoRanges: a request that may delete many keys must use Member.Do.
 func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	add := func(op evaluate.Op) bool {
@@ -31,7 +31,8 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	require.False(t, add(&evaluate.Txn{Failure: []evaluate.Op{one, many}}))
 }
 
-// tally counts the outcomes. Each proposal's Caller counts how often the proposal has finished.
+// tally counts the successful and the failed proposals. Each proposal's Caller counts how often the proposal has
+// finished.
 type tally struct{ done, failed atomic.Int64 }
 
 func (a *tally) Finished(ps []*group.Proposal) {
@@ -45,7 +46,7 @@ func (a *tally) Finished(ps []*group.Proposal) {
 	}
 }
 
-// TestEachWriteFinishesOnce: when a member with several groups has closed under load, every write has
+// TestEachWriteFinishesOnce: a member with several groups is closed under load. Afterwards every write must have
 // finished exactly once.
 func TestEachWriteFinishesOnce(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")

@@ -12,10 +12,11 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives events in revision order and in whole revisions, with the closed revision. events may be empty.
+	// Publish receives events in revision order and in whole revisions. revision is the closed revision. events may
+	// be empty.
 	Publish(events []*mvccpb.Event, revision int64)
-	// PublishBulk is like Publish for one revision with a bulk delete in spans. The keys of the bulk delete have no
-	// events; the sink can read them from the stores.
+	// PublishBulk is like Publish, for one revision that contains a bulk delete of the given spans. The keys of the
+	// bulk delete have no events; the sink can read them from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
 	// Restored reports that the closed revision has jumped to revision, and that the events up to it were not
 	// published.
@@ -36,8 +37,9 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called when there is a new promise for the other members.
 	Tell func()
-	// MaxHeldBytes limits the events that wait for the closed revision, not counting the largest revision. If the limit
-	// is exceeded, the events are dropped, and Sink.Restored is called in their place. The default is 64 MiB.
+	// MaxHeldBytes limits the size of the events that are buffered until their revision is closed. The revision
+	// with the most bytes is not counted. If the limit is exceeded, the events are dropped, and Sink.Restored is
+	// called in their place. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -50,7 +52,7 @@ type Line struct {
 	cfg Config
 	// present and closed are written under mu. published is written under publishMu, or under mu if there is no sink.
 	present, closed, published atomic.Int64
-	// forgotten counts how often held events were dropped.
+	// forgotten counts how often buffered events were dropped.
 	forgotten atomic.Int64
 
 	// mu guards the fields below. It is taken before publishMu.
@@ -61,12 +63,13 @@ type Line struct {
 	last  int64
 	// begun is the last epoch that this member has begun.
 	begun uint64
-	// own is 0 during an epoch. Afterwards it is the greatest revision of that epoch that has been applied here. A
-	// later sequencer begins above it.
+	// own is 0 during an epoch. After the epoch it is the greatest revision of that epoch that has been applied
+	// here. A later sequencer hands out only greater revisions.
 	own int64
 	// seen is the greatest revision that a later sequencer has reported during this member's epoch.
 	seen int64
-	// multiOutstanding holds the outstanding revisions of multi-group requests. They concern the groups in multiGroups.
+	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
+	// in multiGroups.
 	multiOutstanding []int64
 	multiGroups      mvcc.GroupSet
 	promises         []Promise
@@ -78,7 +81,7 @@ type Line struct {
 	publishMu sync.Mutex
 }
 
-// groupLine is the local state of one group.
+// groupLine tracks one group's progress on this member.
 type groupLine struct {
 	id mvcc.GroupID
 	// index and revision are the last applied index and revision. epoch is the epoch of the last fence.
@@ -115,10 +118,10 @@ func (l *Line) Present() int64 { return l.present.Load() }
 // Closed returns the greatest revision up to which everything is applied here.
 func (l *Line) Closed() int64 { return l.closed.Load() }
 
-// Published returns the revision up to which the sink has received everything. It is at most Closed.
+// Published returns the revision up to which the sink has received all events. It is at most Closed.
 func (l *Line) Published() int64 { return l.published.Load() }
 
-// Epoch returns the epoch in which this member is the sequencer, 0 if it is not.
+// Epoch returns the epoch in which this member is the sequencer, or 0 if it is not.
 func (l *Line) Epoch() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -184,7 +187,7 @@ func (l *Line) clearLocked() {
 	}
 }
 
-// Next hands out the next revision, to a request of group g.
+// Next hands out the next revision for a request to group g.
 // REQUIRES: this member is the sequencer.
 func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
@@ -215,8 +218,8 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.last
 }
 
-// TakeMultiGroup is like NextMultiGroup, but the request chooses the revision. Later revisions follow it. REQUIRES:
-// nothing is outstanding in any group, and revision is above the applied one.
+// TakeMultiGroup is like NextMultiGroup, but the request chooses the revision. Later calls hand out greater
+// revisions. REQUIRES: nothing is outstanding in any group, and revision is above every applied revision.
 func (l *Line) TakeMultiGroup(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -226,7 +229,7 @@ func (l *Line) TakeMultiGroup(revision int64) {
 	}
 }
 
-// SettleMultiGroup records that the multi-group revisions are applied in every group, and will be answered.
+// SettleMultiGroup records that the multi-group requests are applied in every group, and will be answered.
 func (l *Line) SettleMultiGroup() {
 	l.update(func() {
 		if n := len(l.multiOutstanding); n > 0 && l.epoch == 0 {
@@ -287,7 +290,7 @@ func (l *Line) answeredLocked(revision int64) {
 	l.own = max(l.own, revision)
 }
 
-// update runs change under mu, and then settles the line.
+// update calls change while it holds mu, and then calls settleAndUnlock.
 func (l *Line) update(change func()) {
 	l.mu.Lock()
 	change()
@@ -303,7 +306,7 @@ func (l *Line) settleAndUnlock(at int, out *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // First, so that no header has a lower revision than an earlier read.
+		l.raisePresent(closed) // First, so that no response has a lower revision than an earlier read.
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()
@@ -380,8 +383,8 @@ func (l *Line) raisePresent(rev int64) {
 	}
 }
 
-// findClosedLocked computes the closed revision. The sequencer derives it from its outstanding revisions, other members
-// from the sequencer's promises.
+// findClosedLocked computes the closed revision. The sequencer derives it from its outstanding revisions. Other
+// members derive it from the sequencer's promises.
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
 		return l.reachedLocked()

@@ -102,7 +102,7 @@ func (r *rig) apply(g int, revisions ...int64) {
 
 func (r *rig) next(g int) int64 { return r.Next(mvcc.GroupID(g + 1)) }
 
-// at returns present and closed.
+// at returns the results of Present and Closed.
 func (r *rig) at() [2]int64 { return [2]int64{r.Present(), r.Closed()} }
 
 func TestNew(t *testing.T) {
@@ -120,8 +120,8 @@ func TestNew(t *testing.T) {
 	require.Panics(t, func() { l.Next(3) }, "there is no group 3")
 }
 
-// TestNext: revisions are handed out across the groups in one order, and closed in
-// that order, whatever order they are applied in.
+// TestNext: revisions are handed out across the groups in one order, and closed in that order, regardless of the
+// order in which they are applied.
 func TestNext(t *testing.T) {
 	r := newRig(3, nil)
 	r.apply(0, 4)
@@ -155,8 +155,8 @@ func TestNext(t *testing.T) {
 	require.EqualValues(t, 13, r.next(2))
 }
 
-// TestMultiGroup: the revisions of transactions over several groups are outstanding
-// until all of them have applied their parts.
+// TestMultiGroup: the revisions of transactions over several groups are outstanding until all these groups have
+// applied their parts.
 func TestMultiGroup(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -208,7 +208,7 @@ func TestPresent(t *testing.T) {
 	require.Equal(t, [2]int64{9, 9}, r.at())
 }
 
-// TestBegin: an epoch begins only when all groups are fenced with its epoch.
+// TestBegin: an epoch begins only when all groups have applied its fence.
 func TestBegin(t *testing.T) {
 	r := newRig(3, nil)
 	require.False(t, r.Begin(4))
@@ -278,7 +278,7 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
-	for _, g := range []int{0, 1, 0, 2, 1} { // 2 to 6
+	for _, g := range []int{0, 1, 0, 2, 1} { // takes revisions 2 to 6
 		r.next(g)
 	}
 	r.apply(2, 5)
@@ -297,7 +297,7 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.Equal(t, [2]int64{7, 1}, r.at())
 	require.True(t, r.HasOwn(0b1110, 7))
 
-	// The next sequencer's changes are not counted.
+	// The next sequencer's changes do not raise Present.
 	require.EqualValues(t, 8, r.next(0))
 	require.EqualValues(t, 9, r.next(0))
 	r.apply(0, 8)
@@ -331,8 +331,8 @@ func TestNextBehindTheFence(t *testing.T) {
 	r.fence(2, 0)
 	require.EqualValues(t, 3, r.next(0))
 	r.End()
-	// The next sequencer gives 3 to the second group, which has not applied it here, and 4 and 5 to the
-	// first.
+	// The next sequencer gives revision 3 to the second group, which has not applied it on this member. It gives 4
+	// and 5 to the first group.
 	r.apply(0, 4)
 	require.Equal(t, [2]int64{2, 2}, r.at())
 	require.False(t, r.HasOwn(0b110, 3), "3 is missing in the second group")
@@ -340,7 +340,7 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasOwn(0b110, 2))
 }
 
-// TestSawDuringTheEpoch: an answer of a later sequencer may come before its fences. Its revision is not
+// TestSawDuringTheEpoch: an answer of a later sequencer may arrive before its fences. The answer's revision is not
 // applied here, so it is neither shown nor closed while the epoch lasts.
 func TestSawDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
@@ -388,7 +388,7 @@ func (f sinkFunc) PublishBulk([]*mvccpb.Event, []mvcc.Span, int64) { f() }
 // Restored implements Sink.
 func (f sinkFunc) Restored(int64) { f() }
 
-// TestRestoredAtTheSequencer: a snapshot retires the revisions that it contains.
+// TestRestoredAtTheSequencer: the revisions that a snapshot contains are no longer outstanding.
 func TestRestoredAtTheSequencer(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -423,7 +423,7 @@ func TestRestored(t *testing.T) {
 	r.Promised(Promise{Closed: 10, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
 
-	// A snapshot of closed revisions hides nothing.
+	// A snapshot that contains only closed revisions causes no events to be skipped.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)
@@ -493,7 +493,7 @@ func TestSettled(t *testing.T) {
 		got := new(answer)
 		r.Settled(epoch, groups, revision, func(p Point, err error) { *got = answer{p, err}; a = got })
 		if a == nil {
-			got.err = context.Canceled // not answered
+			got.err = context.Canceled // stands for a read that is not answered yet
 		}
 		return got
 	}
@@ -511,7 +511,7 @@ func TestSettled(t *testing.T) {
 	}
 	require.ErrorIs(t, ask(2, 0b0010, 4).err, ErrEnded)
 	require.ErrorIs(t, ask(0, 0b0010, 4).err, ErrEnded)
-	r.next(0) // later ones do not matter
+	r.next(0) // The read does not wait for later revisions.
 	r.apply(0, 2)
 	now(first, 4, 3, 2, 3)
 	require.ErrorIs(t, both.err, context.Canceled)
@@ -646,7 +646,7 @@ func TestLineConcurrently(t *testing.T) {
 	require.Positive(t, sink.events)
 }
 
-// ordered is a sink that checks the order.
+// ordered is a sink that checks that events are published in revision order.
 type ordered struct {
 	t        *testing.T
 	revision int64

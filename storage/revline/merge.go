@@ -14,19 +14,20 @@ import (
 // releases them in revision order.
 type merge struct {
 	queues []eventQueue
-	// held is the size of all events in queues. maxBytes limits it, not counting the largest
-	// revision, so that a single revision that exceeds the limit can still be published.
+	// held is the size of all events in queues. maxBytes limits held. The revision with the most bytes is not
+	// counted, so that it can be published even if it alone exceeds the limit.
 	held, maxBytes int
 	// largest is the held revision with the most bytes, if known. last is the revision of the
 	// latest event.
 	last, largest heldRevision
 	// bulk holds the bulk deletes in revision order. They have no events in queues.
 	bulk []mvcc.BulkDelete
-	// missing, if not 0, is the greatest revision that lacks events. No events up to it are held.
+	// missing, if not 0, is the greatest revision whose events are unavailable. The queues hold no events up to
+	// that revision.
 	missing int64
 }
 
-// heldRevision is the size of one revision's events.
+// heldRevision records the total size of one revision's events.
 type heldRevision struct {
 	revision int64
 	bytes    int
@@ -62,8 +63,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.gone(m.missing)
 }
 
-// pass adds a group's next events, and returns the publications up to the closed revision, in
-// order. forgot is the result of bound.
+// pass adds a group's next events, and returns the publications up to the closed revision, in order. forgot reports
+// whether events were dropped because they exceeded the size limit.
 func (m *merge) pass(group int, out *mvcc.Outcome, closed int64) (all []publication, forgot bool) {
 	n := len(out.Events)
 	if m.held == 0 && m.missing == 0 && len(m.bulk)+len(out.Bulk) == 0 && (n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
@@ -101,7 +102,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold accounts for a new event.
+// hold adds the size of a new event to the totals.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.held += n
@@ -120,7 +121,7 @@ func (m *merge) gone(revision int64) {
 	}
 }
 
-// bound drops all events if they exceed the limit, and reports whether it did.
+// bound drops all events if they exceed maxBytes, and reports whether it did.
 func (m *merge) bound() (forgot bool) {
 	if m.held-m.largest.bytes <= m.maxBytes {
 		return false
@@ -139,16 +140,16 @@ func (m *merge) bound() (forgot bool) {
 	return true
 }
 
-// publication is one update for the sink: the events up to revision, and the spans of that
-// revision's bulk deletes. restored is the second result of merge.take.
+// publication is one update for the sink: the events up to revision, and the spans of that revision's bulk deletes.
+// restored, if not 0, is the revision up to which events are missing.
 type publication struct {
 	events             []*mvccpb.Event
 	bulk               []mvcc.Span
 	revision, restored int64
 }
 
-// takeBulk takes the events up to the last closed revision with a bulk delete. Each such revision
-// gets its own publication.
+// takeBulk removes and returns the events up to the last closed revision that contains a bulk delete. Each such
+// revision gets its own publication.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -195,7 +196,7 @@ func (m *merge) take(closed int64) (events []*mvccpb.Event, restored int64) {
 	}
 }
 
-// place is a revision's main and sub.
+// place is the position of an event: its main revision and its sub revision.
 type place struct {
 	main int64
 	sub  uint32
@@ -205,7 +206,7 @@ func (p place) less(q place) bool { return p.main < q.main || p.main == q.main &
 
 func (q *eventQueue) at(i int) place { return place{q.events[i].Kv.ModRevision, q.subs[i]} }
 
-// upTo returns the number of events before a place.
+// upTo returns the number of events that sort before end.
 func (q *eventQueue) upTo(end place) int {
 	n := 0
 	for n < len(q.events) && q.at(n).less(end) {
@@ -226,8 +227,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the lowest event, or nil if that event is not closed. upTo is the
-// place at which another queue's events, or unclosed ones, begin.
+// next returns the queue with the oldest event, or nil if that event's revision is not closed. The caller may take
+// that queue's events before upTo. From there on, events belong to another queue or are not closed.
 func (m *merge) next(closed int64) (least *eventQueue, upTo place) {
 	upTo = place{closed + 1, 0}
 	for i := range m.queues {

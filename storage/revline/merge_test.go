@@ -20,7 +20,7 @@ type history struct {
 	line *Line
 	// truth holds all events, in order.
 	truth []*mvccpb.Event
-	// entries are each group's changes, and at counts the applied ones.
+	// entries holds each group's changes. at[g] is the number of changes that group g has applied.
 	entries [][]change
 	at      []int
 	applied []mvcc.Applied
@@ -155,7 +155,7 @@ func (h *history) apply(g int) bool {
 	return true
 }
 
-// restore gives a group a snapshot with its next changes in it.
+// restore restores a group from a snapshot that contains its next few changes.
 func (h *history) restore(g int) {
 	n := h.rng.IntN(10)
 	for ; n > 0 && h.at[g] < len(h.entries[g]); n-- {
@@ -170,7 +170,7 @@ func (h *history) restore(g int) {
 func (h *history) promise() {
 	closed := h.truth[h.rng.IntN(len(h.truth))].Kv.ModRevision
 	if h.rng.IntN(3) > 0 {
-		// Usually pick one near the applied revision.
+		// Usually pick a revision near the applied revision.
 		closed = h.applied[h.rng.IntN(len(h.applied))].Revision + h.rng.Int64N(5)
 	}
 	closed = min(closed, h.truth[len(h.truth)-1].Kv.ModRevision)
@@ -207,8 +207,8 @@ func (h *history) check() {
 	require.Equal(h.t, h.line.Closed(), h.published)
 }
 
-// TestMerge applies the changes of several groups in any order and closes revisions in any order of
-// promises. The published events must be the sorted truth, except for gaps that were reported to the sink.
+// TestMerge applies the changes of several groups in random order, and delivers promises in random order. The
+// published events must equal history.truth, except for gaps that were reported to the sink.
 func TestMerge(t *testing.T) {
 	var restored, together, bulk int
 	for seed := range uint64(300) {
@@ -255,8 +255,8 @@ func TestMerge(t *testing.T) {
 	require.Greater(t, bulk, 1000)
 }
 
-// TestSequencersPublish is TestMerge at a sequencer: revisions are handed out, applied
-// and closed in one member.
+// TestSequencersPublish is like TestMerge, but on the sequencer, which itself hands out, applies and closes the
+// revisions.
 func TestSequencersPublish(t *testing.T) {
 	for seed := range uint64(100) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -301,7 +301,7 @@ func TestSequencersPublish(t *testing.T) {
 				}
 				g := h.rng.IntN(len(h.entries))
 				if h.at[g] < len(h.entries[g]) && h.entries[g][h.at[g]].revision <= handedOut {
-					// One at a time, because a revision is applied only after it is handed out.
+					// Apply one change at a time, because a revision must be handed out before it is applied.
 					c := h.entries[g][h.at[g]]
 					h.at[g]++
 					h.applied[g].Index++
@@ -335,8 +335,8 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 	})
 }
 
-// TestOneRevisionIsLargerThanTheBound: a revision of any size is published, and earlier events are not
-// lost. This holds at the sequencer, which closes it at once, and at a member that learns of it later.
+// TestOneRevisionIsLargerThanTheBound: a revision of any size is published, and earlier events are not lost. This
+// holds on the sequencer, which closes the revision at once, and on a member that learns later that it is closed.
 func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	const many = 100
 	large := make([]int64, many)

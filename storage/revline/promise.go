@@ -12,7 +12,7 @@ type Promise struct {
 	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64
 	Closed int64
-	// Indexes are in the order of Config.Groups.
+	// Indexes holds a log index for each group, in the order of Config.Groups.
 	Indexes []uint64
 }
 
@@ -51,8 +51,8 @@ func (l *Line) Promised(p Promise) {
 	})
 }
 
-// reachedLocked returns the greatest revision among the promises whose indexes are applied, and
-// drops the promises up to that revision.
+// reachedLocked returns the greatest Closed among the promises whose indexes this member has applied, and drops the
+// promises up to that revision.
 func (l *Line) reachedLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {
@@ -75,7 +75,7 @@ func (l *Line) hasLocked(indexes []uint64) bool {
 	return true
 }
 
-// Append encodes the promise onto dst.
+// Append appends the encoded promise to dst.
 func (p Promise) Append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, p.Epoch)
 	dst = binary.AppendUvarint(dst, uint64(p.Closed))

@@ -13,8 +13,8 @@ func promise(closed int64, indexes ...uint64) Promise {
 	return Promise{Epoch: 1, Closed: closed, Indexes: indexes}
 }
 
-// TestPromise checks that the sequencer's promise covers no outstanding revision, and has the
-// current applied indexes.
+// TestPromise checks that the sequencer's promise covers no outstanding revision, and carries the current applied
+// indexes.
 func TestPromise(t *testing.T) {
 	r := newRig(2, nil)
 	_, ok := r.Promise()
@@ -36,7 +36,7 @@ func TestPromise(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestPromised checks that the closed revision follows the greatest reached promise, in whatever
+// TestPromised checks that the closed revision follows the greatest promise whose indexes are applied, in whatever
 // order promises arrive.
 func TestPromised(t *testing.T) {
 	r := newRig(2, nil)
@@ -47,20 +47,20 @@ func TestPromised(t *testing.T) {
 	r.apply(0, 3)
 	require.Equal(t, [2]int64{4, 4}, r.at())
 	require.Len(t, r.promises, 2, "reached promises are dropped")
-	r.Promised(promise(3, 9, 9)) // old
+	r.Promised(promise(3, 9, 9)) // Revision 3 is already closed.
 	require.Len(t, r.promises, 2)
 	r.apply(1, 5, 6)
 	require.Equal(t, [2]int64{6, 6}, r.at())
 	r.apply(0, 7, 8, 9)
 	require.Equal(t, [2]int64{6, 6}, r.at())
-	r.Promised(promise(7, 3, 3)) // already reached on arrival
+	r.Promised(promise(7, 3, 3)) // These indexes are already applied.
 	require.Equal(t, [2]int64{7, 7}, r.at())
 	r.apply(1, 10, 11)
 	require.Equal(t, [2]int64{9, 9}, r.at())
 	require.Empty(t, r.promises)
 
-	// A promise for a different number of groups is ignored, as is any while this member is the
-	// sequencer.
+	// A promise for a different number of groups is ignored. So is every promise that arrives while this member is
+	// the sequencer.
 	r.Promised(promise(50, 1))
 	r.Promised(promise(50, 1, 1, 1))
 	r.begin(t, 2)

@@ -47,7 +47,7 @@ type script struct {
 	// ctx is the context of the waits.
 	ctx    context.Context
 	groups []string
-	// logs are each group's committed entries.
+	// logs holds each group's committed entries.
 	logs    [][]scriptEntry
 	members map[string]*scriptMember
 	// promise is the last promise of a sequencer. point is the last read point that ask has
@@ -64,7 +64,7 @@ type script struct {
 // scriptEntry is a fence, or the changes of one revision in one group.
 type scriptEntry struct {
 	epoch    uint64
-	revision int64 // 0 is a fence
+	revision int64 // 0 marks a fence
 	keys     []scriptKey
 }
 
@@ -142,7 +142,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	}
 	args = args[1:]
 	switch d.Cmd {
-	// begin MEMBER EPOCH: the member begins its epoch; end MEMBER: it has lost core's lead.
+	// begin MEMBER EPOCH: the member begins its epoch; end MEMBER: the member no longer leads core.
 	case "begin":
 		if m.line.Begin(uint64(number(t, args[0]))) {
 			s.printf("%s is the sequencer of epoch %s", m.name, args[0])
@@ -219,8 +219,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		rev := number(t, args[0])
 		m.wait(fmt.Sprintf("everything up to %d", rev), func() error { return m.line.WaitClosed(s.ctx, rev) })
 
-	// ask MEMBER GROUP...: a reader asks the sequencer where to read these groups, so that the
-	// answer shows every write that was acknowledged.
+	// ask MEMBER GROUP...: a reader asks the sequencer for a read point for these groups, so that the answer shows
+	// every write that was acknowledged.
 	case "ask":
 		m.ask(args)
 
@@ -359,8 +359,8 @@ func (m *scriptMember) next(keys []string) {
 	m.s.printf("%s takes revision %d for %s", m.name, rev, strings.Join(keys, " "))
 }
 
-// pass advances over the next entry of a group, and reports whether it takes effect. Only entries
-// of the last fence's epoch do.
+// pass advances over the next entry of a group, and reports whether it takes effect. An entry takes effect only if
+// it belongs to the epoch of the last fence.
 func (m *scriptMember) pass(g int) (e scriptEntry, counts bool) {
 	a := &m.applied[g]
 	e = m.s.logs[g][a.Index]
@@ -388,7 +388,7 @@ func (m *scriptMember) apply(g int) {
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
 }
 
-// wait starts a wait, and prints whether it blocks. Its end is printed in the step in which it happens.
+// wait starts a wait, and prints whether it blocks. The step during which the wait ends prints its result.
 func (m *scriptMember) wait(what string, wait func() error) {
 	over := false
 	go func() {

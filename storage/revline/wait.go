@@ -11,8 +11,8 @@ import (
 // ErrEnded means that the epoch ended during the wait.
 var ErrEnded = errors.New("revline: the epoch has ended")
 
-// Point says where to serve a read. The read runs at Revision, after the groups that it touches have applied Indexes.
-// Indexes is in the order of Config.Groups.
+// Point specifies the state in which to serve a read. The read runs at Revision, after the groups that it touches
+// have applied Indexes. Indexes is in the order of Config.Groups.
 type Point struct {
 	Revision int64
 	Indexes  []uint64
@@ -51,7 +51,7 @@ func (ws *waiters) take() (due []*waiter) {
 	return due
 }
 
-// when calls fn once ready is true, which may be immediately.
+// when calls fn once ready returns true, which may be immediately.
 func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: ready, fn: fn}
 	l.mu.Lock()
@@ -66,7 +66,7 @@ func (l *Line) when(ready func(w *waiter) bool, fn func(error)) *waiter {
 	return w
 }
 
-// wait is the blocking form of when.
+// wait blocks until ready returns true, or until ctx ends.
 func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
 	done := make(chan error, 1)
 	w := l.when(ready, func(err error) { done <- err })
@@ -86,8 +86,8 @@ func (l *Line) wait(ctx context.Context, ready func(w *waiter) bool) error {
 	}
 }
 
-// Settled calls fn with a read point once nothing at or below revision is outstanding in the
-// groups, or with ErrEnded if the epoch ends first.
+// Settled calls fn with a read point once nothing at or below revision is outstanding in the given groups, or with
+// ErrEnded if the epoch ends first.
 func (l *Line) Settled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -134,8 +134,8 @@ func (l *Line) HasOwn(groups mvcc.GroupSet, revision int64) bool {
 	return l.epoch == 0 && revision <= l.own && !l.outstandingLocked(groups, revision)
 }
 
-// Complete returns a revision up to which every change of the groups is applied here. It is between Closed and Present.
-// Complete relies on each group's revisions increasing in log order.
+// Complete returns a revision up to which every change of the groups is applied here. It is between Closed and
+// Present. Complete assumes that each group's revisions increase in log order.
 func (l *Line) Complete(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 // returns one.
 type Prefix string
 
-// ParsePrefix reads the value of --etcd-prefix.
+// ParsePrefix parses the value of --etcd-prefix.
 func ParsePrefix(s string) (Prefix, error) {
 	p, err := normalizePrefix(s)
 	if err != nil {
@@ -23,13 +23,13 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join returns the key at a path below the prefix.
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
-// ResourceOf returns the path of a key's resource in the form of PathOf, or nil if the key is not
-// below the prefix. isObject is set if the key is below that path, rather than the path itself. It
-// does not allocate.
+// ResourceOf returns the path of a key's resource in the form that PathOf returns, or nil if the key is not below
+// the prefix. isObject is set if the key is below that path, rather than the path itself. ResourceOf does not
+// allocate.
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
 	if n > 1 {
-		n++ // the slash after it; "/" has none
+		n++ // Skip the slash after the prefix, unless the prefix is "/".
 	}
 	if len(key) < n || key[n-1] != '/' || string(key[:len(p)]) != string(p) {
 		return nil, false

@@ -11,7 +11,7 @@ import (
 type Number struct {
 	// Resource is the name as written: resource, or group/resource.
 	Resource string
-	// Path is the path of its keys below the prefix, with a trailing slash.
+	// Path is the path of the resource's keys below the prefix, with a trailing slash.
 	Path string
 	N    int
 }
@@ -22,7 +22,7 @@ func (n Number) String() string { return n.Resource + "#" + strconv.Itoa(n.N) }
 // Numbers holds one Number per resource, sorted by resource.
 type Numbers []Number
 
-// ParseNumbers parses resource#n,group/resource#n. Each n must be in [least, most].
+// ParseNumbers parses a comma-separated list of resource#n or group/resource#n. Each n must be in [least, most].
 func ParseNumbers(text string, least, most int) (Numbers, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil

@@ -27,7 +27,7 @@ const (
 // An empty list gives all keys to core. A resource that is explicitly assigned to core has no
 // route.
 //
-// Groups are numbered from 2 on in the order of their names.
+// Groups are numbered in the order of their names, starting at 2.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	prefix, err := normalizePrefix(etcdPrefix)
 	if err != nil {
@@ -62,10 +62,11 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	return t, nil
 }
 
-// entry is one resource#group.
+// entry is one resource#group pair of --resource-groups.
 type entry struct{ resource, group string }
 
-// parseEntries returns the entries by the full path of their resource, without a trailing slash.
+// parseEntries parses --resource-groups. The result is keyed by each resource's full path, without a trailing
+// slash.
 func parseEntries(value, prefix string) (map[string]entry, error) {
 	owners := map[string]entry{}
 	if strings.TrimSpace(value) == "" {
@@ -102,8 +103,8 @@ func parseEntry(s string) (entry, error) {
 	return entry{resource, group}, nil
 }
 
-// normalizePrefix cleans a prefix as kube-apiserver does: it has a leading slash and no redundant
-// ones. Only "/" ends with a slash.
+// normalizePrefix cleans a prefix as kube-apiserver does: the result has a leading slash and no redundant slashes.
+// Only "/" ends with a slash.
 func normalizePrefix(s string) (string, error) {
 	if !isPlain(s) {
 		return "", fmt.Errorf("%q has characters that cannot be used; use letters, digits and any of ._-~:@+/", s)

@@ -18,7 +18,7 @@ func TestParse(t *testing.T) {
 		{"", "/registry", "core=1"},
 		{" ", "/x", "core=1"},
 		{"pods#core", "/registry", "core=1"},
-		// Groups are sorted by name, and keys bytewise.
+		// Groups are sorted by name. Keys are sorted bytewise.
 		{
 			"pods#b; leases#core; nodes#a ; events#b;pods#b", "/registry",
 			"etcd-prefix=/registry core=1 a=2:/registry/minions,/registry/minions/" +
@@ -109,7 +109,7 @@ func TestPaths(t *testing.T) {
 		"customresourcedefinitions":                      "apiextensions.k8s.io/customresourcedefinitions",
 		"apiextensions.k8s.io/customresourcedefinitions": "apiextensions.k8s.io/customresourcedefinitions",
 
-		// Custom resources, some of them in groups that look like Kubernetes'.
+		// Custom resources, some of them in API groups that look like built-in ones.
 		"cr.bar.com/foos":                         "cr.bar.com/foos",
 		"gateway.networking.k8s.io/gateways":      "gateway.networking.k8s.io/gateways",
 		"snapshot.storage.k8s.io/volumesnapshots": "snapshot.storage.k8s.io/volumesnapshots",

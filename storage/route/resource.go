@@ -32,7 +32,7 @@ var builtinGroups = []string{
 	"storagemigration.k8s.io",
 }
 
-// builtinPaths lists the built-in resources whose path is not their name, with their API groups.
+// builtinPaths lists the built-in resources whose path differs from their name, and the API groups of each.
 var builtinPaths = []struct {
 	groups   []string
 	resource string
@@ -47,8 +47,8 @@ var builtinPaths = []struct {
 	{[]string{"apiregistration.k8s.io"}, "apiservices", "apiregistration.k8s.io/apiservices"},
 }
 
-// PathOf returns the path of a resource below kube-apiserver's prefix, without surrounding slashes.
-// The package's doc has the rules.
+// PathOf returns the path of a resource below kube-apiserver's prefix, without surrounding slashes. The package
+// documentation describes the rules.
 func PathOf(resource string) (string, error) {
 	group, name, grouped := strings.Cut(resource, "/")
 	if !grouped {

@@ -16,7 +16,7 @@ type Resources struct {
 	numbers []int
 }
 
-// Other and OtherName stand for the keys without a route.
+// Other is the resource number for all keys without a route. OtherName is its name.
 const (
 	Other     = 0
 	OtherName = "other"
@@ -29,7 +29,7 @@ func (t *Table) Resources() *Resources {
 		if t.owners[i] == mvcc.CoreGroup {
 			continue
 		}
-		// The bare path belongs to its resource too.
+		// The bare path, such as /registry/pods, belongs to its resource too.
 		name := Prefix(t.prefix).ResourceName(strings.TrimSuffix(string(border), "/") + "/")
 		n := slices.Index(r.names, name)
 		if n < 0 {

@@ -9,13 +9,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// MaxGroups limits the number of groups, including core, and their IDs.
+// MaxGroups is the maximum number of groups, including core. It is also the greatest group ID.
 const MaxGroups = 15
 
 // CoreName is the name of core.
 const CoreName = "core"
 
-// Group is a group and its name.
+// Group holds the ID and the name of a group.
 type Group struct {
 	ID   mvcc.GroupID
 	Name string
@@ -52,7 +52,7 @@ type claim struct {
 	group            Group
 }
 
-// CoreOnly returns the table without routes.
+// CoreOnly returns a table without routes, in which core owns all keys.
 func CoreOnly() *Table {
 	t, err := build("", nil)
 	if err != nil {
@@ -61,7 +61,7 @@ func CoreOnly() *Table {
 	return t
 }
 
-// build makes a table. The groups must be in the order of their numbers.
+// build creates a table. The groups must be sorted by ID.
 func build(prefix string, groups []routed) (*Table, error) {
 	t := &Table{prefix: prefix, groups: []Group{{mvcc.CoreGroup, CoreName}}}
 	var claims []claim
@@ -92,9 +92,9 @@ func build(prefix string, groups []routed) (*Table, error) {
 	return t, nil
 }
 
-// extend assigns the keys from border on to owner.
+// extend makes owner the owner of all keys at or after border.
 //
-// REQUIRES: border is not below any earlier one.
+// REQUIRES: border is not below any border that was added before.
 func (t *Table) extend(border string, owner mvcc.GroupID) {
 	n := len(t.owners)
 	if n > 0 && string(t.borders[n-1]) == border {
@@ -109,7 +109,7 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	t.owners = append(t.owners, owner)
 }
 
-// Groups returns the groups in the order of their numbers, core first.
+// Groups returns the groups sorted by ID, so core comes first.
 func (t *Table) Groups() []Group { return slices.Clone(t.groups) }
 
 // Lookup returns the group with the given name.
@@ -145,9 +145,8 @@ func (t *Table) find(key []byte) int {
 // Of returns the owner of a key. It does not allocate.
 func (t *Table) Of(key []byte) mvcc.GroupID { return t.owners[t.find(key)] }
 
-// Segments splits a span by owner and appends the parts to dst, in key order. No part is empty, and
-// adjacent parts have different owners. They alias the span and the table, and must not be
-// modified.
+// Segments splits a span by owner and appends the parts to dst, in key order. No part is empty, and adjacent parts
+// have different owners. The parts alias the span and the table, and must not be modified.
 func (t *Table) Segments(span mvcc.Span, dst []Segment) []Segment {
 	if span.Empty() {
 		return dst
@@ -162,7 +161,7 @@ func (t *Table) Segments(span mvcc.Span, dst []Segment) []Segment {
 	}
 }
 
-// Touches returns the owners of the keys of a span. It does not allocate.
+// Touches returns the groups that own keys in a span. It does not allocate.
 func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	var owners mvcc.GroupSet
 	if span.Empty() {

@@ -114,7 +114,7 @@ func TestSegments(t *testing.T) {
 				`leases ["/registry/leases","/registry/leases\x00"); core ["/registry/leases\x00","/registry/leases/"); ` +
 				`leases ["/registry/leases/","/registry/leases/a")`,
 		},
-		// No bound.
+		// Spans without an upper bound.
 		{
 			"/registry/pods/x", "\x00",
 			`pods ["/registry/pods/x","/registry/pods0"); core ["/registry/pods0",)`,
@@ -222,7 +222,7 @@ func TestSegmentsAndOf(t *testing.T) {
 	}
 }
 
-// slowOf reads the owner from the table's text.
+// slowOf looks up the owner of a key in the table's text.
 func slowOf(table *Table, key []byte) mvcc.GroupID {
 	for _, g := range table.Groups()[1:] {
 		_, list, _ := strings.Cut(table.String(), fmt.Sprintf(" %s=%d:", g.Name, g.ID))

@@ -43,8 +43,8 @@ func encode(prefix string, groups []routed) string {
 	return b.String()
 }
 
-// Decode parses the result of [Table.String]. The empty text, from data directories that predate
-// routes, is the table without routes.
+// Decode parses the result of [Table.String]. The empty text yields a table without routes. Data directories that
+// predate routes contain it.
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {

@@ -2,8 +2,8 @@
 // completes the last decision of the previous epoch, and coordinates transactions over several
 // groups. docs/protocol.md has the protocol and its safety argument (3, 5 and 6).
 //
-// The package has no long-lived goroutine. Requests and the groups' loops call it, and the loops'
-// calls never block. storage/evaluate evaluates, and storage/group writes the log.
+// The package has no long-lived goroutine. Requests and the groups' loops call it, and the loops' calls never
+// block. storage/evaluate evaluates the requests, and storage/group writes the log.
 //
 // # Invariants
 //

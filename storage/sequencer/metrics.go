@@ -79,7 +79,7 @@ func (s *Sequencer) noteReleaseLocked(rd *round) {
 	}
 }
 
-// mark records a step of the traced calls.
+// mark records step s in the trace of each call of the round.
 func (rd *round) mark(s tracing.Step) {
 	for _, c := range rd.calls {
 		c.trace.Mark(s)

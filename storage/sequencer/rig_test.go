@@ -26,10 +26,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// keys has one key of each group, in the order of the groups.
+// keys holds one key from each group, in the order of the groups.
 var keys = []string{"core", "/registry/events/e", "/registry/leases/l", "/registry/pods/p"}
 
-// gate blocks the syncs of the log's database while it is closed.
+// gate blocks the syncs of the raft log while gate.closed is true.
 type gate struct {
 	closed  atomic.Bool
 	tokens  chan struct{}
@@ -147,7 +147,7 @@ type rig struct {
 	// is notified.
 	applying atomic.Pointer[func(place int)]
 	clock    *clock.Manual
-	progress [4]atomic.Pointer[mvcc.Applied] // copies of the stores' progress that any goroutine may read
+	progress [4]atomic.Pointer[mvcc.Applied] // copies of each store's progress, safe for any goroutine to read
 }
 
 // applied returns the progress of the group at index place.
@@ -396,7 +396,7 @@ func put(key, value string) *evaluate.Put {
 	return &evaluate.Put{Key: []byte(key), Value: []byte(value)}
 }
 
-// everywhere puts a value into every group, in one transaction.
+// everywhere returns a transaction that puts a value into every group.
 func everywhere(value string) *evaluate.Txn {
 	txn := &evaluate.Txn{}
 	for _, k := range keys {
@@ -416,7 +416,7 @@ func (r *rig) get(key string) string {
 	return fmt.Sprintf("%s@%d", kv.Value, kv.ModRevision)
 }
 
-// all renders the keys of all groups.
+// all formats the value and the revision of each key in keys.
 func (r *rig) all() (out []string) {
 	for _, k := range keys {
 		out = append(out, r.get(k))

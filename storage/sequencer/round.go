@@ -51,17 +51,17 @@ type round struct {
 	groups mvcc.GroupSet
 	// calls holds the unanswered calls.
 	calls []*call
-	// waiting counts the callbacks that the current step waits for.
+	// waiting counts the callbacks that must still arrive before the round can take its next step.
 	waiting int
 	effects []evaluate.GroupEffects
-	// own holds a decision's effects on core, and others holds its effects on the other groups. encoded is the
-	// encoding of others for core's log.
+	// own holds a decision's effects on core. others holds its effects on the other groups. encoded is the encoding
+	// of others for core's log.
 	own, encoded []byte
 	others       []evaluate.GroupEffects
-	// evaluating is cancelled when the round ends.
+	// evaluating is the context for the round's evaluation. It is cancelled when the round ends.
 	evaluating context.Context
 	stop       context.CancelFunc
-	// began is the time at which the round began to hold groups, if there is a clock.
+	// began is the time at which the round began to hold groups. It is set only if Config.Clock is set.
 	began time.Time
 	// rest is set if this round serves a call of Rest. Such a round holds all groups until it is resumed or the
 	// epoch ends.
@@ -81,9 +81,8 @@ func (rd *round) answer() {
 	}
 }
 
-// Do runs a request that may change something and concerns several groups, and
-// returns when it is applied here in all of them. Its errors are those of
-// group.Group.Do.
+// Do runs a request that may change something and concerns several groups, and returns when it is applied here in
+// all of them. It returns the same errors as group.Group.Do.
 func (s *Sequencer) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	c, err := s.enqueue(ctx, op)
 	if err != nil {
@@ -138,14 +137,14 @@ func (s *Sequencer) stepLocked() {
 		if c.rests {
 			break
 		}
-		// NB: Needs must not be called at enqueue time, because an earlier round may change which groups have keys
-		// of a lease. Only rounds change that.
+		// NB: Needs must not be called at enqueue time, because an earlier round may change which groups hold keys
+		// attached to a lease. Nothing but a round changes that.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Hold core last, so that it keeps working while the others drain.
+	// Hold core last, so that it keeps working while the other groups finish their requests in flight.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -164,7 +163,7 @@ func (s *Sequencer) holdCoreLocked(rd *round) {
 	s.groups[0].Hold(rd.epoch, func() { s.next(rd, s.evaluateLocked) })
 }
 
-// next runs step once the last callback of the current step has arrived.
+// next counts one callback of the round's current step. After the last callback it runs step.
 func (s *Sequencer) next(rd *round, step func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -181,7 +180,7 @@ func (s *Sequencer) next(rd *round, step func(*round)) {
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.rest != nil {
 		rd.answer()
-		rd.calls = nil // The round stays until it is resumed.
+		rd.calls = nil // The round remains current until resume is called.
 		return
 	}
 	s.cfg.Line.BeginMultiGroup(rd.groups)
@@ -303,7 +302,7 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked logs the decision in core, and then its completions in the other groups.
+// decideLocked logs the decision in core, and then logs a completion in each other group that it changes.
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.own, rd.encoded, func(id uint64) {
 		s.mu.Lock()
@@ -321,15 +320,15 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked releases core, which has applied its part of the decision, while the other
-// groups complete theirs. The revisions stay outstanding, and the next round waits.
+// releaseCoreLocked releases core once it has applied its part of the decision. The other groups are still applying
+// their parts. The revisions stay outstanding, and the next round waits.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }
 
-// finishLocked ends a round whose changes are applied everywhere.
+// finishLocked ends a round whose changes are applied in all its groups.
 func (s *Sequencer) finishLocked(rd *round) {
 	s.cfg.Line.SettleMultiGroup()
 	rd.mark(tracing.Applied)
@@ -349,9 +348,9 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	s.stepLocked()
 }
 
-// encodeEffects encodes a decision's effects on the other groups, for core's log and state. Each
-// item is a group and a length, as varints, followed by the effects. Part of the log's format, and
-// should not be changed.
+// encodeEffects encodes a decision's effects on the other groups, for core's log and state. Each item is a group
+// and a length, as varints, followed by the effects. The encoding is part of the log's format, and should not be
+// changed.
 func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	var dst []byte
 	for _, p := range effects {

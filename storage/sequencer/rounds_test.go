@@ -20,11 +20,11 @@ func TestRoundsAreShort(t *testing.T) {
 	r.gate.closed.Store(true)
 	busy := r.async(put(keys[3], "busy"))
 	r.await(func() bool { return r.gate.waiting.Load() > 0 })
-	// The first round has one request, and the next could have the other four.
+	// The first round has one request, and the other four are queued together for the next round.
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {
-			runtime.Gosched() // Unlike until, let no sync pass.
+			runtime.Gosched() // Unlike rig.until, this lets no sync pass the gate.
 		}
 	}
 	multis := []chan answer{r.async(everywhere(value))}

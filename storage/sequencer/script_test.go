@@ -47,7 +47,7 @@ type script struct {
 	// keys lists the keys that clients have put.
 	keys  []string
 	calls []scriptCall
-	// known is the last printed state.
+	// known is the state that was printed last.
 	known scriptKnown
 	out   strings.Builder
 }
@@ -57,12 +57,12 @@ type scriptCall struct {
 	done chan answer
 }
 
-// scriptKnown is the state of the member.
+// scriptKnown holds the parts of the member's state that the script prints.
 type scriptKnown struct {
 	epoch uint64
 	held  mvcc.GroupSet
-	// revisions holds the revision of each key in script.keys, or "" if it does not exist. decided is the last
-	// decision, and completed holds the last decision that each group has completed.
+	// revisions holds the revision of each key in script.keys, or "" if it does not exist. decided is the ID of the
+	// last decision. completed holds the last decision that each group has completed.
 	revisions []string
 	decided   uint64
 	completed []uint64

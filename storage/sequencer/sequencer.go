@@ -17,10 +17,10 @@ type Config struct {
 	Line *revline.Line
 	// Core is core's state.
 	Core *mvcc.Store
-	// MultiGroup evaluates over all groups.
+	// MultiGroup evaluates the requests that concern several groups.
 	MultiGroup *evaluate.MultiGroup
 	Logger     *slog.Logger
-	// Begun and Ended, if set, are called when an epoch begins and ends. They must not block or
+	// Begun is called when an epoch begins. Ended is called when it ends. Both are optional, and must not block or
 	// call the Sequencer.
 	Begun func(epoch uint64)
 	Ended func()
@@ -33,14 +33,14 @@ type Config struct {
 	// Go runs a function on a new goroutine. It defaults to the go statement; simulations replace
 	// it.
 	Go func(func())
-	// Evaluate is like Go, for the evaluation of a round. It defaults to Go.
+	// Evaluate is like Go, but is used to start the evaluation of a round. It defaults to Go.
 	Evaluate func(func())
 }
 
 // Sequencer performs the sequencer role for this member. Its methods may be called concurrently.
 type Sequencer struct {
 	cfg Config
-	// groups is in the order of the line's groups, with core first. Start sets it.
+	// groups lists the groups in the same order as the revision line, with core first. Start sets it.
 	groups []*group.Group
 	// all is the set of all groups.
 	all mvcc.GroupSet
@@ -48,16 +48,16 @@ type Sequencer struct {
 	// mu guards the fields below. The locks of the line and of the groups' inboxes may be taken
 	// while it is held.
 	mu sync.Mutex
-	// epoch is the current epoch, from the time its fences are proposed, or 0 if there is none.
+	// epoch is the current epoch, or 0 if there is none. It is set when the epoch's fences are proposed.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's fence. completed holds, for each group, the last
 	// decision that it had completed when it applied the fence.
 	fenced    mvcc.GroupSet
 	completed []uint64
-	// missing counts the groups in which the last decision is being completed.
+	// missing counts the groups that have yet to apply their part of core's last decision.
 	missing int
-	// counted is set once missing includes all such groups.
+	// counted is set once all groups that lack the last decision have been counted in missing.
 	counted bool
 	queue   []*call
 	round   *round
@@ -67,7 +67,7 @@ type Sequencer struct {
 	counts counts
 }
 
-// New makes a Sequencer; Start gives it the groups.
+// New returns a Sequencer. The caller must pass the groups to Start before using it.
 func New(cfg Config) *Sequencer {
 	if cfg.Go == nil {
 		cfg.Go = func(f func()) { go f() }
@@ -90,8 +90,8 @@ func (s *Sequencer) Start(groups []*group.Group) {
 	s.completed = make([]uint64, len(groups))
 }
 
-// Epoch returns this member's epoch, or 0 if it is not the sequencer, and whether it already hands
-// out revisions.
+// Epoch returns this member's epoch, or 0 if it is not the sequencer. begun reports whether the member already
+// hands out revisions in that epoch.
 func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -235,8 +235,8 @@ func (s *Sequencer) endLocked() {
 	}
 }
 
-// ReadPoint calls fn with the point for a linearizable read of the groups (docs/protocol.md, 5), or
-// with group.ErrNotSequencer.
+// ReadPoint calls fn with the read point for a linearizable read of the groups (docs/protocol.md, 5), or with
+// group.ErrNotSequencer.
 func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	epoch, begun := s.Epoch()
 	if !begun {

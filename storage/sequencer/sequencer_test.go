@@ -39,7 +39,7 @@ func TestSequencer(t *testing.T) {
 	require.EqualValues(t, 4, r.must(everywhere("x")).Revision)
 	require.Equal(t, same("x@4"), r.all())
 	require.EqualValues(t, 4, r.line.Closed())
-	// A repeated call has no effect.
+	// A second call of Lead with the same term has no effect.
 	r.Lead(epoch)
 	require.EqualValues(t, 1, r.begins.Load())
 
@@ -53,7 +53,7 @@ func TestSequencer(t *testing.T) {
 	r.begin()
 	require.EqualValues(t, 5, r.must(everywhere("z")).Revision)
 	// Another member's fence in any group ends the epoch.
-	r.Fenced(2, epoch, 0) // An older fence does not.
+	r.Fenced(2, epoch, 0) // A fence of an older epoch does not end it.
 	require.EqualValues(t, 1, r.ends.Load())
 	r.Fenced(2, epoch+10, 0)
 	require.EqualValues(t, 2, r.ends.Load())
@@ -280,8 +280,8 @@ func TestOneGroupAfterAll(t *testing.T) {
 	}
 }
 
-// TestLeases: a group joins a lease with the first key that it attaches. Later keys need no other group, and the
-// revocation deletes the keys of all groups atomically.
+// TestLeases: a group joins a lease with the first key that it attaches. Attaching later keys involves no other
+// group, and the revocation deletes the keys of all groups atomically.
 func TestLeases(t *testing.T) {
 	fs := engine.NewMem()
 	r := newRig(t, fs)
@@ -313,7 +313,7 @@ func TestLeases(t *testing.T) {
 		require.Equal(t, before, decision())
 	}
 	require.ElementsMatch(t, []mvcc.GroupID{2, 3, 4}, r.leases.Groups(7))
-	// All of this survives a crash.
+	// The leases and their keys survive a crash.
 	r.stop()
 	r = newRig(t, fs)
 	defer r.stop()
@@ -386,7 +386,7 @@ func TestJoinsAndRevokesRace(t *testing.T) {
 	}
 }
 
-// TestQueueIsBounded: the queue for a round is bounded, and the excess is refused at once. The end of the
+// TestQueueIsBounded: the queue for a round is bounded, and further requests are refused at once. The end of the
 // epoch answers each waiting request once.
 func TestQueueIsBounded(t *testing.T) {
 	r := newRig(t, engine.NewMem())
@@ -438,7 +438,8 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	// The rounds have 512 small requests; one small and two large; two large; and one large.
+	// The first round has 512 small requests. The second has one small and two large ones, the third has two large
+	// ones, and the last has one.
 	require.EqualValues(t, maxRound+1+5+2, r.line.Present())
 }
 
@@ -488,7 +489,7 @@ func TestEndInEachState(t *testing.T) {
 			r.begin()
 			r.deferred.Store(&[]func(){})
 			r.gate.closed.Store(true)
-			// Something is in flight in a group that the transaction touches.
+			// Keep a put in flight in a group that the transaction touches.
 			busy := r.async(put(keys[3], "busy"))
 			r.await(func() bool { return r.gate.waiting.Load() > 0 })
 			if c.op == nil {
@@ -503,7 +504,7 @@ func TestEndInEachState(t *testing.T) {
 			require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
 			require.ErrorIs(t, (<-queued).err, group.ErrNotSequencer)
 			for _, f := range *r.deferred.Load() {
-				f() // the confirmation comes too late
+				f() // The confirmation arrives after the epoch has ended.
 			}
 			r.gate.open()
 			if a := <-busy; a.err != nil {
@@ -524,14 +525,15 @@ func TestEndInEachState(t *testing.T) {
 	}
 }
 
-// pastEvaluation reports whether a round was evaluated, and part of it is in flight.
+// pastEvaluation reports whether a round was evaluated, and some of its entries are in flight.
 func (r *rig) pastEvaluation() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.round != nil && len(r.round.effects) > 0
 }
 
-// TestEndBeforeItBegins ends epochs while they are fencing, and while they complete earlier decisions.
+// TestEndBeforeItBegins ends epochs while the sequencer fences the groups, and while it completes earlier
+// decisions.
 func TestEndBeforeItBegins(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -587,7 +589,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	r := newRig(t, mem)
 	r.begin()
 	r.gate.synced = func() {
-		n := acked.Load() // read first, because later answers need not survive
+		n := acked.Load() // Load this before the crash: later answers need not survive it.
 		crashes = append(crashes, crash{mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng}), n})
 	}
 	r.must(&evaluate.LeaseGrant{ID: 7, TTL: 60})
@@ -662,7 +664,7 @@ func TestDecisionEffects(t *testing.T) {
 			}
 		}
 	}
-	// Part of the log's format.
+	// The encoding is part of the log's format, and must not change.
 	require.Equal(t, "\x02\x01x\xac\x02\x02yz", string(encodeEffects([]evaluate.GroupEffects{
 		{Group: 2, Effects: []byte("x")}, {Group: 300, Effects: []byte("yz")},
 	})))
@@ -687,8 +689,8 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch has another member's fence end the epoch in one group, while a group without that
-// fence applies a change. The change is acknowledged, and this member never reports a lower revision afterwards.
+// TestAnsweredBehindTheEpoch ends the epoch with another member's fence in one group. A group without that fence
+// then applies a change. The change is acknowledged, and this member never reports a lower revision afterwards.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
