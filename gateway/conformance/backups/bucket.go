@@ -28,7 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is the time after which a test assumes a hang. It is longer than a killed writer's lock lasts.
+// patience is the time after which a test assumes a hang. It is longer than the time until the repository lock of a
+// killed command expires.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.
@@ -37,12 +38,13 @@ type Bucket struct {
 	URL string
 }
 
-// Env returns the variables that give a command the credentials, and keep it from looking for others.
+// Env returns the environment variables that give a command the bucket's credentials, and keep it from looking for
+// other credentials.
 func Env() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey, "AWS_EC2_METADATA_DISABLED=true"}
 }
 
-// Config returns the configuration of a prefix in the bucket, at an endpoint.
+// Config returns the S3 configuration for the objects under prefix in the test bucket, reached at endpoint.
 func Config(endpoint, prefix string) s3.Config {
 	env := map[string]string{"AWS_ACCESS_KEY_ID": AccessKey, "AWS_SECRET_ACCESS_KEY": SecretKey}
 	return s3.Config{
@@ -59,7 +61,7 @@ func findWeed() (string, error) {
 	return exec.LookPath(filepath.Join(cache, "tools/seaweedfs-4/bin/weed"))
 }
 
-// RunBucket starts SeaweedFS until the test ends. It skips the test if SeaweedFS is not installed.
+// RunBucket starts SeaweedFS, which runs until the test ends. It skips the test if SeaweedFS is not installed.
 func RunBucket(tb testing.TB) *Bucket {
 	tb.Helper()
 	weed, err := findWeed()
@@ -92,7 +94,7 @@ func RunBucket(tb testing.TB) *Bucket {
 	store, err := s3.New(Config(b.URL, "probe"))
 	require.NoError(tb, err)
 	Eventually(tb, "SeaweedFS stores an object", func(ctx context.Context) error {
-		// A bucket is a directory of the filer.
+		// Create the bucket, which is a directory in SeaweedFS's filer.
 		request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addresses[1]+"/buckets/"+BucketName+"/", nil)
 		require.NoError(tb, err)
 		answer, err := http.DefaultClient.Do(request)
@@ -109,7 +111,7 @@ func RunBucket(tb testing.TB) *Bucket {
 	return b
 }
 
-// Eventually calls try until it succeeds. It polls the state of another process, which sends no events.
+// Eventually calls try until it succeeds. Use it to poll the state of another process, which sends no events.
 func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), patience)

@@ -33,7 +33,7 @@ func TestWithBucket(t *testing.T) {
 		"objects": testObjects, "pages": testPages, "locks": testLocks, "credentials": testCredentials, "follow": testFollow,
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // They mostly wait.
+			t.Parallel() // The subtests mostly wait.
 			test(t, b)
 		})
 	}
@@ -80,10 +80,10 @@ func testObjects(t *testing.T, b *Bucket) {
 	proxy.Fail(0.5)
 
 	large := make([]byte, 17<<20)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(large) // It never fails.
+	_, _ = rand.NewChaCha8([32]byte{}).Read(large) // Read never fails.
 	sizes := map[string]int64{}
 	for name, content := range map[string][]byte{"empty": {}, "a/small": []byte("small"), "a/b/large": large} {
-		// The response that completes a multipart upload may be lost. The caller then starts again.
+		// Retry the whole upload, because the response that completes a multipart upload may be lost.
 		Eventually(t, "an object is stored", func(ctx context.Context) error { return put(ctx, store, name, content) })
 		for range 3 {
 			in, err := store.Get(t.Context(), name)
@@ -132,7 +132,7 @@ func testPages(t *testing.T, b *Bucket) {
 
 func testLocks(t *testing.T, b *Bucket) {
 	t.Helper()
-	// The writers' clocks are years apart, and wrong.
+	// Give the two lock holders wrong clocks that are years apart.
 	early, late := Config(b.URL, "locks"), Config(b.URL, "locks")
 	manual := clock.NewManual(time.Unix(1e9, 0))
 	early.Clock, late.Clock = manual, clock.NewManual(time.Unix(3e9, 0))
@@ -146,7 +146,7 @@ func testLocks(t *testing.T, b *Bucket) {
 	require.NoError(t, second.Close())
 
 	require.NoError(t, creating.Err())
-	manual.Advance(time.Hour) // The process was suspended.
+	manual.Advance(time.Hour) // Pretend that the process was suspended for an hour.
 	require.ErrorContains(t, creating.Err(), "could not be renewed")
 	require.NoError(t, creating.Close())
 

@@ -1,7 +1,7 @@
-// Package backups tests "pebbledash backup follow" and restores to a moment, with a real S3 server.
-// It also provides helpers for the backup tests of the packages kube and operations.
+// Package backups tests "pebbledash backup follow" and point-in-time restores, with a real S3 server. It also provides
+// helpers for the backup tests of the packages kube and operations.
 //
-// The server is SeaweedFS, on loopback: weed from PATH, or the one that install.sh puts into the cache.
-// Tests that need it are skipped without it. Every command gets credentials and an endpoint, so none
-// contacts Amazon or a metadata service.
+// The S3 server is SeaweedFS, on loopback. The tests use the program weed from PATH, or the copy that install.sh puts
+// into the cache. Tests that need SeaweedFS are skipped if it is missing. Every command gets credentials and an
+// endpoint, so none contacts Amazon or a metadata service.
 package backups

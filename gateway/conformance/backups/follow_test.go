@@ -84,8 +84,8 @@ func load(ctx context.Context, c *clientv3.Client) {
 	}
 }
 
-// testFollow follows three members under load, with faults, and compares random moments with the history.
-// Then all members are lost, and restored to the newest moment.
+// testFollow runs "backup follow" on three members under load, with faults. It restores random moments, and compares
+// them with the cluster's history. Then it loses all members, and restores them to the newest moment.
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)
@@ -97,7 +97,7 @@ func testFollow(t *testing.T, b *Bucket) {
 		return r.At(proxy.URL).Follow(t, append(more, "--interval=200ms", "--incremental-every=3s", "--full-every=9s",
 			"--endpoints="+members[0].Endpoint()+","+members[1].Endpoint()+","+members[2].Endpoint())...)
 	}
-	// goesOn waits until the repository has a write that is made now.
+	// goesOn makes a write, and waits until the repository contains it.
 	goesOn := func() []Span {
 		var revision int64
 		Eventually(t, "a write succeeds", func(ctx context.Context) error {
@@ -115,7 +115,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	defer stopLoad()
 	loading.Go(func() { load(ctx, witness) })
 
-	// The lock of a killed prune would block backups for minutes.
+	// Turn pruning off. A follower that is killed while it prunes leaves a lock that blocks backups for minutes.
 	noPrune := []string{"--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0"}
 	first, second := follow(noPrune...), follow(noPrune...)
 	goesOn()
@@ -168,8 +168,8 @@ func testFollow(t *testing.T, b *Bucket) {
 	require.Len(t, hashes, 1)
 }
 
-// TestGapsAndLines follows a member with users into a directory. The follower falls behind a compaction,
-// and then the member is restored to an earlier moment.
+// TestGapsAndLines runs "backup follow" on a member with authentication, and stores the backups in a directory. The
+// follower falls behind a compaction, and then the member is restored to an earlier moment.
 func TestGapsAndLines(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: program(t), Args: []string{"--bcrypt-cost=4"}})
 	c := connect(t, clientv3.Config{}, member)
@@ -295,7 +295,8 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	// A backup may store the write before a segment does. Until then the coverage has a gap.
+	// A full backup may store the write before a segment of changes does. Until the segment is stored, "backup list
+	// --coverage" shows a gap.
 	Eventually(t, "the coverage has no gap", func(context.Context) error {
 		if spans := r.WaitFor(t, during); len(spans) != 1 {
 			return fmt.Errorf("the coverage is %v", spans)

@@ -44,7 +44,7 @@ func (b *Bucket) NewProxy(tb testing.TB) *Proxy {
 	p := &Proxy{random: rand.New(rand.NewPCG(seeds.First(), 0))}
 	p.bucket = &httputil.ReverseProxy{ErrorLog: log.New(io.Discard, "", 0), Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(target)
-		r.Out.Host = r.In.Host // It is signed.
+		r.Out.Host = r.In.Host // The request's signature covers the Host header.
 	}}
 	p.Server = httptest.NewUnstartedServer(p)
 	p.Config.ErrorLog = log.New(io.Discard, "", 0)

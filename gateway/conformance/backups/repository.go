@@ -29,7 +29,7 @@ import (
 // Repository runs "pebbledash backup" on one repository.
 type Repository struct {
 	Program string
-	// Flags name the repository.
+	// Flags are passed to every subcommand, and select the repository.
 	Flags []string
 }
 
@@ -41,12 +41,13 @@ func NewRepository(tb testing.TB, program, endpoint string) Repository {
 	return Repository{program, []string{"--repository=s3://" + BucketName + "/cluster", "--encryption-key-file=" + key}}.At(endpoint)
 }
 
-// At returns the repository as it is reached at another endpoint.
+// At returns a copy of r that uses another S3 endpoint.
 func (r Repository) At(endpoint string) Repository {
 	return Repository{r.Program, append(slices.Clone(r.Flags), "--s3-endpoint="+endpoint)}
 }
 
-// Command returns a subcommand of "backup". It sees no variables but those of Env.
+// Command returns a command that runs "pebbledash backup" with args. Its environment contains only the variables of
+// Env.
 func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, r.Program, slices.Concat([]string{"backup"}, args, r.Flags)...)
 	cmd.Env = Env()
@@ -107,7 +108,8 @@ type Span struct {
 	From, To backup.Point
 }
 
-// WaitFor waits until the newest line covers a revision, and returns the coverage.
+// WaitFor waits until the repository's newest revision line can be restored to the given revision. It returns the rows
+// of "backup list --coverage".
 func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 	tb.Helper()
 	Eventually(tb, fmt.Sprint("the repository reaches revision ", revision), func(ctx context.Context) error {
@@ -124,11 +126,11 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 	return spans
 }
 
-// WholeHistory is the flag with which a member keeps the history of all resources, as CompareMoments needs.
+// WholeHistory is the flag that makes a member keep the history of all resources. CompareMoments needs it.
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
-// CompareMoments restores n random covered moments, alternately by revision and by time. Each must have
-// the keys that the source's history has for that moment.
+// CompareMoments restores n random moments within spans, alternately by revision and by time. Each restored store must
+// have the keys that the source's history has for that moment.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))
@@ -166,14 +168,14 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether a result of describe is for compact_rev_key, which the history never keeps.
+// lacksHistory reports whether a string from describe refers to compact_rev_key, which the history never keeps.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {
 	return fmt.Sprintf("%q %d %d %d %d %x", key, create, mod, version, lease, sha256.Sum256(value))
 }
 
-// history returns the revision of a moment, and its keys according to the history.
+// history returns the revision at the given moment, and the keys that existed then according to the source's history.
 func history(tb testing.TB, source *clientv3.Client, at *historypb.Moment) (revision int64, keys []string) {
 	tb.Helper()
 	stream, err := historypb.NewHistoryClient(source.ActiveConnection()).Versions(tb.Context(),

@@ -13,7 +13,7 @@ import (
 // authority is a CA with one certificate, which all members use as servers and as clients.
 type authority struct{ *certs.Authority }
 
-// newAuthority creates ca.crt, member.crt and member.key in a new folder below within.
+// newAuthority creates ca.crt, member.crt and member.key in a new subfolder of the given folder.
 func newAuthority(t *testing.T, within string) *authority {
 	t.Helper()
 	folder, err := os.MkdirTemp(within, "certs-") //nolint:usetesting // below within, which several share

@@ -31,8 +31,8 @@ func (s *session) expand(line string) string {
 
 var variable = regexp.MustCompile(`\$(m\d|leader|follower)(\.peer|\.client)?\b`)
 
-// etcdctl runs one command line. If at is "leader" or "follower", the output names these two members by their
-// roles.
+// etcdctl runs one etcdctl command line. The argument at selects the members to contact; "" selects all running
+// members. If it is "leader" or "follower", the output names these two members by their roles.
 func (s *session) etcdctl(line, at, retry string) string {
 	s.t.Helper()
 	members := s.running()
@@ -72,7 +72,7 @@ func (s *session) etcdctl(line, at, retry string) string {
 	}
 }
 
-// masks are tried in order.
+// masks lists replacements for output that differs from run to run. They are applied in order.
 var masks = []struct {
 	what *regexp.Regexp
 	with string

@@ -89,8 +89,8 @@ func ownAddress(t *testing.T) string {
 	return ""
 }
 
-// TestSetMemberLocalAddr listens in place of a second member, and checks the source address of
-// connections.
+// TestSetMemberLocalAddr listens on the peer URL of a second member, and checks the source address of the first
+// member's connections.
 func TestSetMemberLocalAddr(t *testing.T) {
 	binary, own := program(t), ownAddress(t)
 	for on, want := range map[bool]string{true: own, false: "127.0.0.1"} {

@@ -23,9 +23,9 @@ import (
 )
 
 const (
-	// most bounds the number of members over a whole session.
+	// most is the maximum number of members that a script may use, including removed ones.
 	most = 9
-	// patience bounds every wait of a script.
+	// patience is the timeout of every wait in a script.
 	patience = 30 * time.Second
 	// pause is the interval of polling.
 	pause = 20 * time.Millisecond
@@ -33,7 +33,7 @@ const (
 
 // session is the cluster that a script runs against.
 type session struct {
-	t       *testing.T // of the current command
+	t       *testing.T // the test of the command that is running
 	clk     clock.Clock
 	binary  *server.Binary
 	ctl     string
@@ -43,9 +43,9 @@ type session struct {
 	certs   *authority
 	// known is the last member list, in the form of --initial-cluster.
 	known []string
-	// seen has the IDs that learnIDs has assigned to members.
+	// seen holds the IDs that learnIDs has assigned to members.
 	seen map[uint64]bool
-	// filled are the keys of the last fill.
+	// filled lists the keys that the last `fill` command wrote.
 	filled []string
 	// leading and following are the results of the last `leader` command.
 	leading, following *member
@@ -177,7 +177,8 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	return list(s.running()) + " serve\n"
 }
 
-// start starts the named members. If says is set, the first member must log that text and not serve.
+// start starts the named members. If the argument says is not empty, the first member must log that text and must not
+// serve.
 func (s *session) start(names []string, state string, flags []string, says string) string {
 	s.t.Helper()
 	if len(s.running()) > 0 {
@@ -289,8 +290,8 @@ func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
 	return r, err
 }
 
-// memberLists asks every running member for its list. A member that is being removed may fail, but at
-// least one must answer.
+// memberLists asks every running member for its member list. A member that is being removed may fail, but at least one
+// must answer.
 func (s *session) memberLists() (lists [][]*pb.Member) {
 	s.t.Helper()
 	var errs error
@@ -448,7 +449,7 @@ func (s *session) fill(key string, size int) string {
 		}
 		return nil
 	}))
-	// All acknowledged keys exist.
+	// Check that all acknowledged keys exist.
 	require.NoError(s.t, s.ask(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
 		r, err := c.Get(ctx, key+"filled-", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		require.EqualValues(s.t, len(s.filled), r.Count)

@@ -55,8 +55,8 @@ func roles(t *testing.T, members []*server.Server) (leader *server.Server, id ui
 	return leader, id, others
 }
 
-// writesDuring writes to all groups through the members before, during and after an event, and returns the
-// errors. It checks that each acknowledged write was done once.
+// writesDuring writes to all groups through the members before, during and after the call of event, and returns the
+// errors of these writes. It checks that each acknowledged write was applied exactly once.
 func writesDuring(t *testing.T, members []*server.Server, event func()) (failures []error) {
 	t.Helper()
 	var (
@@ -123,11 +123,11 @@ func TestLeaderFailsNoWrite(t *testing.T) {
 		leader, _, others := roles(t, members)
 		require.Empty(t, writesDuring(t, others, func() {
 			require.NoError(t, leader.Signal(syscall.SIGSTOP))
-			<-clock.Real{}.After(4200 * time.Millisecond) // More than four pings.
+			<-clock.Real{}.After(4200 * time.Millisecond) // Longer than four pings between members.
 			require.NoError(t, leader.Signal(syscall.SIGCONT))
 		}))
 	})
-	// etcd drops the writes that reach its leader while the lead moves.
+	// etcd drops the writes that reach its leader during a leadership transfer.
 	mayFail := binary.Target == server.Etcd
 	t.Run("stopped", func(t *testing.T) {
 		leader, _, others := roles(t, members)
@@ -148,7 +148,7 @@ func TestLeaderFailsNoWrite(t *testing.T) {
 	})
 }
 
-// TestLeaderVanishes pauses the leader until the others have replaced it. No write is lost or done twice.
+// TestLeaderVanishes pauses the leader until the others have replaced it. No write may be lost or applied twice.
 func TestLeaderVanishes(t *testing.T) {
 	members := server.RunCluster(t, server.Config{Binary: program(t).Path}, 3)
 	leader, _, others := roles(t, members)

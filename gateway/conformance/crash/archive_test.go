@@ -25,15 +25,16 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// phase is work that the test interrupts with a kill. The log lines begin and end delimit it.
+// phase is an operation of a member that the test interrupts with a kill. The member logs the text begin when the
+// operation starts, and the text end when it finishes.
 type phase struct {
 	name, begin, end string
 	members          int
 	shortLogs        bool
-	// again has the flags that make the member begin the phase when it starts. It is nil if the phase happens in a
-	// running member.
+	// again holds the flags that make the member begin the phase when it starts. It is nil if the phase needs no
+	// restart.
 	again []string
-	// whole is set if no version may be missing afterwards.
+	// whole is set if the history must still have every version after the kill.
 	whole bool
 }
 
@@ -68,7 +69,8 @@ func TestKillHistory(t *testing.T) {
 	}
 }
 
-// past is a cluster whose first member is killed, with the writes that the cluster has acknowledged.
+// past is a cluster whose first member the test kills repeatedly. It records the writes that the cluster has
+// acknowledged.
 type past struct {
 	phase
 	t      *testing.T
@@ -83,7 +85,7 @@ type past struct {
 	written []change
 
 	mu sync.Mutex // guards the fields below
-	// begun counts the phases that have begun and not ended. signal receives when one begins.
+	// begun counts the phases that have begun and not ended. signal receives a value when a phase begins.
 	begun  int
 	signal chan struct{}
 }
@@ -217,7 +219,7 @@ func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
 func (s *past) round() {
 	t := s.t
 	t.Helper()
-	s.write(400) // more than the retention and short logs keep
+	s.write(400) // more changes than the history's retention or a short raft log keeps
 	started := make(chan error, 1)
 	if s.again == nil {
 		s.arm()
@@ -272,7 +274,7 @@ func (s *past) round() {
 	s.victim = next
 	require.NoError(t, next.Restart(t.Context()))
 	s.check()
-	// Now only the history has these versions.
+	// Compact again, so that only the history has the versions written so far, and check once more.
 	s.write(1)
 	require.NoError(t, compact(t.Context(), s.dial(next.Endpoint()), s.newest()))
 	s.check()
@@ -338,7 +340,7 @@ func (s *past) check() {
 	for _, v := range all {
 		at := place{string(v.Key), v.Revision}
 		have[at] = v
-		if !acknowledged[at] { // the member was killed before it answered
+		if !acknowledged[at] { // the member applied this write, but was killed before it answered
 			changes = append(changes, change{at.key, at.rev, v.Value})
 		}
 	}
@@ -348,7 +350,7 @@ func (s *past) check() {
 		replaced, ok := next[c.key]
 		next[c.key] = c.rev
 		if ok && replaced <= head.Since || c.rev <= head.Since && len(c.value) == 0 {
-			continue // the member reports it as missing
+			continue // the member reports that its history begins after this version
 		}
 		v := have[place{c.key, c.rev}]
 		require.NotNil(t, v, "%s has no version at revision %d, although the history is complete from %d on", c.key, c.rev, head.Since)

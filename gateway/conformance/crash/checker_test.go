@@ -15,11 +15,11 @@ type checker struct {
 	counts counts
 }
 
-// counts are for the closing table.
+// counts holds the totals for the summary at the end of the test.
 type counts struct {
-	acknowledged int // writes found as they were acknowledged
-	late         int // unacknowledged writes that were found
-	lost         int // unacknowledged writes that were not found
+	acknowledged int // acknowledged writes that are in the history
+	late         int // unacknowledged writes that are in the history
+	lost         int // unacknowledged writes that are not in the history
 	looks        int // correct responses to reads
 	expired      int // leases that expired
 	gaps         int // revisions that were skipped at a kill
@@ -60,7 +60,7 @@ func (c *checker) advance(rev int64) {
 	clear(c.revokes)
 }
 
-// unattached returns all items at a revocation's revision, except the lease's keys.
+// unattached returns all items at the revision of the revocation o, except those attached to the revoked lease.
 func (c *checker) unattached(o *op) []item {
 	all := c.model.scan(everything, everything, o.rev)
 	return slices.DeleteFunc(all, func(i item) bool { return i.Lease == o.revoke })
@@ -93,7 +93,7 @@ func (c *checker) revision(rev int64) {
 	c.model.apply(rev, seen.events)
 }
 
-// mayBeMissing reports whether a kill or a leader change excuses a missing revision.
+// mayBeMissing reports whether a kill or a leader change may have caused revision rev to be skipped.
 func (c *checker) mayBeMissing(rev int64) bool {
 	for i, l := range c.lives {
 		if l.shaken && l.mark < rev && (i+1 == len(c.lives) || rev < c.lives[i+1].mark) {
@@ -108,8 +108,8 @@ func (c *checker) mayBeMissing(rev int64) bool {
 	return false
 }
 
-// explain returns the op that made a revision. If there is none it returns nil, and reports a violation unless the
-// revision is a lease expiry.
+// explain returns the op that created revision rev. If there is no such op, it returns nil and reports a violation,
+// unless the revision is a lease expiry.
 func (c *checker) explain(rev int64, seen account) *op {
 	if o := c.writes[rev]; o != nil {
 		delete(c.writes, rev)
@@ -143,7 +143,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 	return nil
 }
 
-// explainPut finds the op whose id is in a value.
+// explainPut returns the op that wrote e's value. The value contains the op's id.
 func (c *checker) explainPut(rev int64, e event) *op {
 	o := c.open[idIn(e.Value)]
 	switch {
@@ -163,7 +163,8 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	return o
 }
 
-// inTime reports whether an unanswered op may have made revision rev.
+// inTime reports whether the unanswered op o may have created revision rev. An op cannot take effect after the first
+// write that follows a restart.
 func (c *checker) inTime(o *op, rev int64) bool {
 	return o.life+1 >= len(c.lives) || rev < c.lives[o.life+1].mark
 }

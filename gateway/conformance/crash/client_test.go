@@ -76,7 +76,7 @@ func (c *client) write(ctx context.Context, o *op) error {
 	return nil
 }
 
-// send sends the op with the call that real clients would use, and fills in outcome, was and found.
+// send sends o with the RPC that real clients would use, and sets o.outcome, o.was and o.found from the response.
 func (c *client) send(ctx context.Context, o *op) (*pb.ResponseHeader, error) {
 	switch {
 	case o.revoke != 0:
@@ -192,8 +192,8 @@ func (o *op) txnRequest() *pb.TxnRequest {
 func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	// The response must not be older than toldBefore. This also holds for a serializable read, because this member
-	// has reported that revision since its start.
+	// The response's revision must be at least toldBefore. This also holds for a serializable read, because the same
+	// member has already reported that revision since its last start.
 	toldBefore, toldBy := c.ledger.highestBy()
 	r, err := c.kv.Range(ctx, req)
 	if err != nil {

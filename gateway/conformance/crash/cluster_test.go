@@ -19,10 +19,11 @@ import (
 )
 
 const (
-	// founders is the initial size of a cluster, and most is its maximum size.
+	// founders is the initial size of a cluster. most is its maximum size.
 	founders, most = 3, 5
 
-	// killsPerOutage is the number of kills of a single server for each outage of a cluster.
+	// killsPerOutage converts the requested number of kills to a number of cluster outages: one outage counts as this
+	// many kills.
 	killsPerOutage = 3
 
 	// alone is how long the members that restart first run without the others. It is long enough for an election.
@@ -55,8 +56,8 @@ type other struct {
 	up bool
 }
 
-// TestKillCluster grows and shrinks a cluster between kills of all its members. Clients use one member,
-// which must keep the same rules as a single server.
+// TestKillCluster grows and shrinks a cluster between kills of all its members. Clients use one member, which must obey
+// the same rules as a single server; see doc.go.
 func TestKillCluster(t *testing.T) {
 	outages := max(1, int(number(t, killsVariable, defaultKills))/killsPerOutage)
 	seed := seeds.First()
@@ -139,7 +140,7 @@ func (s *session) clusterRound(t *testing.T) {
 	case <-s.clk.After(alone):
 	case <-ctx.Done():
 	}
-	enough := size / 2 // With s.server, these are a majority.
+	enough := size / 2 // This many other members form a majority with s.server.
 	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *other) bool { return slices.Contains(first, o) })
 	now := max(0, enough-len(first))
 	starting = append(starting, c.start(ctx, rest[:now]...))
@@ -159,8 +160,8 @@ func (s *session) clusterRound(t *testing.T) {
 	s.verify(t)
 }
 
-// changeMembers shrinks a full cluster by removing the oldest members. It then grows the cluster again, but after
-// shrinking only two times out of three.
+// changeMembers removes the oldest members until the cluster has its initial size, and then adds members up to the
+// maximum size. If the cluster had the maximum size before, it skips the additions one time in three.
 func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	t.Helper()
 	c := s.cluster
@@ -181,8 +182,8 @@ func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	return nil
 }
 
-// retry repeats a change until it is answered. An error that ends with done means that an earlier attempt
-// succeeded.
+// retry repeats a membership change until it succeeds. An error whose text ends with the string done means that an
+// earlier attempt succeeded.
 func (c *cluster) retry(ctx context.Context, done string, ask func(context.Context) error) error {
 	for {
 		once, cancel := context.WithTimeout(ctx, requestTimeout/5)
@@ -283,8 +284,8 @@ func (c *cluster) kill(others ...*other) error {
 	return errors.Join(errs...)
 }
 
-// start starts members without waiting, because a minority cannot serve. The channel receives the result
-// when they serve.
+// start starts members without waiting, because a minority cannot serve. The returned channel receives nil when all of
+// them serve, or an error.
 func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	done := make(chan error, 1)
 	errs := make(chan error, len(others))
@@ -302,8 +303,8 @@ func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	return done
 }
 
-// moveLead transfers the leadership away from the clients' server, or to it if it is a follower. It ignores
-// failures.
+// moveLead transfers the leadership away from the member that the clients use. If that member is a follower, moveLead
+// makes it the leader instead. It ignores failures.
 func (s *session) moveLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()

@@ -16,7 +16,7 @@
 //	verify_test.go    compares the restarted server with the model
 //	archive_test.go   a member that is killed while it changes its history of freed versions
 //	judge_test.go     faulty histories that the checker must reject
-//	report_test.go    the closing table
+//	report_test.go    the summary at the end of a run
 //
 // To run it:
 //

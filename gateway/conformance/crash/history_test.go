@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// history holds the events of each revision, as watchers of all keys received them. The first report of a
-// revision is recorded, and later ones must equal it.
+// history holds the events of each revision, as watchers of all keys received them. It records the first report of each
+// revision. Later reports must equal the first.
 type history struct {
 	clk clock.Clock
 
@@ -19,7 +19,7 @@ type history struct {
 	events    int               // number of events compared or recorded; guarded by mu
 }
 
-// account is the events of a revision, and the time when a watcher received them.
+// account holds the events of a revision, and the time when a watcher first received them.
 type account struct {
 	events []event
 	when   time.Time

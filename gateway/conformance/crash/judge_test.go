@@ -32,8 +32,9 @@ func newScene() *scene {
 	return &scene{l, c, clk, w}
 }
 
-// sent records that a client has sent an op. answered records its response at rev, with the previous
-// values. shown delivers it to the watcher.
+// sent records that a client has sent an op.
+// answered records the op's response at rev, with the previous values.
+// shown delivers a revision's events to the watcher.
 func (s *scene) sent(o *op) *op {
 	s.begin(o)
 	return o
@@ -87,7 +88,7 @@ func is(id, key string, create, mod, version int64) item {
 	return item{Key: key, Value: id, Create: create, Mod: mod, Version: version}
 }
 
-// judge returns the violations.
+// judge runs the checks up to revision upTo, and returns the violations.
 func (s *scene) judge(upTo int64) string {
 	s.checker.advance(upTo)
 	s.watcher.check(s.checker, 1, upTo)
@@ -101,7 +102,7 @@ func TestJudge(t *testing.T) {
 	for name, c := range map[string]struct {
 		play func(s *scene)
 		upTo int64
-		want string // "" is no violation
+		want string // the expected violation; "" for none
 	}{
 		"all is well": {func(s *scene) {
 			s.written("a", "/k", 2, 2, 1)
@@ -269,7 +270,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// expiring puts a key with a lease of two seconds, and expire lets the lease expire.
+// expiring puts a key with a lease of two seconds. expire lets that lease expire.
 func (s *scene) expiring() {
 	s.granting(&lease{id: 7, ttl: shortTTL, asked: s.clk.Now(), granted: true})
 	o := s.sent(putting("a", "/k"))

@@ -8,10 +8,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// life is one run of the server that became ready.
+// life is one run of the server, from the moment it is ready until it is killed.
 type life struct {
-	// mark is the revision of the first write of this life. No request of an earlier life may take effect after
-	// it.
+	// mark is the revision of the first write of this life. No request of an earlier life may take effect after that
+	// revision.
 	mark int64
 	// told is the highest revision that any client had seen when the server died.
 	told int64
@@ -25,7 +25,7 @@ type lease struct {
 	id, ttl int64 // ttl in seconds
 	// asked is the time of the grant request. The lease must not expire before asked + ttl.
 	asked   time.Time
-	granted bool // acknowledged
+	granted bool // the grant was acknowledged
 	// revoking is set before the revocation is sent. revoked is set when the revocation is acknowledged.
 	revoking, revoked bool
 }
@@ -39,13 +39,13 @@ type compaction struct {
 	acked bool
 }
 
-// hash is an answer to HashKV.
+// hash holds a HashKV response.
 type hash struct {
 	rev, compacted int64
 	sum            uint32
 }
 
-// ledger records all responses. Clients write it concurrently; the checker reads it while they are idle.
+// ledger records all responses. Clients write to it concurrently. The checker reads it while the clients are idle.
 type ledger struct {
 	*verdict
 
@@ -73,8 +73,8 @@ type ledger struct {
 	clustered   bool // set before any request
 
 	acks int // number of answered ops
-	goal int // the value of acks at which reached is closed
-	// reached is nil if nobody waits.
+	goal int // the channel reached is closed when acks equals goal
+	// reached is the channel that afterAcks has returned, or nil if no caller is waiting.
 	reached chan struct{}
 }
 
@@ -172,7 +172,7 @@ func (l *ledger) highest() int64 {
 	return rev
 }
 
-// highestBy is like highest, and also names the response.
+// highestBy is like highest, and also describes the response or watcher that reported the revision.
 func (l *ledger) highestBy() (int64, string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -205,7 +205,7 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 	return reached
 }
 
-// goingDown must be called before a kill, and startLife after a start.
+// goingDown records that errors are expected from now on. Call it before a kill, and call startLife after the restart.
 func (l *ledger) goingDown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -218,7 +218,7 @@ func (l *ledger) isDown() bool {
 	return l.down
 }
 
-// shake records a failed request, and reports whether that is allowed.
+// shake records that a request has failed. It reports whether failures are allowed, which they are only in a cluster.
 func (l *ledger) shake() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -289,7 +289,8 @@ func (l *ledger) compacted(rev int64) {
 	}
 }
 
-// settleCompactions keeps the compactions that happened: those up to the server's compacted revision.
+// settleCompactions takes the server's actual compacted revision, and forgets the requested compactions above it, which
+// did not take effect.
 func (l *ledger) settleCompactions(rev int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,7 +26,7 @@ var target *server.Binary
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// gRPC would log each killed server.
+	// Silence gRPC, which would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(server.RunTests(m, &target))
 }
@@ -50,7 +50,7 @@ func TestKill(t *testing.T) {
 	}
 	s.report(t.Output(), seed)
 	for _, task := range tasks {
-		// With this many kills, each task has had several turns.
+		// With ten or more kills per task, at least one kill must have interrupted each task.
 		if s.figures.kills >= 10*len(tasks) && s.figures.amid[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
 			t.Errorf("the server was never killed during a %s", task.name)
 		}

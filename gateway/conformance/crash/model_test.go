@@ -14,7 +14,7 @@ type model struct {
 	states   map[string][]state
 }
 
-// state is the state of a key from revision Mod on.
+// state is a version of a key, valid from revision Mod on.
 type state struct {
 	item
 	gone bool
@@ -52,7 +52,7 @@ func (m *model) filter(rev int64, want func(item) bool) []item {
 	return items
 }
 
-// effects returns the events that an op must cause as revision rev, and the previous values of each step.
+// effects returns the events that o must cause at revision rev, and the previous values for each of its steps.
 //
 // REQUIRES: m.revision == rev-1.
 func (m *model) effects(o *op, rev int64) (events []event, was [][]item) {
@@ -80,7 +80,7 @@ func (m *model) holds(o *op) bool {
 	if o.guard == nil {
 		return true
 	}
-	i, _ := m.at(o.guard.key, m.revision) // mod is 0 if there is none.
+	i, _ := m.at(o.guard.key, m.revision) // i.Mod is 0 if the key does not exist.
 	return i.Mod == o.guard.mod
 }
 
@@ -101,7 +101,7 @@ func (m *model) apply(rev int64, events []event) {
 			m.keys = slices.Insert(m.keys, i, e.Key)
 		}
 		s := state{item: e.Item, gone: e.Removed}
-		s.Mod = rev // at searches by Mod, so do not trust the event.
+		s.Mod = rev // The method at searches by Mod, so do not rely on the event's value.
 		m.states[e.Key] = append(m.states[e.Key], s)
 	}
 	m.revision = rev

@@ -43,19 +43,19 @@ type guard struct {
 // op is a write and its outcome.
 type op struct {
 	id    string // the prefix of every value that the op writes
-	life  int    // the run of the server that it was sent to
+	life  int    // index of the server run that the op was sent to
 	guard *guard
 	steps []step
 	// revoke is the ID of a lease to revoke. If it is set, guard and steps are empty.
 	revoke int64
 
-	// told is the highest revision that any client had seen before the op was sent. toldBy names that
-	// response.
+	// told is the highest revision that any client had seen before the op was sent. toldBy describes the response or
+	// watcher that reported this revision.
 	told   int64
 	toldBy string
 
 	outcome outcome
-	rev     int64    // of the answer's header
+	rev     int64    // the revision in the response's header
 	was     [][]item // the previous values of each step, from the response
 	found   []item   // the key's state, if the guard did not hold
 }
@@ -65,11 +65,11 @@ type outcome int
 const (
 	unanswered outcome = iota
 	applied
-	refused // because of the guard
+	refused // the guard was not satisfied
 )
 
-// changed reports whether the response shows that the op made a revision. A revocation's response does not
-// show it.
+// changed reports whether the response shows that the op created a revision. It returns false for a lease revocation,
+// whose response does not show this.
 func (o *op) changed() bool {
 	if o.outcome != applied {
 		return false

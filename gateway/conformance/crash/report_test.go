@@ -10,19 +10,19 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// figures are the session's counts for the closing table.
+// figures holds the session's totals for the summary at the end of the test.
 type figures struct {
 	kills      int
-	startKills int            // before the server was ready
+	startKills int            // kills before the server was ready
 	amid       map[string]int // number of kills that interrupted a task, by task name
-	verified   int            // lives
-	replayed   int            // revisions
+	verified   int            // number of restarts that were followed by a full verification
+	replayed   int            // number of revisions that were read again after a restart
 	hashes     int
 	leases     int
 	starts     []time.Duration
 }
 
-// report prints the closing table.
+// report prints the summary of the session.
 func (s *session) report(w io.Writer, seed uint64) {
 	violations, _ := s.Violations()
 	counts, starts := s.checker.counts, s.figures.starts
@@ -53,7 +53,7 @@ func (s *session) report(w io.Writer, seed uint64) {
 	row("leases", "%d requested, %d checked, %d expired", len(s.ledger.leases), s.figures.leases, counts.expired)
 	row("start-up", "median %v, worst %v, of %d", milliseconds(median(starts)), milliseconds(slices.Max(starts)), len(starts))
 	row("violations", "%d", violations)
-	_ = table.Flush() // To the test's own output.
+	_ = table.Flush() // Ignore errors: this is only the test's own output.
 }
 
 func milliseconds(d time.Duration) time.Duration { return d.Round(time.Millisecond) }

@@ -23,16 +23,17 @@ const (
 	// firstRevision is the revision of a new store's first write.
 	firstRevision = 2
 
-	connections = 4 // shared by the writers
+	connections = 4 // number of gRPC connections that the writers share
 
-	maxMarks = 10 // attempts at the first write after a start
+	maxMarks = 10 // how often the first write after a start is attempted
 
-	// A kill usually comes after at most maxAcks answers, with a delay of up to maxDelay.
+	// The server is killed after a random number of responses, below maxAcks or sometimes below fewAcks. A random delay
+	// of up to maxDelay comes before the kill.
 	maxAcks, fewAcks = 1500, 20
 	maxDelay         = 20 * time.Millisecond
 )
 
-// progressArg shortens the interval of progress notifications from minutes.
+// progressArg shortens the interval of progress notifications, whose default is minutes.
 const progressArg = "--watch-progress-notify-interval=100ms"
 
 // session is a server, its clients, and their responses.
@@ -46,15 +47,15 @@ type session struct {
 
 	server  *server.Server
 	library *clientv3.Client
-	conn    *grpc.ClientConn // for the watchers with their own streams, and for requests between lives
+	conn    *grpc.ClientConn // used by watchers with raw streams, and for requests while no writer runs
 	watches []*watcher
-	running sync.WaitGroup // watchers
+	running sync.WaitGroup // the watchers' goroutines
 
 	cluster *cluster // nil for a single server
 
 	verified int64 // the revision up to which watchers have been checked
 	figures  figures
-	spans    map[string]time.Duration // see killAmid
+	spans    map[string]time.Duration // the longest delay before a kill, by task; see killAmid
 }
 
 func newSession(t *testing.T, seed uint64) *session {
@@ -86,7 +87,7 @@ func newIdleSession(seed uint64) *session {
 	return s
 }
 
-// over reports whether the session should stop.
+// over reports whether a violation has been found, which ends the session.
 func (s *session) over() bool {
 	n, _ := s.Violations()
 	return n > 0
@@ -153,8 +154,8 @@ func (s *session) started() {
 	s.figures.starts = append(s.figures.starts, s.server.StartDuration())
 }
 
-// mark makes the first write of a life, which separates it from the previous one. Every watch sees the
-// write.
+// mark makes the first write after a start of the server. Its revision separates this run of the server from the
+// previous run. Every watch receives the write.
 func (s *session) mark(t *testing.T) {
 	t.Helper()
 	life := len(s.ledger.lives) - 1
@@ -206,7 +207,7 @@ func (s *session) round(t *testing.T) {
 	}
 }
 
-// load runs all writers until end returns, and waits for them.
+// load runs all writers until the function end returns, and then waits for the writers to stop.
 func (s *session) load(t *testing.T, end func(context.Context)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -241,7 +242,7 @@ func (s *session) load(t *testing.T, end func(context.Context)) {
 	s.ledger.endLife()
 }
 
-// kill waits for enough answers and a short delay, and kills the server.
+// kill waits for a random number of responses, and then kills the server: either after a short delay, or during a task.
 func (s *session) kill(ctx context.Context, t *testing.T) {
 	t.Helper()
 	acks := s.random.IntN(maxAcks)

@@ -22,7 +22,7 @@ type task struct {
 	do   func(context.Context, *session) error
 }
 
-// tasks are run in turn.
+// tasks lists the operations that killAmid interrupts, in rotation.
 var tasks = []task{
 	{"compaction", func(ctx context.Context, s *session) error {
 		w := &writer{client: newClient(s.ledger, s.conn), watches: s.watches, random: rand.New(rand.NewPCG(s.seed, uint64(s.figures.kills)))}
@@ -52,8 +52,8 @@ var tasks = []task{
 	}},
 }
 
-// killAmid tries to kill the server in the middle of the next task. It estimates the task's duration from the
-// previous run.
+// killAmid starts the next task, and tries to kill the server while the task runs. It estimates the task's duration
+// from the task's previous run.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]
@@ -108,7 +108,7 @@ func (s *session) backup(ctx context.Context) error {
 	return nil
 }
 
-// verifyBackups makes a last backup, and reads all of them again.
+// verifyBackups makes a last backup, and then verifies all backups in the repository.
 func (s *session) verifyBackups(ctx context.Context) {
 	if target.Target == server.Etcd {
 		return

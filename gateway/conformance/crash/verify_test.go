@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// The number of samples that are checked after each kill.
+	// These constants limit how many revisions, hashes and leases are checked after each kill.
 	randomRevisions = 3
 	lastHashes      = 20
 	someLeases      = 20
 
-	// spreadSeconds bounds how much a lease's TTL may exceed the granted one after a restart. Like etcd, a
-	// server renews all leases then, and extends some so that not too many expire in the same second.
+	// spreadSeconds is how much a lease's TTL may exceed the granted TTL after a restart. Like etcd, a restarted server
+	// renews all leases, and extends some so that not too many expire in the same second.
 	spreadSeconds = 60
 )
 
@@ -61,7 +61,8 @@ func (s *session) verifyUpTo(t *testing.T, upTo int64) {
 	s.verified = upTo
 }
 
-// verifyHistory reads the remaining history again, and finds out which revision is compacted.
+// verifyHistory watches all uncompacted revisions again, and compares them with the events received earlier. It also
+// finds out at which revision the server is compacted.
 func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) error {
 	from := s.ledger.compactedAtLeast()
 	same := func(rev int64, events []event) {
@@ -112,7 +113,7 @@ func (s *session) verifyStates(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyCompacted requests revisions that have been compacted.
+// verifyCompacted checks that the server refuses requests for compacted revisions.
 func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error {
 	at := s.ledger.compactedAtLeast()
 	if at < firstRevision {
@@ -131,8 +132,8 @@ func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error
 	return nil
 }
 
-// verifyHashes compares HashKV with its earlier results. A hash depends on the compacted revision, so only
-// hashes with the same one are compared.
+// verifyHashes compares HashKV with its earlier results. A hash depends on the compacted revision, so only hashes with
+// equal compacted revisions are compared.
 func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error {
 	first, err := c.hash(ctx, upTo)
 	if err != nil {
@@ -194,7 +195,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 	return nil
 }
 
-// verifyLease checks the TTL of a long lease, and that it has the keys that it had at upTo.
+// verifyLease checks the TTL of a long-lived lease, and that the lease has the same keys as at revision upTo.
 func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int64) error {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: l.id, Keys: true})
 	if err != nil {

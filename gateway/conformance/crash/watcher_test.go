@@ -21,27 +21,27 @@ import (
 type watcher struct {
 	name     string
 	key, end string
-	prev     bool // asks for the previous states
+	prev     bool // if set, the watch requests previous values
 	fragment bool
-	// own is set if the watcher has a raw gRPC stream, and resumes the watch itself. Otherwise client/v3 resumes
-	// it.
+	// own is set if the watcher uses a raw gRPC stream, and resumes the watch itself. Otherwise the watcher relies on
+	// client/v3 to resume the watch.
 	own bool
 
 	ledger  *ledger
-	history *history // nil unless it watches all keys
+	history *history // nil unless the watcher watches all keys
 
 	mu sync.Mutex
 	// mu guards the fields below.
 
 	reached  int64     // all events up to this revision have been received
 	events   int64     // the revision of the last event
-	pending  []notice  // not yet checked
+	pending  []notice  // revisions that were received but not yet checked
 	streams  int       // number of streams opened
-	progress int       // progress notifications
+	progress int       // number of progress notifications received
 	advanced chan bool // capacity 1; signals that reached may have changed
 }
 
-// notice is a revision as a watcher received it.
+// notice holds the events of one revision, as a watcher received them.
 type notice struct {
 	rev    int64
 	events []event
@@ -223,8 +223,8 @@ type errCompacted struct{ rev int64 }
 
 func (e errCompacted) Error() string { return fmt.Sprintf("compacted at %d", e.rev) }
 
-// replay watches all keys from revision from to revision upTo, and calls each for every revision. upTo must have
-// events.
+// replay watches all keys in the revisions [from, upTo], and passes the events of every revision to the callback.
+// Revision upTo must have events.
 func replay(ctx context.Context, conn *grpc.ClientConn, from, upTo int64, each func(rev int64, events []event)) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

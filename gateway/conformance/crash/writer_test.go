@@ -27,7 +27,7 @@ const (
 	sharedKeys = 15
 	leaseKeys  = 12
 	shortKeys  = 50      // for leases that expire
-	mark       = "~mark" // sorts last in each folder
+	mark       = "~mark" // a key name that sorts last under each prefix
 )
 
 func ownRoot(writer int) string { return fmt.Sprintf("%sown/%d/", root, writer) }
@@ -40,10 +40,10 @@ const (
 	longTTL  = 3600 // seconds
 
 	maxLongLeases  = 8
-	maxShortLeases = 3 // per writer and life
+	maxShortLeases = 3 // per writer and run of the server
 )
 
-// writer is one client in one life of the server. It sends one request at a time.
+// writer is one client during one run of the server. It sends one request at a time.
 type writer struct {
 	*client
 	clk     clock.Clock
@@ -59,7 +59,7 @@ type writer struct {
 	shorts int
 }
 
-// run works until the server goes down or stop is closed. An op that fails before the kill is a violation.
+// run sends requests until the server goes down or stop is closed. An op that fails before the kill is a violation.
 func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
@@ -128,7 +128,7 @@ func (w *writer) op() *op {
 	return &op{id: fmt.Sprintf("%s.%d", w.name, w.sent)}
 }
 
-// stone is the filler of values.
+// stone is the text that pads values.
 var stone = strings.Repeat("stone ", 3000)
 
 // value returns a value for an op. Most values are small, and a few are large.
@@ -271,8 +271,8 @@ func (w *writer) isCompacted(err error, rev int64) bool {
 	return status.Code(err) == codes.OutOfRange && strings.Contains(err.Error(), "compacted") && rev < w.ledger.compactedAtMost()
 }
 
-// compact compacts at a revision that no watcher still needs, often the newest such one. A physical
-// compaction returns after the old versions are deleted.
+// compact compacts at a revision that all watchers have reached, often the newest such revision. If physical is set, it
+// returns only after the old versions are deleted.
 func (w *writer) compact(ctx context.Context, physical bool) error {
 	// Serialize compactions: otherwise the second to arrive could have the lower revision, and be refused.
 	w.ledger.compactionTurn.Lock()
@@ -312,7 +312,7 @@ func (w *writer) takeHash(ctx context.Context) error {
 	return err
 }
 
-// askProgress requests progress for all watches of client/v3.
+// askProgress requests a progress notification for all watches that use client/v3.
 func (w *writer) askProgress(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -15,12 +15,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// electorate is the set of voters, according to the responses to membership changes.
+// electorate tracks which members are voters, according to the responses to membership changes.
 type electorate struct {
-	// voters are in the order in which they became voters.
+	// voters lists the current voters, oldest first.
 	voters []*member
-	// before are the voters before the last change. A member that does not know that the change is committed may
-	// still use them. Once all members know, before equals voters.
+	// before lists the voters before the last membership change. A member that does not know that the change is
+	// committed may still use this list. Once all members know, before equals voters.
 	before []*member
 }
 
@@ -28,12 +28,13 @@ func (e *electorate) agreed() { e.before = e.voters }
 
 func (e *electorate) change(voters []*member) { e.before, e.voters = e.voters, voters }
 
-// elects reports whether the members in some can elect a leader, whether or not they know the last change.
+// elects reports whether the given members can elect a leader, whether or not they know of the last membership change.
 func (e *electorate) elects(some []*member) bool {
 	return isMajority(some, e.voters) && isMajority(some, e.before)
 }
 
-// mayElect reports whether the members in some are a majority of the old or of the new voters.
+// mayElect reports whether the given members are a majority of the voters, either before or after the last membership
+// change.
 func (e *electorate) mayElect(some []*member) bool {
 	return isMajority(some, e.voters) || isMajority(some, e.before)
 }
@@ -48,7 +49,7 @@ func isMajority(some, voters []*member) bool {
 	return n > len(voters)/2
 }
 
-// without returns a list without one member.
+// without returns a copy of all that lacks m.
 func without(all []*member, m *member) []*member {
 	return slices.DeleteFunc(slices.Clone(all), func(o *member) bool { return o == m })
 }
@@ -84,12 +85,13 @@ func (s *session) perform(ctx context.Context, acts []act) error {
 	return nil
 }
 
-// vacant returns the places without a member.
+// vacant returns the places in the cluster (see member) whose member has been removed or not yet added.
 func (s *session) vacant() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.leaving.Load() })
 }
 
-// admit adds a new member at a vacant place: as a voter, or as a learner that is promoted.
+// admit returns the steps that add a new member at the vacant place m. If learner is set, the member joins as a learner
+// and is then promoted.
 func (s *session) admit(m *member, learner bool) []act {
 	var id uint64
 	acts := []act{{memberAdded, func(ctx context.Context) error {
@@ -130,7 +132,7 @@ func (s *session) admit(m *member, learner bool) []act {
 	}})
 }
 
-// dismiss removes a member, and leaves its place vacant.
+// dismiss returns the steps that remove m from the cluster and leave its place vacant.
 func (s *session) dismiss(m *member) []act {
 	return []act{{memberRemoved, func(ctx context.Context) error {
 		m.leaving.Store(true)
@@ -155,8 +157,8 @@ func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
 
-// reconfigure asks each member in turn until one answers. An error that ends with done means that an
-// earlier attempt succeeded.
+// reconfigure calls ask with each running voter in turn until a call succeeds. An error whose text ends with the string
+// done means that an earlier attempt succeeded.
 func (s *session) reconfigure(ctx context.Context, done string, ask func(context.Context, pb.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -175,7 +177,8 @@ func (s *session) reconfigure(ctx context.Context, done string, ask func(context
 	})
 }
 
-// agree waits until all members know the last change, and checks that the cluster lists the expected voters.
+// agree waits until all members know of the last membership change, and checks that the cluster lists the expected
+// voters.
 func (s *session) agree(ctx context.Context) error {
 	for range 2 { // After the second round the logs also record that the change is committed.
 		if err := s.whole(ctx); err != nil {

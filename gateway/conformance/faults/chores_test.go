@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// troubleTime is how long a member is paused or slow. awayTime is how long it is down.
+	// troubleTime is how long a chore keeps a member paused or slow. awayTime is how long a chore keeps a member down.
 	troubleTime, awayTime = 5 * time.Second, 10 * time.Second
 	// slowRate is the bandwidth of a slow link in each direction.
 	slowRate = "2mbit"
@@ -65,7 +65,8 @@ func (s *statefulSet) replaceLeader() {
 	p.release()
 	require.NoError(s.t, s.kill(p.member))
 	require.NoError(s.t, os.RemoveAll(p.srv.DataDir()))
-	// A step that timed out may have succeeded. Its retry then fails with the error done.
+	// step retries do until it succeeds or fails with the error done. That error means that an earlier attempt
+	// succeeded, although it timed out.
 	step := func(done error, do func(context.Context) (any, error)) {
 		s.await(func(ctx context.Context) error {
 			if _, err := do(ctx); !errors.Is(err, done) {
@@ -137,7 +138,7 @@ func (s *statefulSet) slowLinks() {
 	}
 }
 
-// cutPower kills all members. One restarts at once, and the others later.
+// cutPower kills all members. It restarts the first member at once, and the others after a delay.
 func (s *statefulSet) cutPower() {
 	for _, p := range s.pods {
 		p.release()

@@ -62,7 +62,7 @@ func (c *client) do(ctx context.Context, q request) *op {
 // compactedText is part of the error for a compacted revision.
 const compactedText = "required revision has been compacted"
 
-// classify returns the outcome that an error proves.
+// classify returns refused if err proves that the request had no effect, and unknown otherwise.
 func classify(q *request, err error) outcome {
 	text := err.Error()
 	switch {
@@ -80,8 +80,8 @@ func classify(q *request, err error) outcome {
 	}
 }
 
-// strange reports whether no fault explains an error: the member has rejected the request as invalid, or
-// reports an internal error.
+// strange reports whether o failed with an error that no injected fault explains, such as an invalid request or an
+// internal error.
 func strange(o *op) bool {
 	if o.outcome != unknown {
 		return false
@@ -215,7 +215,7 @@ func partOfPut(r *pb.PutResponse) part {
 	return part{items: []stored{storedOf(r.PrevKv)}}
 }
 
-// must repeats a request until it is answered, for at most patience.
+// must repeats a request until it is answered. It gives up after the timeout patience.
 func (c *client) must(ctx context.Context, q request) (*op, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

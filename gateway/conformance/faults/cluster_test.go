@@ -29,37 +29,39 @@ const (
 	// retryPause is the wait before a membership change is retried.
 	retryPause = 200 * time.Millisecond
 
-	// notLearner ends the error for promoting a voter. The error for promoting a learner too early has
-	// more text after it.
+	// notLearner is the end of the error for promoting a voter. The error for promoting a learner too early contains
+	// the same words, but does not end with them.
 	notLearner = "can only promote a learner member"
 
-	// noClusters is the error of a program that cannot form a cluster.
+	// noClusters is the error text of a program that does not support more than one member.
 	noClusters = "only clusters of one member are supported"
 )
 
-// memberArgs shorten intervals of minutes to seconds. Elections keep their default timeouts.
+// memberArgs are the flags of every member. They make progress notifications frequent, and keep the default election
+// timeouts.
 var memberArgs = []string{
 	"--watch-progress-notify-interval=200ms",
 	"--heartbeat-interval=100", "--election-timeout=1000",
 	"--initial-cluster-token=faults",
 }
 
-// member is a place for a process: a namespace, an address, and possibly a disk.
+// member is a place in the cluster: a network namespace, an address, and possibly a disk. When a member is replaced,
+// its successor runs in the same place.
 type member struct {
 	node int // from 1
 	name string
-	disk *disk            // or nil
+	disk *disk            // nil if the member has no disk of its own
 	lib  *clientv3.Client // connected only to this member
 
 	srv *server.Server
-	// up is set if the member should be running. full is set if its disk has been full since it started,
-	// so it may have exited.
+	// up is set if the member should be running.
+	// full is set if the member's disk has been full since its start, in which case the process may have exited.
 	up, full atomic.Bool
-	// leaving is set while the member is being removed or its place is vacant. It must not be started
-	// then.
+	// leaving is set while the member is being removed or its place is vacant. The member must not be started while
+	// leaving is set.
 	leaving atomic.Bool
 	witness *witness
-	// generation counts the members that have had this place.
+	// generation counts the members that have run in this place.
 	generation int
 }
 
@@ -72,7 +74,7 @@ type cluster struct {
 	args    []string
 	folder  string
 	logs    string
-	members []*member // by node, from 1
+	members []*member // members[i] is node i+1
 	// founders is the number of initial members. The other places are vacant until members are added.
 	founders int
 	disks    bool
@@ -138,7 +140,7 @@ func (c *cluster) clientURL(m *member) string {
 
 func (c *cluster) peerURL(m *member) string { return "http://" + c.address(m.node) + ":" + peerPort }
 
-// endpoints are all members' URLs.
+// endpoints returns the client URLs of all members.
 func (c *cluster) endpoints() []string {
 	var all []string
 	for _, m := range c.members {
@@ -147,7 +149,7 @@ func (c *cluster) endpoints() []string {
 	return all
 }
 
-// initial returns the value of --initial-cluster for the founders.
+// initial returns the value of --initial-cluster for the cluster's initial members.
 func (c *cluster) initial() string {
 	var all []string
 	for _, m := range c.members[:c.founders] {
@@ -164,7 +166,7 @@ func (c *cluster) launch(ctx context.Context, m *member, initial, state string) 
 	return c.ensure(ctx, m)
 }
 
-// settle assigns a new member to its place, without starting it.
+// settle configures a new member in the place m, without starting it.
 func (c *cluster) settle(m *member, initial, state string) (err error) {
 	m.name = m.nextName()
 	m.generation++
@@ -185,7 +187,7 @@ func (c *cluster) settle(m *member, initial, state string) (err error) {
 	return err
 }
 
-// nextName names the next member at a place.
+// nextName returns the name for the next member that runs in this place.
 func (m *member) nextName() string {
 	if m.generation == 0 {
 		return fmt.Sprintf("m%d", m.node)
@@ -250,7 +252,7 @@ func (c *cluster) ensure(ctx context.Context, m *member) error {
 	}
 }
 
-// pause sends SIGSTOP, and resume SIGCONT.
+// pause sends SIGSTOP to a member. resume sends SIGCONT.
 func (c *cluster) pause(m *member) error  { return m.srv.Signal(syscall.SIGSTOP) }
 func (c *cluster) resume(m *member) error { return m.srv.Signal(syscall.SIGCONT) }
 
@@ -264,7 +266,7 @@ func (m *member) ended() bool {
 	}
 }
 
-// whileUp returns a context that also ends when a member's process exits.
+// whileUp returns a child of ctx that is cancelled when m's process exits.
 func (c *cluster) whileUp(ctx context.Context, m *member) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	exited := m.srv.Exited()
@@ -285,7 +287,7 @@ func (c *cluster) status(ctx context.Context, m *member) (*pb.StatusResponse, er
 	return pb.NewMaintenanceClient(m.lib.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 }
 
-// leader waits for a leader and returns it, according to the members with the latest term.
+// leader waits until there is a leader, and returns it. It trusts the members that report the highest term.
 func (c *cluster) leader(ctx context.Context) (*member, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -326,7 +328,7 @@ func (c *cluster) others(some ...*member) []*member {
 	return rest
 }
 
-// replace removes a member, adds a learner in its place, and promotes it.
+// replace removes old, adds a learner in its place, and promotes the learner. It calls removed after the removal.
 func (c *cluster) replace(ctx context.Context, old *member, removed func()) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -360,7 +362,7 @@ func (c *cluster) replace(ctx context.Context, old *member, removed func()) erro
 	return c.join(ctx, old, via)
 }
 
-// joining returns the value of --initial-cluster and the ID for a member that has been added.
+// joining returns the --initial-cluster value and the ID of m, which has been added to the cluster.
 func (c *cluster) joining(ctx context.Context, m *member, via pb.ClusterClient) (initial string, id uint64, err error) {
 	list, err := via.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	if err != nil {
@@ -387,7 +389,8 @@ func (c *cluster) awaitJoining(ctx context.Context, m *member, via pb.ClusterCli
 	return initial, id, err
 }
 
-// readMember retries read for at most patience. On a busy machine a running member may miss requestTimeout.
+// readMember retries read until it succeeds or the timeout patience expires. On a busy machine even a running member
+// may not answer within requestTimeout.
 func readMember[R any](ctx context.Context, c *cluster, m *member, read func(context.Context, *member) (R, error)) (R, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -449,7 +452,7 @@ func (c *cluster) repeat(ctx context.Context, do func(context.Context) error) er
 	}
 }
 
-// close releases the disks, kills the members, and closes their clients.
+// close thaws and unthrottles the disks, kills the members, and closes their clients.
 func (c *cluster) close() error {
 	var errs []error
 	for _, m := range c.members {
@@ -469,7 +472,7 @@ func (c *cluster) close() error {
 	return errors.Join(errs...)
 }
 
-// tails returns the ends of all logs, to help explain a failure.
+// tails returns the last lines of each member's log, to help explain a failure.
 func (c *cluster) tails() string {
 	var b strings.Builder
 	for _, m := range c.members {

@@ -19,10 +19,10 @@ const (
 	// slowWrites is the number of writes per second of a slow disk. One sync needs several writes.
 	slowWrites = 40
 
-	// throttleFile limits all writes to a device. It exists with cgroup v1.
+	// throttleFile is the file that sets a device's limit of writes per second. It exists only with cgroup v1.
 	throttleFile = "/sys/fs/cgroup/blkio/blkio.throttle.write_iops_device"
 
-	// FIFREEZE and FITHAW of linux/fs.h.
+	// The ioctl requests FIFREEZE and FITHAW, from linux/fs.h.
 	freezeRequest, thawRequest = 0xc0045877, 0xc0045878
 
 	diskSuffix = ".disk"
@@ -62,7 +62,7 @@ func newDisk(scratch, name string) (*disk, error) {
 		return nil, err
 	}
 	d.device = fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
-	// A loop device keeps the limit of its previous user.
+	// Reset the write limit, because a loop device keeps the limit that its previous user set.
 	if canThrottle() {
 		return d, d.throttle(0)
 	}
@@ -117,7 +117,7 @@ func (d *disk) fill() error {
 	return nil
 }
 
-// isFull reports whether fill was called after the last empty.
+// isFull reports whether the disk has been filled and not emptied since.
 func (d *disk) isFull() bool {
 	_, err := os.Stat(d.ballast())
 	return err == nil
@@ -132,8 +132,8 @@ func (d *disk) empty() error {
 	return err
 }
 
-// clearDisks removes all disks under a folder. Only processes that hang on a frozen disk may still use
-// them.
+// clearDisks thaws and removes all disks under scratch. No process may still use them, except processes that are
+// blocked on a frozen disk.
 func clearDisks(scratch string) error {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {

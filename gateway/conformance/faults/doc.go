@@ -27,7 +27,7 @@
 //	porcupine_test.go   checks them again, by a search for an order
 //	watchjudge_test.go  checks watches against the truth
 //	planted_test.go     faulty histories that the checkers must reject
-//	report_test.go      the table
+//	report_test.go      the summary at the end of a run
 //
 // The benchmark of weekly work (make bench-weekly) uses the same networks and disks:
 //
@@ -36,10 +36,10 @@
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //
-// The store is checked as one object: a revision and all keys at it. Each change makes the next revision,
-// and every response carries its revision. So the order of all answered requests is known. At the end, a
-// watch from the first revision places the unanswered ones, because each value contains the id of its
-// request. The history is strictly serializable if
+// The store is checked as one object: a revision and all keys at that revision. Each change creates the next revision,
+// and every response carries its revision. So the order of all answered requests is known. At the end, a watch from the
+// first revision shows where the unanswered requests took effect, because each value contains the id of its request.
+// The history is strictly serializable if
 //
 //  1. each revision is the whole effect of one request on the previous revision, and the
 //     request's response matches;
@@ -48,18 +48,18 @@
 //  4. this order agrees with real time over all members, groups and watchers: no request sees an
 //     older revision than any client had seen before the request was sent.
 //
-// The tests make rare states common. In some sessions (in all with -short-logs) members keep so little of
-// their logs that a short absence requires a snapshot. The faults whose names begin with "in a" run
-// restores, starts, stops, membership changes, compactions, snapshots and backups, and interrupt each. Log
-// lines and the end of the stage show whether the interruption came in the middle. The last table counts
-// these hits, and a session without one fails. For compacted revisions, the events that a watch received
-// earlier are the truth, and all watches must agree on them.
+// The tests make rare states common. In some sessions (in all with -short-logs) members keep so little of their logs
+// that a short absence requires a snapshot. The faults whose names begin with "in a" run stages: restores, starts,
+// stops, membership changes, compactions, snapshots and backups. They interrupt each stage. Log lines and the time at
+// which the stage ends show whether an interruption hit the stage while it ran. The last table of the report counts
+// these hits, and a session without a hit fails. Compacted revisions cannot be watched again, so the events that a
+// watch received earlier serve as the reference, and all watches must agree on them.
 //
-// A killed member must remember the configuration that it last used. The three faults with outages change
-// the membership and then kill all members: the oldest first, while the others continue. The oldest also
-// restart first. No request may be answered before a majority is up, and writes must be answered soon
-// after. The load pauses during most changes, because each new entry also writes the commit index to disk,
-// which would hide a bug. A session fails if no killed member had a state on disk older than the last
+// A killed member must remember the configuration that it last used. The three faults with outages change the
+// membership and then kill all members. The oldest members are killed first, while the others continue, and they also
+// restart first. No request may be answered before a majority is up, and writes must be answered soon after. The load
+// pauses during most membership changes, because each new entry also writes the commit index to disk, which would hide
+// a bug. A session fails unless at least one killed member had a state on disk that was older than the last membership
 // change.
 //
 // The judge checks the history in one pass. Independently, porcupine searches for an order of the same

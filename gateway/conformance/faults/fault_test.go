@@ -17,22 +17,25 @@ type fault struct {
 	name string
 	// least is the minimum number of members that the fault needs.
 	least int
-	// since names the event from which the time to the next write is measured; "" if it is not measured.
+	// since names the event, such as "kill", from which the test measures the time until the next successful write. It
+	// is "" if that time is not measured.
 	since string
 	// disks is set if each member needs its own disk.
 	disks bool
 	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
 	calm bool
-	// stages are the stages that the fault interrupts; none if it strikes at any time. With stages,
-	// members keep short logs.
+	// stages names the operations that the fault interrupts. It is empty if the fault strikes at any time. If there are
+	// stages, members keep short raft logs.
 	stages []string
-	// spares is the number of places for added members. At the end of each round every place has a member.
+	// spares is the number of extra places for members that the fault adds. At the end of each round no place is
+	// vacant.
 	spares int
 	// outages is set if the fault kills members whose state on disk lacks membership changes.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool
-	// once starts the fault, lets it last, and ends it. n counts the calls, and selects a variant.
+	// once injects the fault, lets it last for a while, and repairs it. n increases with each call, and selects a
+	// variant of the fault.
 	once func(ctx context.Context, s *session, n int) error
 }
 
@@ -42,12 +45,12 @@ const (
 	// deposed is how long a leader must be unreachable to lose its leadership.
 	deposed = 2500 * time.Millisecond
 
-	// flood writes up to floods values of floodBytes each. maxFloods bounds their total in a session, because the
-	// test keeps the history in memory.
+	// One call of flood writes up to floods values of floodBytes each. maxFloods limits the number of such values in a
+	// session, because the test keeps the history in memory.
 	floods, maxFloods, floodBytes = 150, 1000, 250 << 10
 )
 
-// suite is all faults, in the order of the table.
+// suite lists all faults, in the order in which the report shows them.
 var suite = []fault{
 	{name: "none", least: 1, calm: true, once: none},
 	{name: "kill -9 leader", least: 1, since: "kill", once: killLeader},
@@ -109,8 +112,8 @@ func (s *session) follower(ctx context.Context, n int) (*member, error) {
 	return rest[n%len(rest)], nil
 }
 
-// crash kills a member and restarts it. A single member is restarted at once, because no write can succeed without
-// it.
+// crash kills a member and restarts it. In a cluster of one member it restarts the member at once, because no write can
+// succeed until then.
 func (s *session) crash(ctx context.Context, m *member) error {
 	if len(s.members) == 1 {
 		return s.strike(ctx, func() error { return errors.Join(s.kill(m), s.restart(ctx, m)) })
@@ -144,8 +147,8 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites waits for d, and checks that no request except serializable reads is answered meanwhile. some and all
-// are the numbers of running and of all members, for the message.
+// noWrites waits for d, and checks that no request except serializable reads is answered meanwhile. The failure message
+// reports some as the number of running members, and all as the size of the cluster.
 func (s *session) noWrites(ctx context.Context, d time.Duration, some, all int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
@@ -257,8 +260,8 @@ func flap(ctx context.Context, s *session, _ int) error {
 	return s.heal()
 }
 
-// stopLeader pauses the leader. When it resumes, it still believes that it leads, and finds requests
-// waiting.
+// stopLeader pauses the leader with SIGSTOP. When the member resumes, it still believes that it leads, and has requests
+// waiting for it.
 func stopLeader(ctx context.Context, s *session, _ int) error {
 	m, err := s.leader(ctx)
 	if err != nil {
@@ -369,13 +372,13 @@ func (s *session) fill(m *member) error {
 	return m.disk.fill()
 }
 
-// room frees a member's disk, and restarts the member if it has exited.
+// room frees the space on a member's disk, and restarts the member if it has exited.
 func (s *session) room(ctx context.Context, m *member) error {
 	if err := m.disk.empty(); err != nil {
 		return err
 	}
 	if !m.up.Load() {
-		return nil // It is about to be stopped, or has not been started yet.
+		return nil // The member is about to be stopped, or has not been started yet.
 	}
 	return s.ensure(ctx, m)
 }
@@ -423,7 +426,7 @@ func (s *session) move(ctx context.Context, from, to *member) error {
 	return nil
 }
 
-// replaceMember replaces a follower or the leader, in turn, with a new member.
+// replaceMember replaces a member with a new one. Successive calls alternate between a follower and the leader.
 func replaceMember(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n+1)
 	if err != nil {

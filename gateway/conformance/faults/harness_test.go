@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A cut drops packets in one direction only, also on open connections. The dropped data arrives after the
-// cut is mended.
+// TestNetwork checks that cutting a link drops packets in one direction only, even on open connections. The dropped
+// data must arrive after the link is repaired.
 func TestNetwork(t *testing.T) {
 	needs(t)
 	n := newNetwork(t, 2)
@@ -41,7 +41,8 @@ func TestNetwork(t *testing.T) {
 	})
 	there, err := l.Accept()
 	require.NoError(t, err)
-	// say reports whether words arrive within the timeout. Only data that must not arrive gets a short one.
+	// say sends words, and reports whether they arrive within timeout. Pass a short timeout only for data that must not
+	// arrive.
 	say := func(from, to net.Conn, words string, timeout time.Duration) bool {
 		_, err := from.Write([]byte(words))
 		require.NoError(t, err)
@@ -65,7 +66,7 @@ func TestNetwork(t *testing.T) {
 
 	require.NoError(t, n.split(2))
 	require.False(t, say(here, there, "lost", moment))
-	// Clients are not cut off.
+	// split does not cut off the clients.
 	conn, err := net.DialTimeout("tcp", l.Addr().String(), patience)
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
@@ -132,7 +133,7 @@ func TestDisk(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// A run cleans up after an earlier run that was killed.
+// TestClear checks that clear removes the processes, disks and namespaces that a killed test run has left behind.
 func TestClear(t *testing.T) {
 	needs(t)
 	n := newNetwork(t, 1)

@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// interruption is a failure in the middle of a stage.
+// interruption is a failure that is injected during a rare operation, such as a restore; see stage.
 type interruption struct {
 	name string
-	// leader is set if it hits the leader instead of the member that goes through the stage.
+	// leader is set if the interruption hits the leader instead of the member that runs the stage.
 	leader bool
 	// slow is set if begin takes a long time.
 	slow       bool
@@ -18,7 +18,7 @@ type interruption struct {
 	begin, end func(context.Context, *session, *member) error
 }
 
-// moment is the duration of an interruption that the other members need not notice.
+// moment is the duration of an interruption so short that the other members may not notice it.
 const moment = 300 * time.Millisecond
 
 // interruptions lists the failures that can hit a stage.

@@ -15,7 +15,7 @@ type history struct {
 	truth *truth
 	// sightings are the revisions that watchers have received.
 	sightings []sighting
-	// mayLeaveGaps is set if the fault excuses missing revisions.
+	// mayLeaveGaps is set if the injected fault may cause revisions to be skipped.
 	mayLeaveGaps bool
 }
 
@@ -34,19 +34,19 @@ func (s sighting) who() string {
 	return s.by
 }
 
-// counts are for the closing table.
+// counts holds the totals for the summary at the end of the test.
 type counts struct {
-	acknowledged int // changes found as they were answered
-	late         int // changes found whose outcome was unknown
-	absent       int // changes not found whose outcome was unknown
+	acknowledged int // acknowledged changes that are in the history
+	late         int // changes of unknown outcome that are in the history
+	absent       int // changes of unknown outcome that are not in the history
 	refused      int
 	reads        int // correct responses to reads
 	gaps         int // revisions that do not exist
 }
 
-// judge checks all responses against the truth, in about linear time. A change is placed at its revision,
-// and a read at the revision in its header. So the order of all requests is known. The judge checks that
-// each request is correct at its place, and that the order agrees with real time.
+// judge checks all responses against the final history (see truth), in about linear time. It places a change at its
+// revision, and a read at the revision in its header. So the order of all requests is known. The judge checks that each
+// request is correct at its place, and that the order agrees with real time.
 //
 //  1. Each revision is the whole effect of one request on the previous revision, and the response
 //     matches the previous state.
@@ -65,13 +65,13 @@ type judge struct {
 	counts counts
 
 	byID      map[int64]*op
-	changes   map[int64]*op // answered, by revision
-	removers  []*op         // deletions and revocations that have no place yet; no value identifies them
+	changes   map[int64]*op // acknowledged changes, by revision
+	removers  []*op         // deletions and revocations not yet matched to a revision; no value identifies them
 	revokedAt map[int64]int64
 	floors    []sighting // sorted by time; rev is the running maximum
 }
 
-// pass checks a history, and returns the judge with its results.
+// pass runs all checks on a history, and returns the judge, which holds the results.
 func pass(v *verdict, h *history) *judge {
 	j := &judge{
 		verdict: v, history: h, model: newModel(),
@@ -113,7 +113,7 @@ func (j *judge) sort() {
 	}
 }
 
-// floor returns the greatest revision that any client had seen before a time.
+// floor returns the sighting of the greatest revision that any client had seen before the time at.
 func (j *judge) floor(at time.Duration) sighting {
 	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
 	if i == 0 {
@@ -122,7 +122,7 @@ func (j *judge) floor(at time.Duration) sighting {
 	return j.floors[i-1]
 }
 
-// replay goes through the revisions and finds the request of each.
+// replay goes through the revisions in order, and finds the request that created each one.
 func (j *judge) replay() {
 	for _, rev := range j.truth.revs {
 		before := j.model.revision
@@ -155,7 +155,7 @@ func (j *judge) replay() {
 	}
 }
 
-// explain finds the request that made a revision.
+// explain finds the request that created revision rev.
 func (j *judge) explain(rev int64, events []event) *op {
 	if o := j.changes[rev]; o != nil {
 		return o
@@ -180,8 +180,8 @@ func (j *judge) explain(rev int64, events []event) *op {
 	return j.explainRemoval(rev, events)
 }
 
-// explainRemoval finds the request that made a removal. If several requests fit, it prefers the most specific one,
-// so that the others can still explain later revisions.
+// explainRemoval finds the request that created a revision with only deletions. If several requests fit, it prefers the
+// most specific one, so that the others can still explain later revisions.
 func (j *judge) explainRemoval(rev int64, events []event) *op {
 	rank := func(o *op) int {
 		switch {
@@ -225,7 +225,7 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	return o
 }
 
-// place checks a request that made a revision against the previous state.
+// place checks that o, applied to the previous state, produces the events of revision rev.
 func (j *judge) place(o *op, rev int64, events []event) {
 	if o.revoke != 0 {
 		j.revokedAt[o.revoke] = rev
@@ -288,7 +288,7 @@ func (j *judge) lost() {
 	}
 }
 
-// answers checks the requests that changed nothing.
+// answers checks the responses to requests that changed nothing.
 func (j *judge) answers() {
 	for _, o := range j.ops {
 		switch {
@@ -354,7 +354,7 @@ func (j *judge) realTime() {
 	j.future()
 }
 
-// future checks that no client saw a revision before its request was sent.
+// future checks that no client saw a revision before the request that created it was sent.
 func (j *judge) future() {
 	sent := make(map[int64]time.Duration, len(j.truth.revs))
 	for _, o := range j.ops {

@@ -27,7 +27,7 @@ const (
 	// failurePause is the additional wait after a failed request.
 	failurePause = 40 * time.Millisecond
 
-	maxAge = 60 // how many revisions back old reads go
+	maxAge = 60 // how many revisions back a read of a past revision may go
 )
 
 func numbered(prefix string, n int) string { return fmt.Sprintf("%sk%02d", prefix, n) }
@@ -39,7 +39,7 @@ type worker struct {
 	random *rand.Rand
 
 	mods   map[string]int64 // the last known mod revisions of shared keys
-	seen   int64            // the newest revision in any of its responses
+	seen   int64            // the newest revision in any response to this worker
 	leases []int64
 }
 
@@ -47,7 +47,7 @@ func newWorker(c *client, seed, number uint64) *worker {
 	return &worker{client: c, random: rand.New(rand.NewPCG(seed, number)), mods: map[string]int64{}}
 }
 
-// run works until stop is closed.
+// run sends requests until stop is closed.
 func (w *worker) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		o := w.do(ctx, w.request())
@@ -146,8 +146,8 @@ func (w *worker) remove() request {
 	return request{then: []step{{verb: remove, key: w.key(), prev: true}}}
 }
 
-// update creates, changes or deletes a key if it is unchanged since it was last seen, and reads it
-// otherwise, as kube-apiserver does.
+// update returns a transaction like those of kube-apiserver. It creates, changes or deletes a key if the key is
+// unchanged since the worker last saw it. Otherwise it reads the key.
 func (w *worker) update() request {
 	key := w.key()
 	q := request{txn: true, guards: []guard{{key, w.mods[key]}}, otherwise: []step{{verb: get, key: key}}}
@@ -168,7 +168,7 @@ func (w *worker) some() []string {
 	return some
 }
 
-// several changes keys of several groups in one transaction, sometimes with guards and a read.
+// several returns a transaction that changes keys of several groups, sometimes with guards and a read.
 func (w *worker) several() request {
 	q := request{txn: true}
 	for i, prefix := range w.some() {
@@ -191,7 +191,7 @@ func (w *worker) several() request {
 	return q
 }
 
-// look reads keys of several groups in one transaction.
+// look returns a transaction that reads keys of several groups.
 func (w *worker) look() request {
 	q := request{txn: true}
 	for _, prefix := range w.some() {
@@ -205,7 +205,7 @@ func (w *worker) look() request {
 }
 
 func (w *worker) get() request {
-	if w.oneIn(4) { // A resource's root key makes its watches report their progress.
+	if w.oneIn(4) { // Reading a resource's root key makes the resource's watches report their progress.
 		prefix := w.prefix()
 		return request{then: []step{{verb: get, key: prefix[:len(prefix)-1]}}}
 	}
@@ -217,7 +217,7 @@ func (w *worker) list() request {
 	return request{then: []step{{verb: get, key: prefix, end: clientv3.GetPrefixRangeEnd(prefix), limit: w.random.Int64N(6)}}, serializable: w.oneIn(4)}
 }
 
-// listAll reads a range that spans groups.
+// listAll returns a read of a range that spans several groups.
 func (w *worker) listAll() request {
 	s := step{verb: get, key: registry, end: clientv3.GetPrefixRangeEnd(registry)}
 	if w.oneIn(3) {
@@ -226,7 +226,7 @@ func (w *worker) listAll() request {
 	return request{then: []step{s}}
 }
 
-// old reads at a recent past revision.
+// old returns a read at a recent past revision.
 func (w *worker) old() request {
 	q := w.listAll()
 	if w.oneIn(2) {
@@ -239,7 +239,7 @@ func (w *worker) old() request {
 	return q
 }
 
-// removeRange removes some keys of a prefix, or of several.
+// removeRange returns a deletion of a range of keys, which sometimes spans several prefixes.
 func (w *worker) removeRange() request {
 	prefix := w.prefix()
 	n := w.random.IntN(sharedKeys)
@@ -250,7 +250,7 @@ func (w *worker) removeRange() request {
 	return request{then: []step{s}}
 }
 
-// useLease grants a lease, attaches keys of several groups to it, or revokes it.
+// useLease returns a request that grants a lease, attaches keys of several groups to a lease, or revokes a lease.
 func (w *worker) useLease() request {
 	if len(w.leases) == 0 || len(w.leases) < maxLeases && w.oneIn(4) {
 		return request{grant: true}

@@ -44,12 +44,13 @@ func envNumber(name string, otherwise uint64) uint64 {
 	return n
 }
 
-// rows are the rows of the closing table. They need no lock, because the tests do not run in parallel.
+// rows collects the results for the summary that TestMain prints. It needs no lock, because the tests do not run in
+// parallel.
 var rows []row
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// gRPC would log each killed server.
+	// Silence gRPC, which would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	code := m.Run()
 	report(os.Stdout, rows)
@@ -109,7 +110,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// trial runs a session and checks it.
+// trial runs the program p under the fault f, checks the recorded history, and adds the result to rows.
 func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	t.Helper()
 	s := newSession(t.Context(), t, p, f, *membersFlag, seed)
@@ -131,7 +132,7 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 		}
 	}
 	for _, m := range s.members {
-		// etcd panics when its disk is full.
+		// Tolerate a panic of etcd under a disk fault: etcd panics when its disk is full.
 		if broken := m.witness.panicked(); broken != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
 			s.Violation("%s has panicked: %s", m.name, broken)
 		}

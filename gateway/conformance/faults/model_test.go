@@ -13,11 +13,11 @@ import (
 type snapshot interface {
 	// scan returns the items of a range, sorted by key.
 	scan(key, end string) []stored
-	// attached returns the keys of a lease.
+	// attached returns the keys that are attached to a lease.
 	attached(lease int64) []stored
 }
 
-// execution is the effects and the response of a request.
+// execution holds the effects of a request, and its response.
 type execution struct {
 	held   bool
 	parts  []part
@@ -98,7 +98,7 @@ func (o *overlay) step(s step, rev int64) part {
 	}
 }
 
-// found returns the response of a get that selects items.
+// found builds the response of a get that matches items, cut off at limit.
 func found(items []stored, limit int64) part {
 	p := part{items: items, count: int64(len(items))}
 	if limit > 0 && p.count > limit {
@@ -117,7 +117,7 @@ func (o *overlay) scan(key, end string) []stored {
 	return items
 }
 
-// with returns a sorted list with an event applied. It does not modify items.
+// with applies e to the sorted list items, and returns the result. It does not modify items.
 func with(items []stored, e event) []stored {
 	i, known := slices.BinarySearchFunc(items, e.Key, func(s stored, key string) int {
 		return strings.Compare(s.Value().Key, key)
@@ -143,7 +143,7 @@ type model struct {
 	states   map[string][]state
 }
 
-// state is the state of a key from revision mod on.
+// state is a version of a key, valid from revision mod on.
 type state struct {
 	mod  int64
 	item stored
@@ -165,7 +165,7 @@ func (m *model) at(key string, rev int64) (stored, bool) {
 	return states[i-1].item, true
 }
 
-// past is the model at a revision.
+// past is a view of the model at revision rev.
 type past struct {
 	*model
 	rev int64

@@ -23,12 +23,12 @@ const (
 	// clients is the node number of the test process.
 	clients = 254
 
-	// nowhere is an address that no node has. Packets to it are lost silently.
+	// nowhere is a MAC address that no node has. Packets to it are lost silently.
 	nowhere = "02:00:0a:61:ff:ff"
 )
 
-// network is a switch, a namespace with a link to the switch for each member, and a link for the clients. The
-// switch has its own namespace, so that the machine's packet filters do not affect it.
+// network consists of a switch, one namespace for each member, and links from the members and the clients to the
+// switch. The switch has its own namespace, so that the machine's packet filters do not affect it.
 //
 //	           namespace pbf0s
 //	          +---------------+
@@ -45,10 +45,10 @@ const (
 type network struct {
 	slot int
 	lock *os.File
-	size int // members
+	size int // number of members
 }
 
-// capable returns the reason why no network can be made here, or "".
+// capable returns "" if this machine can create a test network. Otherwise it returns the reason why it cannot.
 func capable() string {
 	if os.Geteuid() != 0 {
 		return "needs root, for network namespaces and mounts"
@@ -126,7 +126,8 @@ func (n *network) hardware(node int) string {
 	return fmt.Sprintf("02:00:0a:61:%02x:%02x", n.slot, node)
 }
 
-// scratch returns the folder for disks. The next run finds them there if this one is killed.
+// scratch returns the folder for the members' disks. Its path is fixed, so that the next test run can clean it up if
+// this run is killed.
 func (n *network) scratch() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d", n.slot))
 }
@@ -216,13 +217,14 @@ func (n *network) limit(node int, rate string) error {
 	return errors.Join(end(n.namespace(node), n.device(node)), end(n.name("s"), fmt.Sprintf("p%d", node)))
 }
 
-// split cuts both directions between some members and the other members. Clients can still reach all members.
+// split cuts the links between the given members and all other members, in both directions. Clients can still reach all
+// members.
 func (n *network) split(some ...int) error { return n.around(some, false, n.cut) }
 
 // isolate is like split, and also cuts the members off from the clients.
 func (n *network) isolate(some ...int) error { return n.around(some, true, n.cut) }
 
-// around calls do for both directions of each link between some nodes and the others.
+// around calls do for both directions of each link between a node in some and a node outside it.
 func (n *network) around(some []int, alsoClients bool, do func(from, to int) error) error {
 	var errs []error
 	for _, a := range n.nodes() {
@@ -287,7 +289,7 @@ func (n *network) clear() error {
 		errs = append(errs, run("ip", "netns", "del", name))
 	}
 	if _, err := os.Stat("/sys/class/net/" + n.name("c")); err == nil {
-		// The link would vanish with the switch's namespace, but not at once.
+		// Delete the clients' link now. It would vanish with the switch's namespace, but only after a delay.
 		if err := run("ip", "link", "del", n.name("c")); err != nil && !strings.Contains(err.Error(), "Cannot find device") {
 			errs = append(errs, err)
 		}

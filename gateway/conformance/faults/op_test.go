@@ -21,8 +21,8 @@ type (
 
 const everything = keystate.Everything
 
-// stored is an interned item, because a history holds each item many times. Two are equal if their items
-// are.
+// stored is an interned item. Interning saves memory, because a history holds each item many times. Two stored values
+// are equal if their items are equal.
 type stored = unique.Handle[item]
 
 func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }
@@ -57,7 +57,7 @@ type step struct {
 	key, end string // a put has no end
 	value    string // only for a put
 	lease    int64  // only for a put
-	prev     bool   // a put or a removal returns the previous values
+	prev     bool   // if set, a put or a removal returns the previous values
 	rev      int64  // only for a get outside a transaction; 0 is the current revision
 	limit    int64  // only for a get; 0 is no limit
 }
@@ -106,7 +106,7 @@ type request struct {
 	revoke int64 // if not 0, the request revokes this lease
 }
 
-// puts reports whether the request may write a value, which would identify it.
+// puts reports whether the request may write a value. Such a value identifies the request in the history.
 func (q *request) puts() bool {
 	return slices.ContainsFunc(append(q.then[:len(q.then):len(q.then)], q.otherwise...), func(s step) bool { return s.verb == put })
 }
@@ -160,8 +160,8 @@ func (p part) String() string {
 
 // answer is the server's response.
 type answer struct {
-	rev   int64 // the header's
-	held  bool  // the guards held; true if there are none
+	rev   int64 // the revision in the header
+	held  bool  // true if all guards were satisfied, or there were none
 	parts []part
 	lease int64 // the ID of a granted lease
 }
@@ -187,11 +187,11 @@ type op struct {
 	outcome outcome
 	failure string // the error, if there was no answer
 
-	// call is when the request was sent, and ret when its outcome was known. Both are monotonic times
-	// since the start of the session.
+	// call is the time when the request was sent. ret is the time when its outcome was known. Both are monotonic, and
+	// relative to the start of the session.
 	call, ret time.Duration
 
-	// place is the revision that the request made according to the history, or 0.
+	// place is the revision that the request created according to the history, or 0.
 	place int64
 }
 
@@ -207,8 +207,8 @@ func (o *op) String() string {
 	}
 }
 
-// changes reports whether an answered request made a revision, which is then the one in its header. A
-// revocation's response does not show it.
+// changes reports whether the response shows that the request created a revision. That revision is in the response's
+// header. changes returns false for a lease revocation, whose response does not show this.
 func (o *op) changes() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false

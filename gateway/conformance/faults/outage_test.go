@@ -15,22 +15,22 @@ import (
 )
 
 const (
-	// alone is how long a minority is up without the others: long enough for an election.
+	// alone is how long a minority of the members runs before the others start. It is long enough for an election.
 	alone = 4 * time.Second
 
-	// electing is how long a majority may take to answer writes. It is below the start timeout, after
-	// which a member is killed.
+	// electing is how long a restarted majority may take to answer writes. It is shorter than the timeout after which
+	// package server kills a member that is not ready.
 	electing = 40 * time.Second
 
-	// apart is the number of requests that are answered while some members are down.
+	// apart is the number of requests that the cluster must answer while some of its members are down.
 	apart = 100
 
 	// slowly is the number of writes that writeSlowly makes.
 	slowly = 3
 )
 
-// outageArgs allow membership changes in quick succession. Without shortLogs the state stays in memory, so
-// a killed member loses the entries that it has applied.
+// outageArgs returns flags that allow membership changes in quick succession. Without shortLogs the flags also keep the
+// state in memory, so that a killed member loses the entries that it has applied.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
 	if !shortLogs {
@@ -39,8 +39,8 @@ func outageArgs(shortLogs bool) []string {
 	return args
 }
 
-// addMembers fills all vacant places, and then kills all members. If no place is vacant, it first removes
-// the oldest members, and every other time kills all members at that point too.
+// addMembers adds members to all vacant places, and kills all members. If no place is vacant, it first removes the
+// oldest members. In that case, if n is odd, it kills all members after the removals instead of after the additions.
 func addMembers(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	shrunk := len(s.vacant()) == 0
@@ -111,8 +111,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 	return s.outage(ctx, nil, s.rounds%2 == 1)
 }
 
-// killAfterChange makes several membership changes, and kills members right after one is answered: a
-// promotion, a removal or an addition in turn.
+// killAfterChange makes several membership changes, and kills the members right after one change is answered. n selects
+// whether that change is a promotion, a removal or an addition.
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
@@ -157,7 +157,7 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the oldest members, one for each spare place. Every other time it spares the leader,
+// oldest returns the oldest members, as many as the fault has spare places. If n is even it leaves out the leader,
 // because an election makes the remaining members write their commit index to disk.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
@@ -215,9 +215,9 @@ func (s *session) writeSlowly(ctx context.Context) error {
 	return nil
 }
 
-// outage kills all members and restarts them in the order of their deaths: first a minority, then a majority, then
-// the rest. No request may be answered while only a minority is up, and writes must succeed with a majority. If
-// leader is nil, outage finds it. See goDown for together.
+// outage kills all members and restarts them in the order in which they were killed: first a minority, then enough for
+// a majority, then all others. No request may be answered while only a minority is up, and writes must succeed with a
+// majority. If leader is nil, outage looks it up. The parameter together is passed to goDown.
 func (s *session) outage(ctx context.Context, leader *member, together bool) (err error) {
 	if leader == nil {
 		if leader, err = s.leader(ctx); err != nil {
@@ -271,9 +271,8 @@ func (s *session) outage(ctx context.Context, leader *member, together bool) (er
 	return err
 }
 
-// goDown kills all members, and returns those to restart, in the order of their deaths. Unless together is
-// set, it first kills as many of the oldest as the cluster can spare, and lets the others continue for a
-// while.
+// goDown kills all members, and returns those to restart, in the order in which they were killed. Unless together is
+// set, it first kills as many of the oldest members as the cluster can spare, and lets the others continue for a while.
 func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]*member, error) {
 	var first, rest []*member
 	for _, m := range s.members {
@@ -282,8 +281,8 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 		}
 	}
 	for _, m := range s.voters {
-		// Keep the leader: it knows the last change. Without that change the others may be unable to elect a new
-		// leader.
+		// Keep the leader running, because it knows the last membership change. Without that change the other members
+		// may be unable to elect a new leader.
 		left := without(rest, m)
 		if !together && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
@@ -317,15 +316,15 @@ func (s *session) goDown(ctx context.Context, leader *member, together bool) ([]
 	return append(first, rest...), err
 }
 
-// starting starts members without waiting, because a minority may not report that it is ready. The channel
-// receives the result when all serve.
+// starting starts members without waiting, because a minority may not report that it is ready. The returned channel
+// receives nil when all of them serve, or an error.
 func (s *session) starting(ctx context.Context, members ...*member) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- s.restart(ctx, members...) }()
 	return done
 }
 
-// beginChanges pauses the load two times out of three. An idle member learns the commit index, but may
+// beginChanges pauses the load in two of three rounds. This exposes members that learn the commit index while idle, but
 // fail to write it to disk.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {

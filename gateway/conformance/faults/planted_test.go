@@ -48,7 +48,7 @@ func (s *scene) do(q request) *op {
 	return o
 }
 
-// execute runs a request in the store.
+// execute runs a request on the scene's model of the store.
 func (s *scene) execute(o *op) {
 	if o.grant {
 		s.lease++
@@ -107,19 +107,19 @@ func swapping(key string, mod int64) request {
 	}
 }
 
-// lose removes a revision from the truth and from the watcher's log.
+// lose removes a revision from the final history and from the watcher's log.
 func (s *scene) lose(rev int64) {
 	s.truth.revs = slices.DeleteFunc(s.truth.revs, func(r int64) bool { return r == rev })
 	delete(s.truth.at, rev)
 	s.watch.deliveries = slices.DeleteFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// of returns the index of the watcher's delivery of a revision.
+// of returns the index in s.watch.deliveries of the events of revision rev.
 func (s *scene) of(rev int64) int {
 	return slices.IndexFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// late makes a request return with an unknown outcome.
+// late changes o into a request that timed out, so that its outcome is unknown.
 func late(o *op) *op {
 	o.outcome, o.failure, o.answer = unknown, "deadline exceeded", answer{}
 	return o
@@ -131,7 +131,7 @@ func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
 		play                    func(s *scene)
-		judge, porcupine, watch string // "" is no violation
+		judge, porcupine, watch string // the violation that each checker must report; "" for none
 	}{
 		"all is well": {play: func(s *scene) {
 			s.do(putting("/a"))
@@ -520,7 +520,8 @@ func crowd(random *rand.Rand, n int) *scene {
 	return s
 }
 
-// Both checkers accept a correct store with many clients, in one window or in many.
+// TestCrowd checks that all checkers accept a correct history of overlapping requests, whether porcupine searches it at
+// once or in parts.
 func TestCrowd(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -535,7 +536,8 @@ func TestCrowd(t *testing.T) {
 	}
 }
 
-// The judge finds a fault anywhere in a crowd. Porcupine finds it too if it is a fault of order.
+// TestPlantedInCrowd plants a fault among many overlapping requests. The judge must find it anywhere. Porcupine must
+// find it too if no order of the requests explains it.
 func TestPlantedInCrowd(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {
@@ -628,7 +630,7 @@ func (s *scene) someDelivery(random *rand.Rand) int {
 	}
 }
 
-// Porcupine finishes on a window of the largest size.
+// TestWindow checks that porcupine finishes a search over windowOps requests within its timeout.
 func TestWindow(t *testing.T) {
 	s := crowd(rand.New(rand.NewPCG(1, 2)), 2*windowOps)
 	var v verdict

@@ -14,15 +14,16 @@ import (
 )
 
 const (
-	// windowOps is the number of requests in one search. Porcupine's memory grows with its square.
+	// windowOps is the number of requests in one porcupine search. The memory of a search grows with the square of this
+	// number.
 	windowOps = 10_000
 
-	// porcupineTimeout is ample for one window. Exceeding it is a failure.
+	// porcupineTimeout is ample time for one search. Exceeding it fails the test.
 	porcupineTimeout = time.Minute
 )
 
-// placed is a request at its place in the order. A change is placed at its revision, and a read after the change
-// that made the revision in its header.
+// placed is a request with its position in the order of all requests. A change is placed at its revision. A read is
+// placed after the change that created the revision in its header.
 type placed struct {
 	*op
 	rev    int64
@@ -61,7 +62,7 @@ func order(h *history) []placed {
 		switch {
 		case o.changes():
 			p.rev = o.rev
-		case o.place != 0: // of unknown outcome, or a revocation
+		case o.place != 0: // a request of unknown outcome, or a revocation
 			p.rev = o.place
 		case o.outcome == answered && !o.serializable && !o.grant && o.revoke == 0:
 			p.rev, p.change = o.rev, false
@@ -94,7 +95,7 @@ func order(h *history) []placed {
 // revision before its own, and a read only to the one in its header. The search runs in windows of
 // revisions. Each window starts with the state in which the previous one must end.
 //
-// REQUIRES: places are known; see pass.
+// REQUIRES: pass has set the place of each op.
 func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	begin := int64(firstRevision - 1)
 	for all := order(h); ; {
@@ -125,7 +126,7 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	}
 }
 
-// operations returns a window's requests, and a last one that reads the final state.
+// operations converts the requests of one search to porcupine's form, and appends a read of the final state.
 func operations(all []placed, end int64, last past) []porcupine.Operation {
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
@@ -181,7 +182,7 @@ func storeModel(all []placed, begin past) porcupine.Model {
 	}
 }
 
-// change applies a request that made a revision.
+// change applies a request that created a revision.
 func (l *line) change(p *placed) (bool, any) {
 	x := execute(l, &p.request, p.rev)
 	if len(x.events) == 0 || !p.agrees(x) {
@@ -205,7 +206,7 @@ func (l *line) read(p *placed) (bool, any) {
 			at = at.parent
 		}
 	}
-	// The judge checks reads of revisions before the window.
+	// at is nil if the read's revision is older than this search's first state. Only the judge checks such reads.
 	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
 		return false, nil
 	}

@@ -28,7 +28,7 @@ type row struct {
 	restored       int // restored snapshots: of a group, or of etcd's whole store
 	stages         []string
 	reached        map[spot]int
-	next           []time.Duration // from each fault to the next write
+	next           []time.Duration // for each injected fault, the time until the next successful write
 	pause          time.Duration   // the longest time between two writes
 }
 
@@ -64,7 +64,7 @@ func sum(rows []row) []row {
 	return all
 }
 
-// report prints the table.
+// report prints a summary with one line for each fault and program.
 func report(w io.Writer, rows []row) {
 	if len(rows) == 0 {
 		return
@@ -85,7 +85,7 @@ func report(w io.Writer, rows []row) {
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%v\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\n",
 			r.fault, r.program, r.members, r.faults, r.duration.Round(time.Second/10), r.ops, r.unknown, r.revisions, r.gaps, r.events, r.truncated, r.restored, violations, median, worst, since, milliseconds(r.pause))
 	}
-	_ = table.Flush() // To the test's own output.
+	_ = table.Flush() // Ignore errors: this is only the test's own output.
 	reportStages(w, rows)
 }
 
@@ -110,7 +110,7 @@ func reportStages(w io.Writer, rows []row) {
 			fmt.Fprintln(table)
 		}
 	}
-	_ = table.Flush() // To the test's own output.
+	_ = table.Flush() // Ignore errors: this is only the test's own output.
 }
 
 // longestPause returns the longest time between two acknowledged writes.

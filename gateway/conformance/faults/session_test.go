@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// patience bounds everything that must happen eventually: a write after a fault, a restart, a watch
+	// patience is the timeout for everything that must happen eventually: a write after a fault, a restart, a watch
 	// that catches up. Exceeding it is a violation.
 	patience = 60 * time.Second
 
-	workersPerMember = 2 // workers that use only that member
+	workersPerMember = 2 // workers that are connected to a single member
 	workersOfAll     = 3 // workers that use all members
 
 	probeInterval = 10 * time.Millisecond
@@ -42,24 +42,24 @@ type session struct {
 	fault    *fault
 
 	all     *clientv3.Client // connected to all members
-	running sync.WaitGroup   // watchers
+	running sync.WaitGroup   // the watchers' goroutines
 
 	mu   sync.Mutex
 	logs []*watchLog // guarded by mu
 
-	spans   map[string]time.Duration // see disturb
+	spans   map[string]time.Duration // the longest delay before an interruption, by stage; see meet
 	reached map[spot]int
 	rounds  int
 	trims   trims
 
 	electorate
 	unchanged uint64 // core's applied index before the last membership change
-	behind    int    // number of killed members whose state on disk lacked that change
+	behind    int    // number of killed members whose state on disk lacked the last membership change
 
-	next    []time.Duration // from each fault to the next write
+	next    []time.Duration // for each injected fault, the time until the next successful write
 	struck  int             // number of faults injected
 	flooded int             // number of large values written
-	until   int64           // the revision that all lasting watchers have reached at the end
+	until   int64           // the revision of the last write, which all session-long watches must reach
 }
 
 // newSession starts a cluster for a fault, and connects a client to it.
@@ -106,9 +106,9 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 		workers.Go(func() { w.run(working, stop) })
 	}
 	err := s.await(ctx, warm)
-	// A fault that is made only once takes a random variant.
+	// Start with a random variant, because a short run injects the fault only once.
 	first := s.random.IntN(6)
-	// A stage may end before its interruption begins. Then more rounds follow.
+	// A stage may end before its interruption begins. In that case run more rounds, up to this limit.
 	const most = 12
 	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < most && len(s.unreached()) > 0); n++ {
 		s.rounds++
@@ -129,7 +129,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	return s.finish(ctx, stopWatching)
 }
 
-// await waits until done is closed, for at most patience.
+// await waits until done is closed. It fails after the timeout patience.
 func (s *session) await(ctx context.Context, done <-chan struct{}) error {
 	select {
 	case <-done:
@@ -181,7 +181,7 @@ func (s *session) newest() int64 {
 	return max(s.logs[0].at()-1, firstRevision)
 }
 
-// log adds the log of a watch that lasts for the whole session.
+// log creates and registers the record of a watch that lasts for the whole session.
 func (s *session) log(name, key, end string) *watchLog {
 	l := newWatchLog(name, key, end, firstRevision)
 	l.whole = true
@@ -243,7 +243,7 @@ func (s *session) strike(ctx context.Context, do func() error) error {
 	return s.nextWrite(ctx, since)
 }
 
-// nextWrite waits until a write is answered, and records the time elapsed from since.
+// nextWrite waits until a write is answered, and records how long after the time since that was.
 func (s *session) nextWrite(ctx context.Context, since time.Duration) error {
 	at, err := s.write(ctx)
 	if err == nil {
@@ -281,7 +281,7 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 	}
 }
 
-// whole waits until each member serves.
+// whole restarts the members that are down, and waits until each member serves.
 func (s *session) whole(ctx context.Context) error {
 	for _, m := range s.members {
 		if m.leaving.Load() {
@@ -292,7 +292,7 @@ func (s *session) whole(ctx context.Context) error {
 		}
 		ended, err := s.serves(ctx, m)
 		if ended {
-			// The member had a full disk, and exited only after ensure had checked it.
+			// The member had a full disk, and exited after the call of ensure above. Restart it.
 			if err := s.ensure(ctx, m); err != nil {
 				return err
 			}
@@ -443,7 +443,8 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth reads the history with a watch. t holds the compacted part, and the watch starts after it.
+// readTruth reads the history with a watch, and appends it to t. t already holds the compacted revisions, and the watch
+// starts after them.
 func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -24,25 +24,25 @@ import (
 // stage is a rare operation of a cluster, which the test interrupts.
 type stage struct {
 	name string
-	// who is the member that goes through the stage, or that receives its request.
+	// who is the member that performs the operation, or that receives the request for it.
 	who *member
-	// do runs the stage. It is repeated if it fails, and must tolerate that.
+	// do performs the operation. It is called again if it fails, so it must be safe to repeat.
 	do func(context.Context) error
 	// under blocks until the stage has begun. If it is nil, the stage begins at once.
 	under func(context.Context) error
 }
 
-// spot is a stage and an interruption of it.
+// spot names a combination of a stage and an interruption.
 type spot struct{ stage, interruption string }
 
 const (
-	// The first interruption of a stage begins at once. Later ones begin after a random delay, whose bound doubles
-	// from firstSpan up to longestSpan; see meet.
+	// The first interruption of a stage begins at once. Later ones begin after a random delay. The upper bound of that
+	// delay doubles from firstSpan up to longestSpan; see meet.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
 
-// disturb runs a stage, and interrupts it in the way that has hit it least often.
+// disturb runs a stage, and injects the kind of interruption that has hit this stage least often so far.
 func (s *session) disturb(ctx context.Context, st *stage) error {
 	who, i := st.who, s.rarest(st.name)
 	if i.leader {
@@ -71,7 +71,7 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	}
 	since := s.recorder.now()
 	if err := <-over; err != nil {
-		// A member with a full disk may have exited since.
+		// Retry the stage. Restart its member first if necessary, because a full disk may have made it exit.
 		again := func(ctx context.Context) error {
 			if err := s.ensure(ctx, st.who); err != nil {
 				return err
@@ -101,8 +101,8 @@ func (s *session) revive(ctx context.Context, m *member) {
 	}
 }
 
-// meet starts an interruption in the middle of a stage. It finds the middle by trial: it starts earlier
-// next time if the stage had ended, and later if not.
+// meet tries to start an interruption while a stage is running. It finds a suitable delay by trial and error. If the
+// stage had already ended, the next delay is shorter. Otherwise it is longer.
 func (s *session) meet(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.under != nil {
@@ -154,8 +154,8 @@ func (s *session) stages() []string {
 	})
 }
 
-// unreached returns the stages that no interruption has hit. If the run was long enough, it also returns
-// the interruptions that missed a stage.
+// unreached describes the stages that no interruption has hit. After enough rounds, it also describes each combination
+// of stage and interruption that has not occurred.
 func (s *session) unreached() []string {
 	var all []string
 	if s.fault.outages && s.behind == 0 && s.target == server.Pebbledash && !*shortFlag {
@@ -217,11 +217,11 @@ func (s *session) stall(m *member) error {
 	return s.sever(m.node)
 }
 
-// soon is how many entries a member may still receive before it becomes unreachable.
+// soon is the number of log entries that a member may still receive before a cut, pause or kill takes effect.
 const soon = 30
 
-// lacking returns a function that fails until all other members have truncated the entries that m would
-// need if it left now. Any of them may lead when m is back.
+// lacking returns a function that returns an error until all other members have truncated the entries that m would need
+// if it went down now. All must have done so, because any of them may lead when m returns.
 func (s *session) lacking(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// etcd logs each truncation. Wait for two, because the first may only reach the member's current position.
@@ -257,11 +257,11 @@ func (s *session) lacking(ctx context.Context, m *member) (func(context.Context)
 	}, nil
 }
 
-// calmRestores is the number of undisturbed restores before a disturbed one. Bugs in the restore itself show up
-// only rarely.
+// calmRestores is the number of uninterrupted restores that precede each interrupted one. There are several, because
+// bugs in the restore itself show up only rarely.
 const calmRestores = 4
 
-// inRestore repeatedly restores a follower.
+// inRestore repeatedly makes a follower catch up from a snapshot.
 func inRestore(ctx context.Context, s *session, n int) error {
 	m, err := s.follower(ctx, n)
 	if err != nil {
@@ -310,9 +310,9 @@ func (s *session) restoring(name string, m *member, back func(context.Context) e
 	}
 }
 
-// closeClients is the number of clients that send requests without a pause. During a restore they read the
-// member's own state, to catch the short moment in which rows are replaced. While a member is unreachable they
-// write, so that the logs are truncated soon.
+// closeClients is the number of clients that send requests back to back. During a restore they read the member's own
+// state, to catch the short moment in which rows are replaced. While a member is unreachable they write, so that the
+// logs are truncated soon.
 const closeClients = 8
 
 // closely starts closeClients clients, which send requests to the given members until ctx is done.
@@ -363,7 +363,7 @@ func (s *session) caughtUp(ctx context.Context, m *member) error {
 	return nil
 }
 
-// inStart starts a member and then stops it.
+// inStart interrupts the start of a member, and then the graceful stop of a member.
 func inStart(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -407,7 +407,8 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange replaces a member: it updates its URL, removes it, and adds, starts and promotes a learner.
+// inChange replaces a member, and interrupts each step. It updates the member's URL and removes the member. Then it
+// adds, starts and promotes a learner.
 func inChange(ctx context.Context, s *session, n int) error {
 	old, err := s.someone(ctx, n+1)
 	if err != nil {
@@ -418,7 +419,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	id, urls := r.Header.MemberId, []string{s.peerURL(old)}
-	// The interruption may hit the member that is asked, so each attempt asks another.
+	// The interruption may hit the member that receives the request, so each attempt uses a different member.
 	others, attempt := s.others(old), 0
 	change := func(name, done string, do func(context.Context, pb.ClusterClient) error) error {
 		return s.disturb(ctx, &stage{name: name, who: others[n%len(others)], do: func(ctx context.Context) error {
@@ -470,7 +471,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 	})
 }
 
-// inCopy compacts the history, and takes snapshots and backups.
+// inCopy interrupts a compaction, a snapshot and a backup.
 func inCopy(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -496,7 +497,7 @@ func inCopy(ctx context.Context, s *session, n int) error {
 	return nil
 }
 
-// compact compacts through a member, and returns when that member has deleted the old versions.
+// compact sends a compaction request to m, and returns when m has deleted the old versions.
 func (s *session) compact(ctx context.Context, m *member, at int64) error {
 	_, err := pb.NewKVClient(m.lib.ActiveConnection()).Compact(ctx, &pb.CompactionRequest{Revision: at, Physical: true})
 	if err != nil && strings.Contains(err.Error(), compactedText) {
@@ -546,10 +547,10 @@ func (s *session) backup(ctx context.Context, m *member) error {
 	return nil
 }
 
-// verifyBackups reads all backups again.
+// verifyBackups runs "backup verify" on the session's repository.
 func (s *session) verifyBackups(ctx context.Context) {
 	if _, err := os.Stat(s.repository()); err != nil {
-		return // There are none.
+		return // No backup has been made.
 	}
 	out, err := exec.CommandContext(ctx, s.program, "backup", "verify", "--repository="+s.repository()).CombinedOutput()
 	if err != nil {
@@ -561,8 +562,8 @@ func (s *session) verifyBackups(ctx context.Context) {
 // succeed.
 const margin = 400
 
-// compactableRevision waits until there is something to compact. It returns a revision that all lasting watchers have
-// passed by margin.
+// compactableRevision waits until there is something to compact. It returns a revision that is at least margin
+// revisions behind every session-long watch.
 func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	for {
 		at := s.told() - margin
@@ -575,7 +576,7 @@ func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	}
 }
 
-// told returns the revision that all lasting watchers have reached.
+// told returns the newest revision that all session-long watches have reached.
 func (s *session) told() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

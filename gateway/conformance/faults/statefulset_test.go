@@ -34,9 +34,9 @@ type statefulSet struct {
 	t        *testing.T
 	manifest appsv1.StatefulSet
 	pods     []*pod
-	// haste divides the periods of probes, and the downtimes of members.
+	// haste speeds up the test: probe periods and downtimes of members are divided by it.
 	haste time.Duration
-	// authorities sign the certificates of the secret volumes, by the volume's name.
+	// authorities maps the name of each secret volume to the CA that signs its certificates.
 	authorities map[string]*certs.Authority
 	clientTLS   *tls.Config
 	// unalive counts failed startup and liveness probes. restarts counts container restarts.
@@ -131,7 +131,7 @@ func (s *statefulSet) await(do func(context.Context) error) {
 	}
 }
 
-// awaitReady waits until each pod has been ready for the duration least.
+// awaitReady waits until each pod has been ready for at least the given duration.
 func (s *statefulSet) awaitReady(least time.Duration, pods ...*pod) {
 	s.t.Helper()
 	s.await(func(context.Context) error {
@@ -144,14 +144,14 @@ func (s *statefulSet) awaitReady(least time.Duration, pods ...*pod) {
 	})
 }
 
-// roles returns the leader's pod, and a follower's.
+// roles returns the leader's pod and a follower's pod.
 func (s *statefulSet) roles() (leader, follower *pod) {
 	m, err := s.leader(s.t.Context())
 	require.NoError(s.t, err)
 	return s.pods[m.node-1], s.pods[m.node%len(s.pods)]
 }
 
-// flags returns the container's arguments, with the pod's variables and volumes.
+// flags returns the container's arguments, with the pod's variables and volume paths substituted.
 func (p *pod) flags() []string {
 	s := p.set
 	pairs := []string{"$(POD_NAME)", p.name, "$(NAMESPACE)", s.manifest.Namespace}

@@ -16,7 +16,7 @@ const (
 	askInterval = 150 * time.Millisecond
 	// reopenPause is how long a watcher waits before it opens a stream again.
 	reopenPause = 30 * time.Millisecond
-	// roamInterval is how often a watch of an old revision begins.
+	// roamInterval is how often a roamer starts a new watch.
 	roamInterval = 400 * time.Millisecond
 )
 
@@ -77,8 +77,8 @@ func (s *stream) once(ctx context.Context) {
 	}
 }
 
-// tooLate checks a cancellation for compaction: at least one of the watches must have needed a compacted
-// revision.
+// tooLate checks that a watch was rightly cancelled as compacted: at least one of the watches in logs must have needed
+// a compacted revision.
 func tooLate(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
 	asked := r.compacting.Load()
 	for _, l := range logs {
@@ -136,8 +136,8 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	return true
 }
 
-// watchLibrary watches with client/v3, which resumes a broken stream by itself. If a member without a
-// leader ends the watch, watchLibrary starts a new one where it was, as kube-apiserver does.
+// watchLibrary watches with client/v3, which resumes a broken stream by itself. If a member without a leader ends the
+// watch, watchLibrary starts a new watch at the next revision, as kube-apiserver does.
 func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv3.Client, l *watchLog, leader bool) {
 	for ctx.Err() == nil {
 		once, cancel := context.WithCancel(ctx)
@@ -169,8 +169,8 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 	}
 }
 
-// roamer keeps starting watches at old revisions and at the current one. It ends each when it reaches the
-// revision that was newest at its start.
+// roamer repeatedly starts short watches, at old revisions or at the current one. It ends each watch once it has
+// reached the revision that was newest when the watch began.
 type roamer struct {
 	*verdict
 	name     string

@@ -6,7 +6,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// watchJudge checks a watcher's deliveries against the truth:
+// watchJudge compares the responses that a watcher received with the final history. It checks these properties:
 //
 //   - ordered: revisions come in order, and the events of a revision in the order
 //     of its request's steps;
@@ -26,13 +26,14 @@ type watchJudge struct {
 
 	next   int64    // the first revision that has not been delivered
 	parts  []told   // the events of a fragmented response so far
-	prevs  []stored // the previous states of parts
+	prevs  []stored // the previous state of each event in parts
 	right  int      // number of correct events
 	stream int64    // the greatest revision in this stream
-	begun  bool     // next is known
+	begun  bool     // set once next is known
 }
 
-// passWatch checks a watcher that has reached revision until. It returns the number of correct events.
+// passWatch checks the responses to a watch. A session-long watch must have reached the revision until. passWatch
+// returns the number of correct events.
 func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 	j := &watchJudge{verdict: v, watchLog: w, truth: t, model: m}
 	for _, d := range w.deliveries {
@@ -46,7 +47,7 @@ func passWatch(v *verdict, w *watchLog, t *truth, m *model, until int64) int {
 	return j.right
 }
 
-// delivery checks the next delivery. Checking stops at the first wrong one.
+// delivery reports whether the watcher's next response is correct. Checking stops at the first wrong response.
 func (j *watchJudge) delivery(d delivery) bool {
 	if d.rev > j.truth.last() && d.kind != opened {
 		j.Violation("%s received revision %d at %v; the history ends at %d", j.name, d.rev, d.at, j.truth.last())

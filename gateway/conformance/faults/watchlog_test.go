@@ -25,10 +25,10 @@ const (
 type delivery struct {
 	at       time.Duration
 	kind     kind
-	rev      int64 // the header's
+	rev      int64 // the revision in the header
 	fragment bool  // more fragments of this response follow
 	events   []told
-	prev     []stored // by event, with the zero handle for none; nil if no event has a previous state
+	prev     []stored // each event's previous state, or the zero handle; nil if no event has one
 }
 
 // watchLog records a watcher's requests and deliveries.
@@ -85,7 +85,7 @@ func (w *watchLog) take(d delivery) {
 	}
 }
 
-// deliveryOf converts a response.
+// deliveryOf converts a watch response to a delivery.
 func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Event) delivery {
 	d := delivery{at: at, kind: events, rev: header, fragment: fragment}
 	if len(all) == 0 {
@@ -141,7 +141,7 @@ func (w *watchLog) sightings() []sighting {
 // truth returns the watcher's events up to a revision, for use after the members have compacted them. It skips
 // duplicates and events out of order; passWatch reports those.
 //
-// REQUIRES: it watches all keys, without fragments, and has received more than upTo.
+// REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) truth(upTo int64) *truth {
 	t := newTruth()
 	for _, d := range w.deliveries {

@@ -26,16 +26,19 @@ var (
 )
 
 const (
-	// A client sends a request every callInterval, without waiting for earlier ones. Each has callTimeout.
+	// A client sends a request every callInterval, without waiting for earlier responses. Each request times out after
+	// callTimeout.
 	callInterval, callTimeout = 20 * time.Millisecond, 10 * time.Second
-	// callBytes is the size of the values that clients write, and fillBytes the size of those that fill the store.
+	// callBytes is the size of the values that clients write. fillBytes is the size of the values that fill the store
+	// beforehand.
 	callBytes, fillBytes = 1000, 32_000
 )
 
-// resources are in different groups.
+// resources lists Kubernetes resources that are stored in different raft groups.
 var resources = []string{"pods", "leases", "events", "configmaps"}
 
-// TestWeekly is the benchmark of make bench-weekly. It fails only if a chore cannot be done.
+// TestWeekly is the benchmark that make bench-weekly runs. It fails only if one of the operations in chores cannot be
+// completed.
 func TestWeekly(t *testing.T) {
 	if *weeklyFlag == "" {
 		t.Skip("only with -weekly")
@@ -110,7 +113,7 @@ func (s *statefulSet) awaitServed() {
 	}
 }
 
-// measure does a chore while one client writes and another reads, and returns the figures of its row.
+// measure runs a chore while one client writes and another reads. It returns the measurements as tab-separated columns.
 func (s *statefulSet) measure(chore func(*statefulSet)) string {
 	s.unalive.Store(0)
 	s.restarts.Store(0)
@@ -146,8 +149,8 @@ type caller struct {
 	mu sync.Mutex // guards the fields below
 	// failures counts failed requests by their error.
 	failures map[string]int
-	// answered is the time of the last successful request. pause is the longest time without one, and resumed is
-	// the end of that pause.
+	// answered is the time of the last successful request. pause is the longest interval without a successful request.
+	// resumed is the time at which that interval ended.
 	answered, resumed time.Time
 	pause, slowest    time.Duration
 }
@@ -197,7 +200,8 @@ func (c *caller) note(began time.Time, err error) {
 	c.answered = now
 }
 
-// figures logs the details, and returns three columns.
+// figures logs the longest pause and the errors. It returns three columns: the number of failed requests, the longest
+// pause, and the duration of the slowest request.
 // REQUIRES: run has returned.
 func (c *caller) figures(kind string) string {
 	c.set.t.Logf("  %s paused for %d ms until %s", kind, c.pause.Milliseconds(), c.resumed.Format("15:04:05.000"))

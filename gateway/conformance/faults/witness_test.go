@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// The log lines with which the programs begin and end a restore from another member's snapshot.
+// The log messages of Pebbledash and etcd that mark the start and the end of a restore from another member's snapshot.
 var (
 	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
 	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
@@ -29,7 +29,7 @@ var (
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
 )
 
-// witness follows a member's log.
+// witness reads a member's log as it is written, and records restores, truncations and panics.
 type witness struct {
 	mu        sync.Mutex
 	taking    map[string]uint64 // the snapshot index of each group that is being restored; guarded by mu
@@ -37,7 +37,7 @@ type witness struct {
 	restored  int               // guarded by mu
 	truncated int               // number of truncations of etcd's log; guarded by mu
 	broken    string            // the first line of a panic; guarded by mu
-	changed   chan struct{}     // closed at the next change; guarded by mu
+	changed   chan struct{}     // closed when any of the fields above changes; guarded by mu
 }
 
 func newWitness() *witness {
@@ -64,7 +64,7 @@ func groupIn(line []byte) string {
 func indexIn(line []byte) uint64 {
 	_, rest, _ := bytes.Cut(line, []byte(`"index":`))
 	var index uint64
-	_, _ = fmt.Sscanf(string(rest), "%d", &index) // 0 otherwise
+	_, _ = fmt.Sscanf(string(rest), "%d", &index) // On an error, index stays 0.
 	return index
 }
 
@@ -99,7 +99,7 @@ func (w *witness) started() {
 	clear(w.taking)
 }
 
-// await waits until the function is returns true. It calls the function with mu held.
+// await waits until the given condition returns true. It calls the condition with mu held.
 func (w *witness) await(ctx context.Context, is func() bool) error {
 	for {
 		w.mu.Lock()
@@ -116,7 +116,7 @@ func (w *witness) await(ctx context.Context, is func() bool) error {
 	}
 }
 
-// panicked is the first line of a panic, or "".
+// panicked returns the first line of the member's panic, or "" if the member has not panicked.
 func (w *witness) panicked() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -139,7 +139,7 @@ func (w *witness) count(what func() int) int {
 
 // The metrics of Pebbledash's groups that the tests read.
 const (
-	core = "core" // a group
+	core = "core" // the name of a group, not of a metric
 
 	metricApplied     = "pebbledash_group_applied_index"
 	metricLeads       = "pebbledash_group_is_leader"
@@ -218,16 +218,16 @@ func (c *cluster) keepLogs(t *testing.T) {
 	}
 }
 
-// trims counts the truncations of the members' logs, up to the last sample before each kill.
+// trims counts the truncations of the members' raft logs. It misses those between the last sample and a kill.
 type trims struct {
-	last  map[string]float64 // by member and group
+	last  map[string]float64 // the last sampled value of each counter, by member and group
 	count int
 }
 
 // sampleInterval is how often the truncation counters are read.
 const sampleInterval = 500 * time.Millisecond
 
-// countTruncations samples the counters until ctx ends.
+// countTruncations samples the members' metrics of log truncations until ctx ends.
 func (s *session) countTruncations(ctx context.Context) {
 	s.trims.last = map[string]float64{}
 	for ctx.Err() == nil {

@@ -1,3 +1,3 @@
-// Package keystate has the parts that the crash and faults tests share: comparable forms of keys and events
-// for their histories, and a [Verdict] for the violations that they find.
+// Package keystate contains code that the tests in the packages crash and faults share: comparable forms of keys and
+// events for their histories, and a [Verdict] that collects the violations that they find.
 package keystate

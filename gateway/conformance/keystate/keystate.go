@@ -13,7 +13,7 @@ type Item struct {
 	Create, Mod, Version, Lease int64
 }
 
-// ItemOf converts a key of etcd's protocol.
+// ItemOf converts etcd's KeyValue to an Item.
 func ItemOf(kv *mvccpb.KeyValue) Item {
 	return Item{
 		Key: string(kv.Key), Value: string(kv.Value),
@@ -35,7 +35,7 @@ type Event struct {
 	Removed bool
 }
 
-// EventOf converts an event of etcd's protocol.
+// EventOf converts etcd's watch event to an Event.
 func EventOf(e *mvccpb.Event) Event {
 	return Event{Item: ItemOf(e.Kv), Removed: e.Type == mvccpb.Event_DELETE}
 }

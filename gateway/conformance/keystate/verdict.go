@@ -14,7 +14,7 @@ type Verdict struct {
 	mu     sync.Mutex // guards the fields below
 	lines  []string   // the first maxLines violations
 	count  int
-	failed chan struct{} // made on first use
+	failed chan struct{} // closed at the first violation; created on first use
 }
 
 // Violation records a violation.

@@ -32,12 +32,13 @@ const (
 // An accident is a mistake that "history apply -A" must undo.
 type accident struct {
 	name string
-	// commands are kubectl arguments, or command lines that begin with "helm". $CLAIMED is the volume of the claim
-	// in the namespace billing.
+	// commands make the mistake. Each is a list of kubectl arguments, or a command line that begins with "helm".
+	// $CLAIMED stands for the volume that is bound to the claim in the namespace billing.
 	commands []string
-	// byName has the arguments of a second undo, which names the objects that "apply -A" must skip.
+	// byName holds the arguments of a second undo. They name the objects that "apply -A" must skip, and that are
+	// restored only when named.
 	byName string
-	// stays matches the keys of objects that the undo must not change.
+	// stays is a regular expression for the keys of objects that the undo must not change.
 	stays string
 }
 
@@ -77,8 +78,8 @@ func startUndoCluster(t *testing.T) *cluster {
 	return startCluster(t, layout{members: 1}, workFolder(t), b, &report{})
 }
 
-// TestAccidents undoes mistakes in a cluster that keeps changing between the good moment and the undo.
-// Afterwards every object in the store must be as it was just before the mistake.
+// TestAccidents undoes mistakes in a cluster that keeps changing after the moment to which the undo returns. Afterwards
+// every object in the store must be as it was just before the mistake.
 func TestAccidents(t *testing.T) {
 	c := startUndoCluster(t)
 	c.populate(t)
@@ -138,7 +139,7 @@ func (c *cluster) populate(t *testing.T) {
 	c.define(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
 	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
 	c.define(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
-	for i := range 8 { // Three stay free, so that a claim that loses its binding would get a wrong volume.
+	for i := range 8 { // Three volumes stay free, so that a claim that loses its binding would get a wrong volume.
 		c.declare(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
 	}
 	c.run(t, "apply -f testdata/applications.yaml")
@@ -168,7 +169,7 @@ func (c *cluster) liveOn(t *testing.T, round int) (moment string) {
 	return moment
 }
 
-// run runs a command in the syntax of accident.commands.
+// run runs kubectl or helm. command has the syntax of accident.commands.
 func (c *cluster) run(t *testing.T, command string) {
 	t.Helper()
 	args := strings.Fields(os.Expand(command, func(string) string {
@@ -242,7 +243,7 @@ func differing(a, b map[string]string) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// TestUndoAmongMany measures the undo of ten changes among many objects.
+// TestUndoAmongMany measures how long it takes to undo ten changes in a cluster with many objects.
 func TestUndoAmongMany(t *testing.T) {
 	const edits, prefix = 10, "/registry/configmaps/default/"
 	c := startUndoCluster(t)

@@ -29,11 +29,11 @@ const (
 	auditManifests = "../../../manifests/audit/"
 	// auditPort is the operators' port of the first member.
 	auditPort = 2383
-	// confidential is in the bodies of requests, and must not get into the audit log.
+	// confidential is a marker that the test puts into request bodies. It must not appear in the audit log.
 	confidential = "confidential-text"
 )
 
-// audited is a cluster of three members, and a kube-apiserver that posts its audit events to the first member.
+// audited is a cluster of three members, with a kube-apiserver that posts its audit events to the first member.
 type audited struct {
 	*cluster
 	tokens map[string]string
@@ -106,7 +106,7 @@ func (c *audited) as(t *testing.T, user string, args ...string) string {
 	return c.kubectl(t, append([]string{"--token=" + c.tokens[user], "-n", nsShop}, args...)...)
 }
 
-// versionsAt runs "history versions" at a member.
+// versionsAt runs "pebbledash history versions" against the member with the given index.
 func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
 	t.Helper()
 	args = append([]string{"versions", "-n", nsShop, "--endpoints=" + c.endpoints(clientPort)[member]}, args...)
@@ -118,8 +118,8 @@ func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
 	return out
 }
 
-// wantAuthors waits until a member reports the given authors for the versions of an object, and returns the
-// versions. want has bylines without groups and addresses.
+// wantAuthors waits until a member reports the given authors for the versions of an object, and returns the versions.
+// Each entry of want describes an author, without groups and addresses.
 func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...string) (records []*historyclient.Record) {
 	t.Helper()
 	for began := now(); ; pauseFor(t.Context(), time.Second) {
@@ -186,7 +186,8 @@ func (c *audited) page(t *testing.T, path string) string {
 	return string(body)
 }
 
-// testTwoWriters lets two users of the same tool write in turn, so fast that some writes have the same timestamp.
+// testTwoWriters lets two users write alternately with the same client program, so fast that some writes have the same
+// timestamp.
 func (c *audited) testTwoWriters(t *testing.T) {
 	const with = " with Go-http-client"
 	c.as(t, "carol", "create", "configmap", "turns", "--from-literal=turn=none")
@@ -207,7 +208,8 @@ func (c *audited) testTwoWriters(t *testing.T) {
 		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
 		require.NoError(t, err)
 	}
-	// On a slow machine the writes may be far enough apart to attribute them, so accept both forms.
+	// On a slow machine the writes may be far enough apart to tell their authors apart. So accept "probably bob" as
+	// well as "or bob".
 	secret := regexp.MustCompile(`(?s)probably carol .*\n.*probably alice [^\n]*\n[^\n]*(probably|or) bob `)
 	waitFor(t, "the authors of the Secret", func() bool { return secret.MatchString(c.versionsAt(t, 2, "secrets/turns")) })
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))
@@ -244,7 +246,7 @@ func (c *audited) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
 	killed, receiver := now(), c.store[0]
 	c.store = c.store[1:] // c.check expects all members of c.store to run.
-	// A write that reaches the dead member fails.
+	// Retry, because a write fails if kube-apiserver sends it to the killed member.
 	waitFor(t, "kube-apiserver to write again", func() bool {
 		_, err := c.api.patch(t.Context(), "/api/v1/namespaces/shop", `{"metadata":{"labels":{"outage":"yes"}}}`)
 		return err == nil
@@ -259,7 +261,7 @@ func (c *audited) testWebhookOutage(t *testing.T) {
 	}
 	c.store = append([]*storeMember{receiver}, c.store...)
 	c.startStore(t, receiver)
-	// Skip the receiver: if it has caught up by a snapshot, it may lack the deployment's versions.
+	// Skip member 0, which was restarted. If it has caught up from a snapshot, it may lack the deployment's versions.
 	for member := 1; member < len(c.store); member++ {
 		c.wantAuthors(t, member, "deployments/api", "carol with kubectl-create", "alice with kubectl(scale)", "bob with kubectl-set", "carol")
 	}
@@ -272,7 +274,7 @@ func (c *audited) testNoBodies(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, filepath.WalkDir(filepath.Join(c.dir, m.name+".data", "history", "audit"), func(path string, d fs.DirEntry, err error) error {
 			if err == nil && !d.IsDir() {
-				content, _ := os.ReadFile(path) // The member may have deleted it.
+				content, _ := os.ReadFile(path) // Ignore the error: the member may have deleted the file.
 				all = append(all, content...)
 			}
 			return err

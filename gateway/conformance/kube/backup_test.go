@@ -21,10 +21,10 @@ import (
 // envFollow names the variable that sets how long TestBackups runs.
 const envFollow = "PEBBLEDASH_KUBE_FOLLOW"
 
-// maxLoss is the longest period of writes that a disaster may lose.
+// maxLoss is the longest period of recent writes that may be missing after a restore from the backups.
 const maxLoss = 10 * time.Second
 
-// backedUp is a cluster with a backup follower.
+// backedUp is a cluster that "pebbledash backup follow" backs up continuously.
 type backedUp struct {
 	*cluster
 	repository backups.Repository
@@ -90,7 +90,7 @@ func (c *cluster) churn(ctx context.Context) {
 	}
 }
 
-// withFaults injects faults in turn for the given time, and each fault at least once.
+// withFaults injects one fault after another for the given duration. It injects each fault at least once.
 func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 	t.Helper()
 	failing := func(share float64, d time.Duration) {
@@ -111,7 +111,7 @@ func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 				c.follower.End(t, os.Kill)
 				c.follow(t)
 			},
-			// Fail for so long that kube-apiserver compacts changes that are not backed up yet.
+			// Make the bucket fail for so long that kube-apiserver compacts changes that are not backed up yet.
 			func() { failing(1, 2*compactionInterval+5*time.Second) },
 		} {
 			fault()
@@ -153,7 +153,7 @@ func (c *backedUp) disaster(t *testing.T) {
 	c.waitReady(t, slow)
 	t.Logf("kube-apiserver is ready %v after the disaster", now().Sub(lost))
 
-	// Controllers, scheduler and nodes were not restarted.
+	// The controllers, the scheduler and the nodes were not restarted, and must still work.
 	c.kubectl(t, "-n", nsShop, "get", "configmap", "before-the-disaster")
 	c.kubectl(t, "-n", nsShop, "create", "deployment", "after", "--image="+image+":1", "--replicas=2")
 	c.kubectl(t, "-n", nsShop, "rollout", "status", "deployment/after", "--timeout=3m")

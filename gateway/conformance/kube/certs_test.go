@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 )
 
-// credentials are the files that the cluster's processes start with. Its methods fail the test on an error.
+// credentials holds the certificates and tokens of the cluster's processes. Its methods fail the test on an error.
 type credentials struct {
 	files *certs.Kubernetes
 	ca    *x509.Certificate
@@ -19,7 +19,8 @@ type credentials struct {
 
 func newCredentials(t *testing.T, dir string) *credentials {
 	t.Helper()
-	// server.crt serves kube-apiserver and, with TLS, the store. kube-apiserver also presents it to the store.
+	// server.crt is the server certificate of kube-apiserver and, with TLS, of the store. kube-apiserver also uses it
+	// as its client certificate for the store.
 	files, err := certs.NewKubernetes(dir, "pebbledash-operators.kube-system.svc")
 	require.NoError(t, err)
 	require.NoError(t, files.Issue("proxy", frontProxy))

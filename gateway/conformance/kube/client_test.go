@@ -17,7 +17,7 @@ import (
 	"testing"
 )
 
-// object has the fields of an API object or list that the session needs.
+// object holds the fields of a Kubernetes object or list that the tests need.
 type object struct {
 	APIVersion string          `json:"apiVersion,omitempty"`
 	Kind       string          `json:"kind,omitempty"`
@@ -27,11 +27,11 @@ type object struct {
 	Status     json.RawMessage `json:"status,omitempty"`
 	Items      []object        `json:"items,omitempty"`
 
-	// Set in events.
+	// These fields are set in Event objects.
 	InvolvedObject dict   `json:"involvedObject,omitempty"`
 	Type           string `json:"type,omitempty"`
 
-	// Set in discovery responses.
+	// These fields are set in discovery responses.
 	Groups []struct {
 		Versions []struct {
 			GroupVersion string `json:"groupVersion"`
@@ -42,7 +42,7 @@ type object struct {
 		Verbs []string `json:"verbs"`
 	} `json:"resources,omitempty"`
 
-	// Set in failures, whose kind is Status.
+	// These fields are set in error responses, whose kind is Status.
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"`
 	Code    int    `json:"code,omitempty"`
@@ -60,7 +60,7 @@ type metadata struct {
 	Finalizers        []string `json:"finalizers,omitempty"`
 	DeletionTimestamp string   `json:"deletionTimestamp,omitempty"`
 
-	// Set in lists.
+	// These fields are set in lists.
 	Continue           string `json:"continue,omitempty"`
 	RemainingItemCount *int64 `json:"remainingItemCount,omitempty"`
 }
@@ -80,7 +80,7 @@ func parseRevision(t *testing.T, s string) int64 {
 	return rev
 }
 
-// apiError is a refusal by kube-apiserver.
+// apiError is an error response from kube-apiserver.
 type apiError struct {
 	code            int
 	reason, message string
@@ -90,14 +90,14 @@ func (e *apiError) Error() string {
 	return fmt.Sprintf("%d %s: %s", e.code, e.reason, e.message)
 }
 
-// refused reports whether err is a refusal with that code.
+// refused reports whether err is an apiError with the given HTTP status code.
 func refused(err error, code int) bool {
 	refusal := (*apiError)(nil)
 	return errors.As(err, &refusal) && refusal.code == code
 }
 
-// api talks to kube-apiserver without a client library, so that each request is sent exactly as written,
-// and once.
+// api talks to kube-apiserver without a client library, so that each request is sent exactly as written and is never
+// retried.
 type api struct {
 	base, token string
 	client      *http.Client
@@ -190,7 +190,7 @@ func (a *api) delete(ctx context.Context, path string, body any) (*object, error
 	return a.do(ctx, http.MethodDelete, path, nil, "application/json", body)
 }
 
-// status returns only the status code, for health endpoints; 0 if there is no answer.
+// status fetches a health endpoint, and returns the HTTP status code, or 0 if there is no response.
 func (a *api) status(ctx context.Context, path string) int {
 	resp, err := a.open(ctx, http.MethodGet, path, nil, "", nil)
 	if err != nil {
@@ -210,7 +210,7 @@ func pairs(kv []string) url.Values {
 	return q
 }
 
-// event is one line of a watch.
+// event is one event of a watch response.
 type event struct {
 	Type   string `json:"type"`
 	Object object `json:"object"`
@@ -227,7 +227,7 @@ type watch struct {
 	dec  *json.Decoder
 }
 
-// watch opens a watch; the query gets watch=true.
+// watch opens a watch. It adds watch=true to the query.
 func (a *api) watch(ctx context.Context, path string, query ...string) (*watch, error) {
 	resp, err := a.open(ctx, http.MethodGet, path, pairs(append(query, "watch", "true")), "", nil)
 	if err != nil {

@@ -21,24 +21,24 @@ import (
 	"time"
 )
 
-// The addresses of the control plane; the store's are in store_test.go. The test has its own network
-// namespace, so the ports are fixed.
+// The control plane's address and timing. The store's addresses are in store_test.go. The test has its own network
+// namespace, so the ports can be fixed.
 const (
 	apiURL = "https://127.0.0.1:6443"
 
 	// eventTTL is kube-apiserver's --event-ttl.
 	eventTTL = 10 * time.Second
-	// compactionInterval is kube-apiserver's --etcd-compaction-interval. It compacts revisions that are
-	// one to two intervals old, so a paged list must end within one.
+	// compactionInterval is kube-apiserver's --etcd-compaction-interval. kube-apiserver compacts revisions that are one
+	// to two intervals old, so a paged list must finish within one interval.
 	compactionInterval = 20 * time.Second
-	// slow bounds steps that take a second on an idle machine.
+	// slow is the timeout for steps that take a second on an idle machine.
 	slow = 90 * time.Second
 )
 
 // nodeNames are IP addresses, because a kubelet without a default route takes its address from its name.
 var nodeNames = []string{"192.0.2.11", "192.0.2.12"}
 
-// cluster is the store with a whole control plane above it.
+// cluster is a Kubernetes control plane together with its store.
 type cluster struct {
 	t      *testing.T // the whole session's test; processes live until it ends
 	layout layout
@@ -47,7 +47,7 @@ type cluster struct {
 	api    *api
 
 	creds      *credentials
-	kubeconfig string // the administrator's
+	kubeconfig string // path of the administrator's kubeconfig
 	viewer     string // the token of a user who initially has no permissions
 
 	store     []*storeMember
@@ -58,8 +58,8 @@ type cluster struct {
 
 	// firstPage is the metadata of testPaging's first page.
 	firstPage metadata
-	// outages are the parts of kube-apiserver's log that were written during an outage of the store. logged is the
-	// size of that log just before kube-apiserver is stopped.
+	// outages lists the parts of kube-apiserver's log that were written during an outage of the store.
+	// logged is the size of that log just before kube-apiserver is stopped.
 	outages []span
 	logged  int64
 }
@@ -159,7 +159,7 @@ func (c *cluster) check(t *testing.T) {
 	}
 }
 
-// stop stops the clients before their servers.
+// stop stops all processes, clients before the servers that they use.
 func (c *cluster) stop(t *testing.T) {
 	t.Helper()
 	for i := len(c.others) - 1; i >= 0; i-- {
@@ -222,8 +222,8 @@ func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string
 
 var hollowNodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`)
 
-// tidyNodes removes the files that hollow nodes leave in /tmp, regardless of TMPDIR. Their logs name their
-// folders. Their runtimes' sockets are recognised by having no listener.
+// tidyNodes removes the files that hollow nodes leave in /tmp, regardless of TMPDIR. It finds each node's folder in the
+// node's log. It recognises the sockets of the nodes' runtimes because nothing listens on them.
 func (c *cluster) tidyNodes(t *testing.T) {
 	t.Helper()
 	for _, p := range c.others {

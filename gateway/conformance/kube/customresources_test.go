@@ -53,7 +53,7 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	ctx := t.Context()
 	c.kubectlIn(t, stoneDefinition, "apply", "-f", "-")
 	c.kubectl(t, "wait", "--for=condition=Established", "crd/stones.example.invalid", "--timeout=90s")
-	// The condition Established is set shortly before the handler serves.
+	// kube-apiserver sets the condition Established shortly before it serves the resource, so wait for a response.
 	var empty *object
 	waitFor(t, "the custom resource to be served", func() bool {
 		var err error
@@ -102,8 +102,8 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	c.report.verified.Add(2*stonesCount + 3)
 }
 
-// testDefinitionDeletion deletes the definition, which deletes all of its
-// resources first.
+// testDefinitionDeletion deletes the CustomResourceDefinition. kube-apiserver must first delete all its custom
+// resources.
 func (c *cluster) testDefinitionDeletion(t *testing.T) {
 	c.begin(t)
 	before, err := c.api.get(t.Context(), stonesPath)

@@ -21,12 +21,12 @@ type follower struct {
 	path  string
 	query []string
 
-	// reopened counts the watches after the first. Read it only after run has returned.
+	// reopened counts how often the watch was reopened. Read it only after run has returned.
 	reopened int
 }
 
-// run passes every event except bookmarks to see, in order, until ctx ends or see fails. It returns nil
-// for errStop.
+// run calls see for every event except bookmarks, in order, until ctx ends or see returns an error. If that error is
+// errStop, run returns nil.
 func (f *follower) run(ctx context.Context, revision string, see func(event) error) error {
 	for first := true; ; first = false {
 		if !first {
@@ -139,7 +139,7 @@ func (l *ledger) snapshot() map[string]string {
 	return copied
 }
 
-// wait waits until enough returns true, or ctx ends.
+// wait blocks until the function enough returns true, or ctx ends.
 func (l *ledger) wait(ctx context.Context, enough func(noted map[string]string) bool) error {
 	stop := context.AfterFunc(ctx, func() {
 		l.mu.Lock()

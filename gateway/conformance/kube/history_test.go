@@ -23,7 +23,7 @@ const (
 	viewer = "viewer"
 )
 
-// testHistory plays an incident: objects are changed and then deleted with their namespace, and kube-apiserver
+// testHistory simulates an incident: objects are changed and then deleted with their namespace, and kube-apiserver
 // compacts. The README's commands must then show and restore the objects.
 func testHistory(t *testing.T, dir string, b binaries) {
 	t.Helper()
@@ -60,14 +60,14 @@ func testHistory(t *testing.T, dir string, b binaries) {
 		t.Errorf("the object was not restored:\n%s", got)
 	}
 
-	// Then everything is deleted. The undo starts before the deletion has finished.
+	// Then delete the whole namespace, and start the undo before the deletion has finished.
 	changed := format(c.revisionNow(t))
 	change()
 	c.kubectl(t, "delete", "namespace", nsShop, "--wait=false")
 	c.history(t, "apply", "namespaces/"+nsShop, good, "--yes")
 	c.kubectl(t, "delete", "namespace", nsShop)
 	gone := c.revisionNow(t)
-	t.Run("no harm", c.testUndoDoesNoHarm) // uses the time until the compactions
+	t.Run("no harm", c.testUndoDoesNoHarm) // runs here to use the wait for the compactions below
 	store := c.storeClient(t)
 	poll(t, 2*slow, "two compactions", func(ctx context.Context) bool {
 		_, err := store.Get(ctx, "k", clientv3.WithRev(gone))
@@ -107,8 +107,8 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	c.check(t)
 }
 
-// testHistoryByKubeconfig reads the history through kube-apiserver: as the administrator, and as a user who may
-// view the shop but not its Secrets.
+// testHistoryByKubeconfig reads the history through kube-apiserver: as the administrator, and as a user who may view
+// the namespace nsShop but not its Secrets.
 func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	t.Helper()
 	c.installOperators(t)
@@ -150,7 +150,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	c.wantShop(t)
 }
 
-// wantShop waits until the shop's pods and settings are in their original state.
+// wantShop waits until the pods and the config map in the namespace nsShop are in their original state.
 func (c *cluster) wantShop(t *testing.T) {
 	t.Helper()
 	want := []string{image + ":1 Running", image + ":1 Running"}

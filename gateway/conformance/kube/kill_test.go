@@ -29,8 +29,8 @@ const (
 // span is a range of byte offsets in kube-apiserver's log.
 type span struct{ from, to int64 }
 
-// testKill kills the store, or its leader, twice while config maps are created. The first time it restarts
-// at once. The second time it stays down until kube-apiserver reports that it is not ready, or until the
+// testKill kills the store's leader twice while config maps are created. After the first kill it restarts the member at
+// once. After the second kill the member stays down until kube-apiserver reports that it is not ready, or until the
 // other members have worked for a while.
 func (c *cluster) testKill(t *testing.T) {
 	c.begin(t)
@@ -77,7 +77,7 @@ func (c *cluster) testKill(t *testing.T) {
 				waitFor(t, "writes without the leader", func() bool { return acked.len() >= target })
 			})
 		}
-		// Requests in flight still get their responses.
+		// Stop the writers. Their requests in flight still get responses.
 		close(enough)
 		for range killWriters {
 			if err := <-ended; err != nil {
@@ -86,7 +86,7 @@ func (c *cluster) testKill(t *testing.T) {
 		}
 		c.waitSeen(t, acked, seen)
 	}()
-	if err := <-ended; err != nil { // the follower's result
+	if err := <-ended; err != nil { // the result of the goroutine that watches
 		t.Error(err)
 	}
 	began := now()
@@ -135,7 +135,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	c.waitReady(t, slow)
 	c.report.measure(what+": readyz again, from store ready", now().Sub(up))
 	more(acked)
-	// A writer may still wait for an answer from before the kill.
+	// Wait until every writer has succeeded again. A writer may still be blocked in a request from before the kill.
 	err := acked.wait(ctx, func(noted map[string]string) bool {
 		back := map[string]bool{}
 		for name := range noted {
@@ -152,8 +152,8 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, away 
 	c.touchEverything(t)
 	c.report.measure(what+": every resource again, from store ready", now().Sub(up))
 	if len(c.store) > 1 {
-		// Wait until the requests that were forwarded to the dead leader have failed, so that the outage covers
-		// their log lines.
+		// Wait until the requests that were forwarded to the killed leader have failed, so that their log lines fall
+		// within the range recorded in c.outages.
 		waitFor(t, "requests to time out", func() bool { return now().Sub(began) > storeTimeout })
 	}
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
@@ -253,8 +253,8 @@ func (c *cluster) createWithin(ctx context.Context, limit time.Duration, o objec
 	return c.api.create(ctx, configMaps(nsCrash), o)
 }
 
-// verifyWritten compares the acknowledged objects with kube-apiserver's. It reads them in every way: from
-// the cache, whole and in pages, and one by one from the store.
+// verifyWritten checks that kube-apiserver returns all acknowledged objects. It lists them from the cache, whole and in
+// pages, and then reads them one by one from the store.
 func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 	t.Helper()
 	ctx, path := t.Context(), configMaps(nsCrash)
@@ -355,8 +355,8 @@ func (c *cluster) compareRevisions(t *testing.T, what string, want, got map[stri
 	}
 }
 
-// censusPaths are the collections that a census reads. still is set if a collection is not written between two
-// censuses.
+// censusPaths lists the collections that takeCensus reads. The field still is set if nothing writes to the collection
+// between two calls of takeCensus.
 var censusPaths = []struct {
 	path  string
 	still bool
@@ -378,7 +378,7 @@ var censusPaths = []struct {
 	{leasesPath + "kube-node-lease/leases", false},
 }
 
-// takeCensus reads every object of the collections, by uid.
+// takeCensus reads all collections in censusPaths, and returns the objects of each one by UID.
 func (c *cluster) takeCensus(t *testing.T) []map[string]object {
 	t.Helper()
 	var census []map[string]object
@@ -396,15 +396,15 @@ func (c *cluster) takeCensus(t *testing.T) []map[string]object {
 	return census
 }
 
-// verifyCensus checks that all objects of an earlier census still exist, except terminating ones, and that
-// none has an older version.
+// verifyCensus checks that all objects in an earlier result of takeCensus still exist, except terminating ones, and
+// that none has gone back to an older version.
 func (c *cluster) verifyCensus(t *testing.T, before []map[string]object) {
 	t.Helper()
 	after := c.takeCensus(t)
 	for i, collection := range censusPaths {
 		for uid, was := range before[i] {
 			if was.Metadata.DeletionTimestamp != "" {
-				continue // it is terminating
+				continue // the object was already being deleted
 			}
 			c.report.verified.Add(1)
 			is, ok := after[i][uid]

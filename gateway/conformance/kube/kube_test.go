@@ -42,12 +42,12 @@ func TestKube(t *testing.T) {
 	}
 }
 
-// session runs a whole session on one layout of the store. A brief session skips the parts that do not
-// depend on the layout.
+// session starts a cluster with one layout of the store, and runs all subtests on it. If brief is set, it skips the
+// subtests that do not depend on the layout.
 func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	t.Helper()
 	r := &report{}
-	// Registered first, so it runs last.
+	// Register this cleanup first, so that it prints the report last.
 	t.Cleanup(func() { t.Logf("on %s, %s:\n%s", filepath.Base(b.store), l.name, r) })
 	began := now()
 	c := startCluster(t, l, dir, b, r)
@@ -56,7 +56,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	expiry := c.createExpiringEvent(t, "early")
 	t.Run("config maps", c.testConfigMaps)
 	t.Run("optimistic updates", c.testOptimisticUpdates)
-	// Run this early: the "compaction" test needs its first page's revision to be old.
+	// Run the paging test early: the "compaction" test needs the revision of its first page to be old.
 	t.Run("paging", c.testPaging)
 	if !brief {
 		t.Run("secrets", c.testSecrets)

@@ -15,7 +15,7 @@ import (
 
 const (
 	pagesCount = 600
-	pageSize   = 70 // leaves a last page that is not full
+	pageSize   = 70 // does not divide pagesCount, so the last page is not full
 )
 
 // testPaging reads several hundred config maps in pages, with a creation and a deletion in between. All pages must

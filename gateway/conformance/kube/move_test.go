@@ -31,11 +31,11 @@ const (
 	// cache them.
 	ballastPrefix = "/registry/ballast/"
 	ballastBytes  = 125_000
-	// moveLimit bounds the steps that read all data.
+	// moveLimit is the timeout for steps that read all data.
 	moveLimit = 30 * time.Minute
 )
 
-// move is a kube-apiserver whose data moves from one store to another.
+// move is a cluster whose kube-apiserver is moved from one store to another, together with its data.
 type move struct {
 	*cluster
 	megabytes int
@@ -43,15 +43,16 @@ type move struct {
 	changes int
 }
 
-// movedStore is one of the stores of a move.
+// movedStore is the source or the destination of a move.
 type movedStore struct {
 	*process
 	client    *clientv3.Client
 	url, data string
 }
 
-// TestMove moves the store of a kube-apiserver from etcd to Pebbledash with migrate, and back with a snapshot.
-// The first copy is killed twice, and kube-apiserver compacts the etcd in both pauses. Leases expire all the time.
+// TestMove moves kube-apiserver's data from etcd to Pebbledash with migrate, and back with a snapshot. migrate is
+// killed twice during its initial copy, and each time kube-apiserver compacts etcd before migrate restarts. Leases
+// expire throughout the test.
 func TestMove(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envMove) == "" {
 		t.Skipf("copies gigabytes: use `make kube-move`, or set %s=1 and %s", envRun, envMove)
@@ -124,7 +125,7 @@ func (m *move) timed(what string, step func()) {
 	m.t.Logf("%s: %s", what, now().Sub(began))
 }
 
-// identity returns the data directory of store i, and the flags that a start and a restore share.
+// identity returns the data directory of store i, and the flags that are needed both to start it and to restore it.
 func (m *move) identity(i int) (data string, flags []string) {
 	data, peer := filepath.Join(m.dir, fmt.Sprint("data-", i)), "http://"+address(peerPort, i)
 	return data, []string{"--name=m", "--data-dir=" + data, "--initial-cluster=m=" + peer, "--initial-advertise-peer-urls=" + peer}
@@ -166,7 +167,7 @@ func (s *movedStore) addExpiringKeys(t *testing.T) {
 		all.Go(func() error {
 			lease, err := patiently(func() (*clientv3.LeaseGrantResponse, error) { return s.client.Grant(t.Context(), ttl+1) })
 			if err == nil {
-				_, _ = s.client.Put(t.Context(), fmt.Sprint("/expiring/", ttl), "", clientv3.WithLease(lease.ID)) // It may have expired.
+				_, _ = s.client.Put(t.Context(), fmt.Sprint("/expiring/", ttl), "", clientv3.WithLease(lease.ID)) // The lease may have expired.
 			}
 			return err
 		})
@@ -199,7 +200,7 @@ func (m *move) fill(t *testing.T, s *movedStore) {
 // useStore starts kube-apiserver on the store s.
 func (m *move) useStore(t *testing.T, s *movedStore) {
 	t.Helper()
-	// etcd reads all its data for a compaction, so a larger one is compacted less often.
+	// etcd reads all its data for a compaction, so compact less often the more data there is.
 	interval := compactionInterval + time.Duration(m.megabytes)*5*time.Millisecond
 	args := append(m.apiserverArgs()[len(m.storeFlags()):], "--etcd-servers="+s.url, "--etcd-compaction-interval="+interval.String())
 	m.apiserver = startProcess(t, m.dir, "kube-apiserver", m.bin.apiserver, args...)
@@ -243,10 +244,12 @@ func (m *move) write(t *testing.T) (stop func()) {
 	}
 }
 
-// movePauses is how often the first copy is killed. A key of the ballast is deleted in each pause.
+// movePauses is how often migrate is killed during its initial copy. After each kill the test deletes one key under
+// ballastPrefix.
 const movePauses = 2
 
-// copyWithPauses runs the migration with movePauses interruptions, and returns the mirror once it has caught up.
+// copyWithPauses runs migrate, and kills and restarts it movePauses times. It returns the running process once the
+// destination has caught up.
 func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string) (mirror *process) {
 	t.Helper()
 	start := func() {
@@ -276,7 +279,7 @@ func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string
 	return mirror
 }
 
-// goBack moves to a new etcd, and compares all keys.
+// goBack moves the data from Pebbledash to a new etcd, and compares all keys.
 func (m *move) goBack(t *testing.T, ours *movedStore) (etcd *movedStore) {
 	t.Helper()
 	m.apiserver.kill(t)
@@ -318,7 +321,7 @@ func (m *move) configMaps(t *testing.T) dict {
 	return versions
 }
 
-// verify checks that the config maps have their resource versions, that events expire, and that writes work.
+// verify checks that the config maps have the resource versions in want, that events expire, and that writes work.
 func (m *move) verify(t *testing.T, s *movedStore, want dict) {
 	t.Helper()
 	require.Equal(t, want, m.configMaps(t))

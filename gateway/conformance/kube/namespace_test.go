@@ -65,7 +65,7 @@ func runInside() (int, error) {
 	return netns.Rerun(envInside + "=" + b.encode())
 }
 
-// moduleRoot returns the module's root, relative to the folder in which `go test` runs this package.
+// moduleRoot returns the absolute path of the module's root. It assumes that the test runs in this package's folder.
 func moduleRoot() (string, error) {
 	root, err := filepath.Abs(filepath.Join("..", "..", ".."))
 	if err != nil {
@@ -77,7 +77,7 @@ func moduleRoot() (string, error) {
 	return root, nil
 }
 
-// targetIsEtcd reports whether the session runs against etcd instead.
+// targetIsEtcd reports whether the tests run against etcd instead of Pebbledash.
 func targetIsEtcd() bool { return os.Getenv(envTarget) == "etcd" }
 
 // findBinaries locates the programs, and builds those that are missing, which takes long.

@@ -16,8 +16,8 @@ import (
 
 // The namespaces of the session.
 const (
-	nsSession = "session" // for kubectl
-	nsPages   = "pages"   // several hundred config maps, left alone
+	nsSession = "session" // used by the kubectl tests
+	nsPages   = "pages"   // holds several hundred config maps for the paging test
 	nsCrash   = "crash"   // written while the store is killed
 )
 
@@ -90,7 +90,7 @@ func (c *cluster) testConfigMaps(t *testing.T) {
 	created := get()
 	c.wantData(t, created, dict{"a": "1"})
 
-	// An update, and an update of a stale version.
+	// An update succeeds, and an update based on a stale version fails.
 	changed := *created
 	changed.Data = dict{"a": "2"}
 	raw, err := json.Marshal(changed)
@@ -123,7 +123,7 @@ func (c *cluster) testConfigMaps(t *testing.T) {
 		t.Fatalf("an empty patch took the resourceVersion from %d to %d", patched.revision(t), same.revision(t))
 	}
 
-	// A deletion of a stale version, then of the current one.
+	// Deleting a stale version fails, and deleting the current version succeeds.
 	_, err = c.api.delete(ctx, path+"/settings", deleteOptions(updated.Metadata.ResourceVersion))
 	c.wantRefused(t, err, http.StatusConflict)
 	if _, err = c.api.delete(ctx, path+"/settings", deleteOptions(patched.Metadata.ResourceVersion)); err != nil {

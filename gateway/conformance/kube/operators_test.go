@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// storeUser is the store's user name at kube-apiserver. frontProxy is the common name with which
-	// kube-apiserver acts for its users.
+	// storeUser is the user name with which the store calls kube-apiserver. frontProxy is the common name of the
+	// certificate with which kube-apiserver forwards its users' requests.
 	storeUser, frontProxy = "pebbledash", "front-proxy"
 
 	operatorsPort = "2383"
@@ -90,7 +90,8 @@ func (c *cluster) testOperators(t *testing.T) {
 	c.kubectl(t, "delete", "apiservice", "v1alpha1.pebbledash.github.io")
 }
 
-// testOperatorsDirectly calls the member directly: without a certificate, and with that of kube-aggregator.
+// testOperatorsDirectly calls the member without going through kube-apiserver: first without a certificate, then with
+// kube-aggregator's certificate.
 func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	const member = "https://127.0.0.1:" + operatorsPort
 	if code := newAPI(member, "", c.creds.ca).status(t.Context(), operatorsPath+"clustermembers"); code != http.StatusUnauthorized {
@@ -112,8 +113,8 @@ func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	}
 }
 
-// testOperatorsRights checks the table of rights (../rights) for users of kube-apiserver. In one namespace,
-// "reader" has the role view and "owner" has the role admin.
+// testOperatorsRights checks the permissions that ../rights lists, for users of kube-apiserver. In one namespace, the
+// user "reader" has the role view, and the user "owner" has the role admin.
 func (c *cluster) testOperatorsRights(t *testing.T) {
 	const ns = "tenant"
 	c.kubectl(t, "create", "namespace", ns)
@@ -130,7 +131,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 	const own, secrets = "namespaces/" + ns + "/objectversions", "resource=secrets"
 	var covered []string
 	for _, row := range []struct{ path, fields, want string }{
-		// The results are those of stranger, viewer, reader, owner and the cluster's administrator.
+		// want lists one result for each user: stranger, viewer, reader, owner and the cluster's administrator.
 		{"clustermembers", "", "403 200 403 403 200"},
 		{"raftgroups", "", "403 200 403 403 200"},
 		{"storedresources", "", "403 200 403 403 200"},

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// process is one running part of the cluster. Its output goes straight to a file, so none is lost in a
-// buffer or when this test dies.
+// process is one running program of the cluster. Its output goes straight to a file, so that nothing is lost in a
+// buffer, even if this test dies.
 type process struct {
 	name string
 	log  string // path of the file with its stdout and stderr; a restart appends
@@ -26,7 +26,7 @@ type process struct {
 	// gone is closed when the process has exited, after err is set.
 	gone chan struct{}
 	err  error
-	// expected is set before this test ends the process.
+	// expected is set before the test stops or kills the process, so that its exit is not reported as a failure.
 	expected atomic.Bool
 }
 
@@ -128,8 +128,8 @@ func (p *process) tail(n int) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// poll calls ready every 50 ms until it returns true. If that takes longer than within, it fails the test with a
-// message that includes what. Use it for states that no event announces.
+// poll calls ready every 50 ms until it returns true. If the timeout expires first, it fails the test. The argument
+// what describes the condition in the failure message. Use poll for states that no event announces.
 func poll(t *testing.T, within time.Duration, what string, ready func(context.Context) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), within)
@@ -145,7 +145,7 @@ func poll(t *testing.T, within time.Duration, what string, ready func(context.Co
 	}
 }
 
-// waitFor is like poll, with a timeout of slow.
+// waitFor is like poll, with the constant slow as its timeout.
 func waitFor(t *testing.T, what string, ready func() bool) {
 	t.Helper()
 	poll(t, slow, what, func(context.Context) bool { return ready() })

@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// report collects the rows of the closing table.
+// report collects the rows of the summary that is logged at the end of a session.
 type report struct {
 	mu   sync.Mutex
 	rows []row // guarded by mu
@@ -41,8 +41,8 @@ func (r *report) add(what, figure string) {
 	r.rows = append(r.rows, row{what, figure})
 }
 
-// begin is the first call of each part of the session. It checks that all processes run, and records the
-// part's duration and outcome at its end.
+// begin must be the first call in each subtest of a session. It checks that all processes are running. When the subtest
+// ends, its duration and outcome are added to the report.
 func (c *cluster) begin(t *testing.T) {
 	t.Helper()
 	began := now()
@@ -57,7 +57,7 @@ func (c *cluster) begin(t *testing.T) {
 	c.check(t)
 }
 
-// storeRequests has kube-apiserver's counts of all requests and of failed requests to the store, by operation. The
+// storeRequests holds kube-apiserver's counts of all requests and of failed requests to the store, by operation. The
 // counts reveal failures that kube-apiserver works around without logging them.
 type storeRequests struct{ all, failed map[string]float64 }
 
@@ -106,7 +106,8 @@ func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	return counted
 }
 
-// wantNoFailures requires that no request failed between two counts. The store must have been up all that time.
+// wantNoFailures requires that no request to the store failed between two calls of countStoreRequests. The store must
+// have been up all that time.
 func (c *cluster) wantNoFailures(t *testing.T, what string, before, after storeRequests) {
 	t.Helper()
 	var made []string

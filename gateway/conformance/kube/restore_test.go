@@ -57,7 +57,7 @@ func (c *cluster) testRestores(t *testing.T) {
 	wg.Wait()
 	c.waitReady(t, slow)
 	c.touchEverything(t)
-	// Requests that the member had forwarded before its pause are answered eventually.
+	// Wait until the requests that the member had forwarded before its pause have been answered or have timed out.
 	waitFor(t, "requests to time out", func() bool { return now().Sub(resumed) > storeTimeout })
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 	c.report.add("a member restored", fmt.Sprintf("%d times in %d rounds, %d config maps created, %d not",
@@ -76,7 +76,7 @@ func (c *cluster) place(m *storeMember) int {
 // soon is how many entries of a group a member may still receive before the pause takes effect.
 const soon = 30
 
-// restoreOnce pauses a member, writes through filler until the member needs a snapshot, and resumes it.
+// restoreOnce pauses a member, writes with the client filler until the member needs a snapshot, and resumes the member.
 func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client) {
 	t.Helper()
 	p := c.store[victim].process
@@ -99,7 +99,7 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 				t.Fatal(err)
 			}
 		}
-		// Any other member may lead the group later, so all of them must have truncated.
+		// Any other member may lead the group later, so all of them must have truncated their logs.
 		lacks := map[string]int{}
 		for i := range c.store {
 			if i == victim {

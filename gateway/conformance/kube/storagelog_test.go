@@ -16,8 +16,8 @@ import (
 	"testing"
 )
 
-// baselinePath holds kube-apiserver's complaints from this session on etcd. PEBBLEDASH_KUBE_REWRITE=1 adds
-// the run's lines to it. Delete the file first to start over.
+// baselinePath is the file of the warnings and errors about storage that kube-apiserver logs when these tests run on
+// etcd. PEBBLEDASH_KUBE_REWRITE=1 adds the current run's lines to the file. Delete the file first to start over.
 const baselinePath = "testdata/etcd-log-baseline.txt"
 
 const baselineHead = `# What kube-apiserver says about its storage, at levels W and E, when the session
@@ -36,7 +36,8 @@ var (
 	// klogLine matches kube-apiserver's own log lines. Its etcd client logs JSON instead.
 	klogLine = regexp.MustCompile(`^([IWEF])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ ([^ ]+\.go):\d+\] (.*)$`)
 
-	// aboutStorage selects relevant lines by their source file or text. beside excludes false matches.
+	// aboutStorage selects the log lines about storage, by their source file or text. The expression beside excludes
+	// false matches.
 	aboutStorage = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
 	// beside matches lines that are not the store's fault. "Use of closed" and "canceled" mean that kube-apiserver
@@ -55,8 +56,8 @@ var (
 		`Failed to update lease.*the object has been modified`)
 )
 
-// normalise removes the parts of a message that differ from run to run. The order matters: longer patterns
-// come first.
+// normalise lists replacements for the parts of a message that differ from run to run. The order matters: longer
+// patterns come first.
 var normalise = []struct {
 	pattern *regexp.Regexp
 	with    string
@@ -70,7 +71,7 @@ var normalise = []struct {
 	{regexp.MustCompile(`\b\d+(\.\d+)?\b`), "N"},
 }
 
-// complaint returns the normalised form of a warning or error about storage, and "" for any other line.
+// complaint returns the normalised form of a warning or error about storage. It returns "" for any other line.
 func complaint(line string) string {
 	level, source, text := "W", "etcd-client", ""
 	if m := klogLine.FindStringSubmatch(line); m != nil {
@@ -222,7 +223,8 @@ func TestUnknown(t *testing.T) {
 	}
 }
 
-// readStorageLog reads kube-apiserver's log up to the offset to.
+// readStorageLog returns the warnings and errors about storage in kube-apiserver's log, up to the given offset. away
+// holds those logged during an outage of the store, and always holds the others.
 func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaints) {
 	t.Helper()
 	log, err := os.ReadFile(c.apiserver.log)
@@ -240,8 +242,8 @@ func (c *cluster) readStorageLog(t *testing.T, to int64) (always, away complaint
 	return always, away
 }
 
-// explain shows, after a failure, the messages of kube-apiserver that do not occur with etcd. They often
-// include the cause.
+// explain logs the messages of kube-apiserver that do not occur with etcd, if the test has failed. They often show the
+// cause of the failure.
 func (c *cluster) explain(t *testing.T) {
 	t.Helper()
 	if !t.Failed() || c.apiserver == nil || c.logged != 0 {

@@ -25,13 +25,14 @@ import (
 type layout struct {
 	name    string
 	members int
-	// overrides is set if the resources in overridden have their own client ports.
+	// overrides is set if each resource in the list overridden has its own client port.
 	overrides bool
 	// flags are additional flags for Pebbledash members. etcd does not get them.
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief is set if the layout also runs with -short. It then skips the tests that do not depend on the layout.
+	// brief is set if the layout runs even with -short. With -short it skips the tests that do not depend on the
+	// layout.
 	brief bool
 }
 
@@ -44,8 +45,7 @@ var layouts = []layout{
 	{name: "few seats", members: 1, flags: []string{"--max-requests-inflight=20", "--max-mutating-requests-inflight=10"}},
 }
 
-// overridden lists the resources for kube-apiserver's --etcd-servers-overrides, each with the store's group for
-// it.
+// overridden lists the resources in kube-apiserver's --etcd-servers-overrides, each with the raft group that stores it.
 var overridden = []struct{ resource, group string }{
 	{"/events", "events"},
 	{"coordination.k8s.io/leases", "leases"},
@@ -88,7 +88,7 @@ func (c *cluster) endpoints(port int) []string {
 	return urls
 }
 
-// storeFlags are kube-apiserver's flags about its store.
+// storeFlags returns the flags that connect kube-apiserver to the store.
 func (c *cluster) storeFlags() []string {
 	flags := []string{"--etcd-servers=" + strings.Join(c.endpoints(clientPort), ",")}
 	if c.layout.overrides {
@@ -107,7 +107,7 @@ func (c *cluster) storeFlags() []string {
 	return flags
 }
 
-// makeStore prepares the members.
+// makeStore builds the command line of each member, without starting it.
 func (c *cluster) makeStore() {
 	var initial []string
 	for i, peer := range c.endpoints(peerPort) {
@@ -175,7 +175,7 @@ func (c *cluster) startStore(t *testing.T, members ...*storeMember) time.Duratio
 	return now().Sub(began)
 }
 
-// storeTLS is the configuration of connections to the store, nil without TLS.
+// storeTLS returns the TLS configuration for connections to the store, or nil if TLS is off.
 func (c *cluster) storeTLS(t *testing.T) *tls.Config {
 	t.Helper()
 	if os.Getenv(envTLS) != "1" {

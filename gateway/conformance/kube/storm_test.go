@@ -20,10 +20,10 @@ const (
 	nsStorm = "storm"
 	// stormClients is the number of concurrent creations.
 	stormClients = 48
-	// stormTTL is the time per event that is added to the events' TTL of one minute. It ensures that even a slow
+	// The events' TTL is one minute, plus stormTTL for each event that the test creates. This ensures that even a slow
 	// machine creates the last event before the first expires.
 	stormTTL = 4 * time.Millisecond
-	// besidePause is the interval at which another client changes an object.
+	// besidePause is the interval at which the client besideStorm changes its object.
 	besidePause = 50 * time.Millisecond
 )
 
@@ -157,7 +157,7 @@ func (c *cluster) countOf(t *testing.T, resource string) int64 {
 	return n
 }
 
-// besideStorm is a client that keeps changing an object, and watches it.
+// besideStorm is a client that keeps changing and watching one object while TestStorm creates and deletes many others.
 type besideStorm struct {
 	stop            context.CancelFunc
 	all             sync.WaitGroup

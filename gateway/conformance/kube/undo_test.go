@@ -55,7 +55,7 @@ func (c *cluster) field(t *testing.T, object, path string) string {
 	return c.kubectl(t, append(strings.Fields("get "+object), "--ignore-not-found", "-o=jsonpath={"+path+"}")...)
 }
 
-// wantPlan checks the plan's line for an object.
+// wantPlan checks that the output of an undo lists the object with the given action and reason.
 func wantPlan(t *testing.T, plan, action, object, reason string) {
 	t.Helper()
 	assert.Regexp(t, fmt.Sprintf(`(?m)^%s +%s +.*%s`, action, regexp.QuoteMeta(object), reason), plan)
@@ -71,7 +71,7 @@ func claimManifest(name, class, volume string) string {
   accessModes: [ReadWriteOnce], storageClassName: %s, volumeName: %q, resources: {requests: {storage: 1Gi}}}}`, name, class, volume)
 }
 
-// define creates a custom resource without a schema.
+// define creates a CustomResourceDefinition that accepts any fields, and waits until the resource is served.
 func (c *cluster) define(t *testing.T, kind, resource, scope string) {
 	t.Helper()
 	plural, group, _ := strings.Cut(resource, ".")
@@ -99,7 +99,7 @@ func (c *cluster) testUndoVolumes(t *testing.T) {
 	}
 	good := c.moment(t)
 	c.kubectl(t, "delete", "pvc", "a", "b", "c")
-	c.kubectl(t, "delete", "pv", "vol-1", "vol-3") // vol-2 stays, released.
+	c.kubectl(t, "delete", "pv", "vol-1", "vol-3") // vol-2 remains, in the phase Released.
 	c.declare(t, claimManifest("stranger", "manual", ""))
 
 	plan := c.history(t, "apply", "-A", good, "--yes")
@@ -118,7 +118,7 @@ func (c *cluster) testUndoLostDisk(t *testing.T) {
 	c.boundVolume(t, "db")
 	good := c.moment(t)
 	c.kubectl(t, "delete", "pvc/db")
-	c.kubectl(t, "delete", "pv/dynamic", "--ignore-not-found") // like the provisioner, after it has erased the disk
+	c.kubectl(t, "delete", "pv/dynamic", "--ignore-not-found") // as a provisioner does after erasing the disk
 
 	plan, err := c.tryHistory(t, "", "apply", "pv,pvc", "-A", good, "--yes")
 	require.Empty(t, c.field(t, "pv/dynamic", ".metadata.name")+c.field(t, "pvc/db", ".metadata.name"))
@@ -156,7 +156,7 @@ func (c *cluster) testUndoCertificateRequest(t *testing.T) {
 	wantPlan(t, plan, "leave", "clusterrolebindings.rbac.authorization.k8s.io/stranger", "it grants rights")
 }
 
-// startJob creates a Job whose pod finds no node, so that the test decides when it ends.
+// startJob creates a Job whose pod is never scheduled, so that the test decides when the Job finishes.
 func (c *cluster) startJob(t *testing.T, name string) (finishAndDelete func()) {
 	t.Helper()
 	c.declare(t, fmt.Sprintf(`{apiVersion: batch/v1, kind: Job, metadata: {name: %s}, spec: {template: {spec: {
@@ -187,7 +187,8 @@ func (c *cluster) testUndoJob(t *testing.T) {
 	require.Equal(t, "pay", c.field(t, "job/pay", ".metadata.name"))
 }
 
-// autoscale makes the autoscaler of a deployment raise its replicas. Without metrics it never lowers them.
+// autoscale makes a deployment's autoscaler raise the number of replicas. The cluster has no metrics, so the autoscaler
+// never lowers that number again.
 func (c *cluster) autoscale(t *testing.T, namespace, name string, replicas int) {
 	t.Helper()
 	c.kubectl(t, "-n", namespace, "patch", "hpa", name, "-p", fmt.Sprintf(`{"spec":{"minReplicas":%d}}`, replicas))
@@ -277,7 +278,8 @@ func (c *cluster) testUndoServerSideApply(t *testing.T) {
 	}
 }
 
-// countRequests returns the flag for a kubeconfig whose requests are counted.
+// countRequests starts a proxy that counts requests to kube-apiserver. It returns a --kubeconfig flag that points to
+// the proxy, and the counter.
 func (c *cluster) countRequests(t *testing.T) (flag string, requests *atomic.Int64) {
 	t.Helper()
 	to, err := url.Parse(apiURL)
@@ -292,7 +294,7 @@ func (c *cluster) countRequests(t *testing.T) (flag string, requests *atomic.Int
 	return "--kubeconfig=" + c.creds.kubeconfig(t, "counted", proxy.URL, ""), requests
 }
 
-// testUndoRequests checks that the hundreds of unchanged objects of a cluster cost no requests.
+// testUndoRequests checks that an undo sends no requests for the hundreds of objects that have not changed.
 func (c *cluster) testUndoRequests(t *testing.T) {
 	c.kubectl(t, "create", "configmap", "one", "--from-literal=a=good")
 	good := c.moment(t)

@@ -119,7 +119,8 @@ func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change
 	c.report.verified.Add(int64(len(want)))
 }
 
-// wantBookmark requires that the rest of the watch is one or more bookmarks, none older than the revision behind.
+// wantBookmark requires that the watch delivers only bookmarks until it ends, and at least one. No bookmark may be
+// older than the given revision.
 func (c *cluster) wantBookmark(t *testing.T, w *watch, behind int64) {
 	t.Helper()
 	seen := 0
@@ -209,7 +210,7 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 // expiry is an Event object with a TTL, and the watch that waits for its deletion.
 type expiry struct {
 	name    string
-	created time.Time // before the request
+	created time.Time // a time just before the create request
 	gone    chan time.Time
 	failed  chan error
 	cluster *cluster

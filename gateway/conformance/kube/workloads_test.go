@@ -91,8 +91,8 @@ func (c *cluster) podsIn(t *testing.T, namespace, selector string) []string {
 	return pods
 }
 
-// quarryJob is a Job that completes on hollow nodes. Their containers run until the node stops them, so the Job
-// has a postStart hook that fails. The fake runtime then reports exit code 0.
+// quarryJob is a Job that completes on hollow nodes. A hollow node's containers run until the node stops them, so the
+// Job has a postStart hook that fails. The node then stops the container, and the fake runtime reports exit code 0.
 const quarryJob = `
 apiVersion: batch/v1
 kind: Job

@@ -24,19 +24,19 @@ import (
 )
 
 const (
-	// founders is the initial number of members, and most the final number.
+	// founders is the initial number of members. most is the final number.
 	founders, most = 3, 5
-	// patience bounds every wait.
+	// patience is the timeout of every wait.
 	patience = time.Minute
 	// poll is the interval of polling.
 	poll = 20 * time.Millisecond
 	// electionTimeout is the members' --election-timeout.
 	electionTimeout = time.Second
-	// maxAnswer is a response size in bytes that is enough for all keys.
+	// maxAnswer is the limit on the size of a response, in bytes. It is large enough for a read of all keys.
 	maxAnswer = 1 << 30
 )
 
-// member is a member's name and addresses, and its process once started.
+// member holds a member's name and addresses, and its process once it has been started.
 type member struct {
 	name                  string
 	client, peer, metrics string
@@ -51,7 +51,7 @@ type member struct {
 // runs reports whether a member was started and not killed.
 func (m *member) runs() bool { return m.srv != nil && !m.isDead }
 
-// cluster holds the members of a round.
+// cluster holds the members that one round of the test runs.
 type cluster struct {
 	t      *testing.T
 	clk    clock.Clock
@@ -59,9 +59,9 @@ type cluster struct {
 	logs   string
 	// program is the path of the members' program.
 	program string
-	members []*member // m1 first; the last ones are added
-	// voters has the possible sets of voting members: one set, or two if the outcome of a membership change is
-	// unknown.
+	members []*member // m1 first; those after the founders are added during the round
+	// voters lists the possible sets of voting members. There is one set, or two if the outcome of a membership change
+	// is unknown.
 	voters [][]*member
 }
 
@@ -156,7 +156,7 @@ func (c *cluster) running() []*member {
 	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.runs() })
 }
 
-// votes returns how many members of some are in voters.
+// votes counts the given members that are in voters.
 func votes(voters, some []*member) (n int) {
 	for _, m := range some {
 		if slices.Contains(voters, m) {
@@ -166,8 +166,8 @@ func votes(voters, some []*member) (n int) {
 	return n
 }
 
-// isMajority reports whether members can certainly elect a leader, and isMinority whether they certainly
-// cannot.
+// isMajority reports whether the given members can certainly elect a leader.
+// isMinority reports whether they certainly cannot.
 func (c *cluster) isMajority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) <= len(v)/2 })
 }
@@ -176,8 +176,8 @@ func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
 }
 
-// change asks each member of by in turn for a membership change, until it succeeds or ctx is done. An error that
-// contains the text done means that an earlier attempt succeeded.
+// change sends a membership change to each member in the list by in turn, until it succeeds or ctx is cancelled. An
+// error that contains the string done means that an earlier attempt succeeded.
 func (c *cluster) change(ctx context.Context, by []*member, done string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, patience/4)
@@ -229,7 +229,7 @@ func (c *cluster) promote(ctx context.Context, by []*member, m *member) error {
 // hasLeader is the metric that reports whether a member knows a leader.
 const hasLeader = "etcd_server_has_leader"
 
-// isSet reports whether a member's metric is 1. ok is false if the member does not answer.
+// isSet reports whether a member's metric has the value 1. ok is false if the member does not answer.
 func (c *cluster) isSet(ctx context.Context, m *member, metric string) (is, ok bool) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.metrics+"/metrics", http.NoBody)
 	require.NoError(c.t, err)
@@ -242,7 +242,7 @@ func (c *cluster) isSet(ctx context.Context, m *member, metric string) (is, ok b
 	return strings.Contains(string(page), "\n"+metric+" 1\n"), err == nil
 }
 
-// read reads all keys linearizably at a member, with their revisions.
+// read reads all keys linearizably from m, and returns the revision of each key.
 func (m *member) read(ctx context.Context) (map[string]int64, error) {
 	r, err := m.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, grpc.WaitForReady(true))
 	if err != nil {

@@ -2,8 +2,8 @@
 // takes writes. It has only tests.
 //
 // Each round runs a new cluster of real processes. Three members form it, and two more are added, as voters or as
-// learners that are then promoted. Clients write all the time. At a moment that the seed chooses, all members get
-// SIGKILL: some a little earlier than the others, or all during or just after a membership change. Then they
+// learners that are then promoted. Clients write all the time. At a random moment all members get SIGKILL. Either some
+// are killed a little earlier than the others, or all are killed during or just after a membership change. Then they
 // restart in random order, and some stay down. A round requires:
 //
 //  1. Without a majority there is no leader, and no linearizable read is answered.
@@ -16,8 +16,9 @@
 //	go test ./gateway/conformance/outage -count=1 -v -args -rounds=100 -programs=today
 //	PEBBLEDASH_SEED=7 go test ./gateway/conformance/outage -count=1 -v -args -rounds=1
 //
-// -programs lists one or more of "today" (the program under test), "released" (c6eac26) and "upgraded" (c6eac26
-// until the kill, then the program under test). For "upgraded", requirement 2 applies only once all members run.
+// -programs lists one or more of "today" (the program under test), "released" (the release at commit c6eac26) and
+// "upgraded" (that release until the kill, then the program under test). For "upgraded", requirement 2 applies only
+// once all members run.
 //
 //	main_test.go     flags, rounds and the table
 //	round_test.go    the events of a round

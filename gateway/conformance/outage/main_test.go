@@ -24,7 +24,7 @@ var (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// gRPC would log each killed member.
+	// Silence gRPC, which would log each killed member.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(m.Run())
 }
@@ -94,7 +94,7 @@ func TestOutages(t *testing.T) {
 	report(t.Output(), slices.DeleteFunc(names, func(name string) bool { return all[name] == nil }), all)
 }
 
-// report prints the closing table.
+// report prints a summary with one line for each program.
 func report(w io.Writer, names []string, all map[string]*figures) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(table, "program\trounds\tbad rounds\tkills\tacknowledged writes\tlost writes\tmajority without leader\tminority with leader\tunexpected exits\t")
@@ -103,5 +103,5 @@ func report(w io.Writer, names []string, all map[string]*figures) {
 		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t\n", name, f.rounds, f.bad, f.kills, f.acknowledged, f.lost,
 			f.withoutLeader, f.withoutQuorum, f.ended)
 	}
-	_ = table.Flush() // To the test's own output.
+	_ = table.Flush() // Ignore errors: this is only the test's own output.
 }

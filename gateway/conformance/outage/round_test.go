@@ -23,16 +23,17 @@ type round struct {
 	ledger *ledger
 	// early are the members that were killed while the others kept running.
 	early []*member
-	// isUpgrade reports whether an older version has written the data directories.
+	// isUpgrade is set if an older version has written the data directories.
 	isUpgrade bool
 	// lostKeys are the keys of acknowledged writes that are missing on at least one member.
 	lostKeys map[string]bool
 }
 
-// stream is the second seed of the random generator. With this value c6eac26 loses writes in the first rounds.
+// stream is the second seed of the random generator. With this value the release at commit c6eac26 loses writes in the
+// first rounds.
 const stream = 265
 
-// play runs a round. before is the members' program until they are killed, and after their program from then on.
+// play runs a round. The members run the program before until they are killed. They restart with the program after.
 func play(t *testing.T, before, after string, seed uint64) *figures {
 	t.Helper()
 	r := &round{
@@ -40,7 +41,7 @@ func play(t *testing.T, before, after string, seed uint64) *figures {
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
 	r.found()
-	// A busy member often stores the commit index with its log entries, and an idle member seldom does.
+	// Vary the load: a busy member often stores the commit index with its log entries, but an idle member seldom does.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
 	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
@@ -63,7 +64,7 @@ func (r *round) say(format string, args ...any) {
 	r.t.Logf(format, args...)
 }
 
-// wrong reports an event that must not happen, and counts it.
+// wrong reports a test error, and increments *count.
 func (r *round) wrong(count *int, format string, args ...any) {
 	r.t.Helper()
 	*count++
@@ -134,7 +135,8 @@ func (r *round) grow() {
 	}
 }
 
-// amid kills all members during a membership change. now and with are the voters before and after the change.
+// amid kills all members during a membership change. now lists the voters before the change, and with lists the voters
+// after it.
 func (r *round) amid(ctx context.Context, change func(context.Context) error, now, with []*member) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -172,7 +174,7 @@ func (r *round) end() {
 	case 1:
 		r.early = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Choose founders that do not lead: the state on their disks may be as old as the cluster.
+		// Choose founding members that are not the leader: their state on disk may date from the cluster's creation.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.early) < founders-1 {
 				r.early = append(r.early, m)
@@ -214,8 +216,8 @@ func (r *round) restartAndVerify() {
 		enough += r.rng.IntN(len(order) - enough + 1)
 	}
 	if r.isUpgrade {
-		// c6eac26 does not persist that the last membership change is committed, so an election may need all
-		// members.
+		// The older release (c6eac26) does not persist that the last membership change is committed, so an election may
+		// need all members.
 		enough = len(order)
 	}
 	r.start(order[few:enough], "now a majority")
@@ -257,8 +259,8 @@ func (r *round) requireNoLeader(some []*member) {
 			}
 		}
 	}
-	// All members of some are running. Each campaigns within two election timeouts, and again if no member has
-	// won.
+	// All the given members are running now. Each one campaigns within two election timeouts, and campaigns again if no
+	// member has won. So five timeouts would be enough to elect a leader.
 	ctx, cancel = context.WithTimeout(r.t.Context(), 5*electionTimeout)
 	defer cancel()
 	var answered sync.Map
@@ -289,8 +291,8 @@ func (r *round) requireNoLeader(some []*member) {
 	}
 }
 
-// look requires that a majority answers and has all acknowledged writes. It returns false if the round
-// should stop.
+// look requires that each of the given members, which form a majority, answers a read and has all acknowledged writes.
+// It returns false if the round should stop.
 func (r *round) look(some []*member) bool {
 	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
 	defer cancel()
@@ -320,7 +322,7 @@ func (r *round) look(some []*member) bool {
 	return true
 }
 
-// readSoon reads all keys at a member, once it answers.
+// readSoon waits until m answers, and reads all its keys.
 func (r *round) readSoon(ctx context.Context, m *member) (there map[string]int64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -15,7 +15,7 @@ import (
 // attempt is the timeout of one write.
 const attempt = 5 * time.Second
 
-// load is the number of concurrent clients, and each client's longest pause between two writes.
+// load describes the clients: how many run concurrently, and the longest pause between two writes of a client.
 type load struct {
 	clients int
 	pause   time.Duration
@@ -57,7 +57,7 @@ func (l *ledger) more(n int) <-chan struct{} {
 	return reached
 }
 
-// missing returns the acknowledged keys that are absent or differ.
+// missing returns the acknowledged keys that the given map lacks, or has at a different revision.
 func (l *ledger) missing(there map[string]int64) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

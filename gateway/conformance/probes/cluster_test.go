@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// patience bounds a test. Only a test that hangs reaches it.
+	// patience is the timeout of a whole test. Only a test that hangs reaches it.
 	patience = 5 * time.Minute
 	// pace is the time between two polls.
 	pace = 20 * time.Millisecond
@@ -29,7 +29,7 @@ const (
 type member struct {
 	*server.Server
 	client *clientv3.Client
-	// probeURL is --listen-metrics-urls.
+	// probeURL is the member's --listen-metrics-urls, where the probes are sent.
 	probeURL string
 	// ownLog is a file to which the process logs directly, with no pipe in between.
 	ownLog string
@@ -78,7 +78,7 @@ func (c *cluster) begin(args ...string) *member {
 	dir := t.TempDir()
 	maxBack := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
-		maxBack = 2 * chunkBytes // Otherwise a member could get entries over a connection that it has dialed, and bypass its link.
+		maxBack = 2 * chunkBytes // Otherwise a member could bypass its link, and get entries over a connection that it dialed.
 	}
 	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}
 	m.Server, err = server.New(server.Config{
@@ -108,7 +108,7 @@ func (m *member) serves() bool {
 	}
 }
 
-// until polls until done returns true. The test fails if m exits first.
+// until calls done repeatedly until it returns true. The test fails if m exits first.
 func (c *cluster) until(m *member, done func() bool) {
 	c.t.Helper()
 	for !done() {
@@ -141,8 +141,8 @@ func (c *cluster) status(m *member) *clientv3.StatusResponse {
 	return s
 }
 
-// put writes a value of the given number of chunks, and returns its revision. A busy machine may cause an
-// election, which fails a write; these tests are not about that.
+// put writes a value of chunks * chunkBytes bytes, and returns its revision. It retries a failed write, because a busy
+// machine may cause an election.
 func (c *cluster) put(m *member, chunks int) int64 {
 	value := make([]byte, chunks*chunkBytes)
 	_, _ = rand.Read(value)
@@ -154,7 +154,7 @@ func (c *cluster) put(m *member, chunks int) int64 {
 	return res.Header.Revision
 }
 
-// probe returns the status code of a page, 0 if there is no answer.
+// probe fetches path from the member, and returns the HTTP status code, or 0 if there is no response.
 func (m *member) probe(ctx context.Context, path string) int {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.probeURL+path, http.NoBody)
 	if err != nil {
@@ -168,7 +168,7 @@ func (m *member) probe(ctx context.Context, path string) int {
 	return res.StatusCode
 }
 
-// expect checks a row of the table.
+// expect checks the status codes of m's /livez, /readyz and /health.
 func (c *cluster) expect(m *member, livez, readyz, health int) {
 	c.t.Helper()
 	c.until(m, func() bool { return m.probe(c.ctx, "/metrics") == ok })
@@ -179,7 +179,7 @@ func (c *cluster) expect(m *member, livez, readyz, health int) {
 				assert.Equal(c.t, ok, m.probe(c.ctx, path), path)
 				return
 			}
-			// A kubelet also treats a timeout as a failure.
+			// Accept a timeout too, because a kubelet also treats it as a failure.
 			ctx, cancel := context.WithTimeout(c.ctx, time.Second)
 			defer cancel()
 			assert.Contains(c.t, []int{want, 0}, m.probe(ctx, path), path)
@@ -188,7 +188,7 @@ func (c *cluster) expect(m *member, livez, readyz, health int) {
 	all.Wait()
 }
 
-// shown returns the revision of a serializable read.
+// shown sends a serializable read to m, and returns the revision in the response.
 func (c *cluster) shown(m *member) int64 {
 	res, err := m.client.Get(c.ctx, "key", clientv3.WithSerializable())
 	require.NoError(c.t, err)

@@ -10,15 +10,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// chunkBytes is how much a narrow link passes in one turn.
+// chunkBytes is how many bytes a throttled link forwards for each call of link.turn.
 const chunkBytes = 32 << 10
 
-// link forwards connections to a member. While it is narrow, each connection passes a chunk and then
-// waits for a turn. So the test decides how far the member lags, whatever the machine's speed.
+// link forwards connections to a member. While narrow is set, each connection forwards one chunk and then waits for a
+// call of turn. So the test decides how far the member lags, whatever the machine's speed.
 type link struct {
 	narrow atomic.Bool
 	turns  chan struct{}
-	// maxBack is how many bytes a connection may carry in the other direction before it is cut.
+	// maxBack is how many bytes the member may send back on a connection before the link cuts it.
 	maxBack int64
 }
 

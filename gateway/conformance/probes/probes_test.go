@@ -49,7 +49,7 @@ func TestStartWhileLagging(t *testing.T) {
 	c.expect(m, ok, fails, fails)
 }
 
-// The other members die while one member knows of a revision that it has not received.
+// TestQuorumLost kills all members but one, while that member knows of a revision that it has not received.
 func TestQuorumLost(t *testing.T) {
 	c := newCluster(t, 3)
 	leader, m := c.roles()
@@ -75,7 +75,7 @@ func TestQuorumLost(t *testing.T) {
 	if ours {
 		require.Less(t, c.shown(m), c.status(m).Header.Revision)
 	}
-	// If each request waited for an election timeout, this loop would exceed patience.
+	// If each request waited for an election timeout, this loop would exceed the test's timeout, patience.
 	for range int(patience.Seconds()) {
 		c.shown(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
@@ -115,7 +115,7 @@ func TestStartWithoutQuorum(t *testing.T) {
 }
 
 func TestStartWhileCatchingUp(t *testing.T) {
-	c := newCluster(t, 3, server.LogArgs(server.Etcd, true)...) // The flags that both programs know.
+	c := newCluster(t, 3, server.LogArgs(server.Etcd, true)...) // etcd's flags, which Pebbledash also accepts
 	leader, m := c.roles()
 	require.NoError(t, m.Kill())
 	for range 100 {
@@ -150,21 +150,22 @@ func TestProbesWithAlarms(t *testing.T) {
 			&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: c.status(m).Header.MemberId, Alarm: alarm})
 		require.NoError(t, err)
 	}
-	c.shown(m) // The client is connected.
+	c.shown(m) // Make sure that the client is connected.
 	raise(pb.AlarmType_NOSPACE)
 	c.expect(m, ok, ok, fails)
 	raise(pb.AlarmType_CORRUPT)
 	c.expect(m, ok, fails, fails)
 }
 
-// A paused leader forwards the writes that it has received to its successor when it resumes.
+// TestWritesAtPausedLeader sends writes to a paused leader. When that member resumes, it must forward them to the new
+// leader.
 func TestWritesAtPausedLeader(t *testing.T) {
 	c := newCluster(t, 3)
 	if c.program.Target == server.Etcd {
 		t.Skip("etcd loses the writes that it accepts before it learns of the new leader")
 	}
 	leader, other := c.roles()
-	c.shown(leader) // The client is connected.
+	c.shown(leader) // Make sure that the client is connected.
 	require.NoError(t, leader.Signal(syscall.SIGSTOP))
 	c.put(other, 0)
 	term := c.status(other).RaftTerm
@@ -177,7 +178,7 @@ func TestWritesAtPausedLeader(t *testing.T) {
 	}
 	require.NoError(t, leader.Signal(syscall.SIGCONT))
 	for _, call := range calls {
-		// On a busy machine there may be one more election.
+		// Check the error only if the term is unchanged: a busy machine may cause another election.
 		if err := call.RecvMsg(new(pb.PutResponse)); c.status(other).RaftTerm == term {
 			require.NotErrorIs(t, rpctypes.Error(err), rpctypes.ErrLeaderChanged)
 		}

@@ -26,7 +26,8 @@ const (
 // cache follows a watch of pods as kube-apiserver does, but never asks for progress.
 type cache struct {
 	watch clientv3.WatchChan
-	// revision is the revision that the cache has reached. version is the version of the key pod.
+	// revision is the revision that the cache has reached. version is the last version that it has received of the
+	// watched pod's key.
 	revision, version int64
 	notifications     int
 }

@@ -76,7 +76,7 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	t.Helper()
 	found := map[string]flag{}
 	for _, m := range flagLine.FindAllStringSubmatch(output(t, binary, append(command, "--help")...), -1) {
-		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // a list accepts the values that a string accepted
+		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // a "strings" flag accepts what a "string" flag did
 		if d := defaultText.FindStringSubmatch(m[4]); d != nil {
 			f.byDefault = d[1]
 		}
@@ -85,12 +85,12 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	return found
 }
 
-// release is a released program, with the features that it cannot list itself.
+// release is a released program. It lists the pages and gRPC methods, which the test cannot query from the program.
 type release struct {
 	path string
 	// operatorPages are the paths that the operators' port serves.
 	operatorPages []string
-	// methods maps gRPC services to their methods, separated by spaces.
+	// methods maps each gRPC service to a space-separated list of its methods.
 	methods []map[string]string
 }
 
@@ -118,7 +118,7 @@ var pages = []string{
 	"/debug/pprof/trace?seconds=1",
 }
 
-// firstMethods are the gRPC methods of 58fbc72.
+// firstMethods lists the gRPC methods of the first release, commit 58fbc72.
 var firstMethods = map[string]string{
 	"etcdserverpb.KV":          "Range Put DeleteRange Txn Compact",
 	"etcdserverpb.Watch":       "Watch",
@@ -134,12 +134,12 @@ var firstMethods = map[string]string{
 	"pebbledash.migration.Migration": "Begin Mirror Finish Abort Status",
 }
 
-// laterMethods are the gRPC methods that c6eac26 added.
+// laterMethods lists the gRPC methods that the second release, commit c6eac26, added.
 var laterMethods = map[string]string{
 	"etcdserverpb.KV": "RangeStream", "grpc.health.v1.Health": "List", "pebbledash.history.v1.History": "Versions",
 }
 
-// releases are 58fbc72 and c6eac26, by the names of their programs.
+// releases describes the released versions, by the names that server.EachRelease gives them.
 var releases = map[string]release{
 	"released": {methods: []map[string]string{firstMethods}},
 	"released-2": {
@@ -153,10 +153,11 @@ var releases = map[string]release{
 	},
 }
 
-// newDefaults are the defaults that differ from those of the releases. They affect only memory use.
+// newDefaults lists the flags whose defaults have changed since the releases, with their new defaults. They affect only
+// memory use.
 var newDefaults = map[string]string{"memtable-mib": "8"}
 
-// TestCommands compares all commands and their flags.
+// TestCommands checks that the current version still has all commands and flags of each release.
 func TestCommands(t *testing.T) { eachRelease(t, testCommands) }
 
 func testCommands(t *testing.T, old release, today string) {
@@ -200,7 +201,7 @@ func get(t *testing.T, url string) (status int, kind, body string) {
 // checks matches the passed checks on a verbose health page.
 var checks = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
 
-// TestPages compares the responses of the pages on each port.
+// TestPages compares the HTTP pages of the current version with those of each release, on every port.
 func TestPages(t *testing.T) { eachRelease(t, testPages) }
 
 func testPages(t *testing.T, old release, today string) {
@@ -226,7 +227,7 @@ func testPages(t *testing.T, old release, today string) {
 	}
 }
 
-// unreadable is a codec whose messages no server can read, so that calls do nothing.
+// unreadable is a gRPC codec that sends messages that no server can decode, so that calls have no effect.
 type unreadable struct{}
 
 func (unreadable) Marshal(any) ([]byte, error) { return []byte{0xff}, nil }
@@ -311,7 +312,7 @@ func testSettings(t *testing.T, old release, today string) {
 		fmt.Fprintf(&file, "%s: %q\n", name, value)
 	}
 	require.Greater(t, changed, 15)
-	fmt.Fprintf(&file, "data-dir: %q\n", filepath.Join(t.TempDir(), "data")) // with a file, flags are ignored
+	fmt.Fprintf(&file, "data-dir: %q\n", filepath.Join(t.TempDir(), "data")) // with a configuration file, --data-dir is ignored
 	path := filepath.Join(t.TempDir(), "configuration.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(file.String()), 0o600))
 

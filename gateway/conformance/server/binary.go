@@ -15,16 +15,16 @@ import (
 const (
 	// BinaryVariable holds the path of a pebbledash program.
 	BinaryVariable = "PEBBLEDASH_BINARY"
-	// TargetVariable is a Target; pebbledash if empty.
+	// TargetVariable holds a Target. The default is Pebbledash.
 	TargetVariable = "PEBBLEDASH_CONFORMANCE_TARGET"
 	// TransportVariable sets the members' --grpc-transport. etcd ignores it.
 	TransportVariable = "PEBBLEDASH_GRPC_TRANSPORT"
 )
 
-// Target is the kind of a program.
+// Target identifies the program under test: Pebbledash or etcd.
 type Target string
 
-// The targets.
+// The programs that can be tested.
 const (
 	Pebbledash Target = "pebbledash"
 	Etcd       Target = "etcd"
@@ -48,8 +48,8 @@ func (b *Binary) Close() error {
 	return os.RemoveAll(b.built)
 }
 
-// Resolve finds the program that the environment selects. With PEBBLEDASH_CONFORMANCE_TARGET=etcd it is the etcd
-// that benchmarks/peers/build.sh builds and caches. Otherwise it is the first of: PEBBLEDASH_BINARY, an existing
+// Resolve finds the program that the environment selects. With PEBBLEDASH_CONFORMANCE_TARGET=etcd it returns the etcd
+// that benchmarks/peers/build.sh builds and caches. Otherwise it tries, in order: PEBBLEDASH_BINARY, an existing
 // bin/pebbledash of this module, and a fresh build of cmd/pebbledash. The caller must close the Binary.
 func Resolve(ctx context.Context) (*Binary, error) {
 	switch target := Target(os.Getenv(TargetVariable)); target {

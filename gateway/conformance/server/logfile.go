@@ -32,7 +32,7 @@ func openLog(path string, line func([]byte)) (*logFile, error) {
 // Write implements io.Writer. It is called by the one goroutine that copies
 // the process's output.
 func (l *logFile) Write(p []byte) (int, error) {
-	// Write first, so that the callback finds the line in the file.
+	// Write to the file first, so that the line is already there when l.line is called.
 	n, err := l.file.Write(p)
 	l.rest = append(l.rest, p...)
 	for {

@@ -26,7 +26,7 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 	}
 	cmd := exec.Command(path, args...)
 	cmd.Env = env
-	cmd.Stdout, cmd.Stderr = log, log // The same writer: one pipe, in order.
+	cmd.Stdout, cmd.Stderr = log, log // With the same writer both streams share one pipe, which keeps their order.
 	cmd.SysProcAttr = dieWithParent()
 	p := &process{cmd: cmd, log: log, exited: make(chan struct{})}
 	started := make(chan error)
@@ -46,7 +46,7 @@ func (p *process) run(started chan<- error) {
 		return
 	}
 	started <- nil
-	// ProcessState has the same information as the error.
+	// Ignore the error: ProcessState has the same information.
 	_ = p.cmd.Wait()
 	p.state = p.cmd.ProcessState
 	_ = p.log.Close()

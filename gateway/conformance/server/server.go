@@ -39,10 +39,10 @@ type Config struct {
 	InitialCluster string
 	// Args are additional flags, such as --watch-progress-notify-interval=100ms.
 	Args []string
-	// Env has additional environment variables. The member also inherits this program's variables, except those
-	// that begin with ETCD_.
+	// Env lists additional environment variables. The member also inherits this program's variables, except those that
+	// begin with ETCD_.
 	Env []string
-	// Line, if not nil, is called with each line that the process writes. It may block the process.
+	// Line, if not nil, is called with each line that the process writes. If Line blocks, the process may block too.
 	Line func(line []byte)
 }
 
@@ -102,14 +102,14 @@ type Server struct {
 	cfg Config
 	clk clock.Clock
 
-	// mu guards the fields below. It is not held while waiting.
+	// mu guards the fields below. It is not held while waiting for the process.
 	mu      sync.Mutex
 	proc    *process
 	startup time.Duration
 }
 
-// New returns a member without starting it. Until Restart or Begin is called there is no process, and of the
-// methods that use the process only Kill may be called.
+// New returns a member without starting it. There is no process until Restart or Begin is called. Before that, Kill
+// does nothing, and the other methods that use the process must not be called.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

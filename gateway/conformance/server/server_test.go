@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fakeVariable makes this test binary play a member instead of running tests.
+// fakeVariable names the environment variable that makes this test binary imitate a member instead of running tests.
 const fakeVariable = "PEBBLEDASH_FAKE_MEMBER"
 
 func TestMain(m *testing.M) {
@@ -123,7 +123,7 @@ func TestEnvironmentIsCleanOfEtcdsVariables(t *testing.T) {
 	require.Contains(t, cfg.environ(), "A=b")
 }
 
-// TestTarget runs the real program.
+// TestTarget runs the program under test, instead of the fake member.
 func TestTarget(t *testing.T) {
 	bin, err := Resolve(t.Context())
 	require.NoError(t, err)

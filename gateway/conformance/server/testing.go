@@ -42,7 +42,7 @@ func Run(tb testing.TB, cfg Config) *Server {
 	return s
 }
 
-// RunCluster is Run for the n members of a cluster.
+// RunCluster is like Run, but starts a cluster of n members.
 func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 	tb.Helper()
 	place(tb, &cfg)
@@ -56,7 +56,7 @@ func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 	return members
 }
 
-// place defaults cfg's data directory and log to the test's temporary folders.
+// place sets cfg.DataDir and cfg.LogPath to paths in the test's temporary folders, unless they are already set.
 func place(tb testing.TB, cfg *Config) {
 	tb.Helper()
 	if cfg.DataDir == "" {

@@ -72,7 +72,7 @@ func fromRepository(t *testing.T, binary, repository, id, dir string, ps []place
 	}, more...)...)
 }
 
-// stored returns the content files of a repository.
+// stored returns the content files of a backup repository, with their sizes.
 func stored(t *testing.T, repository string) map[string]int64 {
 	t.Helper()
 	files := map[string]int64{}
@@ -145,7 +145,8 @@ func TestBackupRoundTrip(t *testing.T) {
 		stop(t, m)
 	}
 
-	// Clients that have seen later revisions find them compacted.
+	// After a restore with --bump-revision and --mark-compacted, a read at the original revision must fail as
+	// compacted.
 	fromRepository(t, binary, repository, made.ID, dir("bumped"), one, 0, "--bump-revision=1000", "--mark-compacted")
 	bumped := start(t, binary, dir("bumped"), one, 0)
 	c = client(t, one[0].client, "root")
@@ -164,7 +165,7 @@ func value(n int) string {
 	return string(b)
 }
 
-// families are prefixes of all groups.
+// families lists key prefixes that belong to different raft groups.
 var families = []string{"/registry/pods/default/", "/registry/events/default/", "/registry/leases/kube-node-lease/", "/registry/configmaps/"}
 
 // write puts keys in all groups until ctx is done. It attaches some to leases, and revokes some leases.
@@ -223,7 +224,7 @@ func answers(t *testing.T, url string, from, to int64) (out []string) {
 	return out
 }
 
-// TestBackupBesideWrites takes backups while clients write, and compares each with the source at that
+// TestBackupBesideWrites takes backups while clients write, and compares each backup with the source at the backup's
 // revision.
 func TestBackupBesideWrites(t *testing.T) {
 	if testing.Short() {
@@ -290,8 +291,8 @@ func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
 	require.NoError(t, errors.Join(errs...))
 }
 
-// TestBackupIsIncremental: a backup right after another adds almost nothing, verify finds damage, and
-// prune keeps the files that are needed.
+// TestBackupIsIncremental checks that a backup right after another adds almost nothing, that verify finds damage, and
+// that prune keeps the files that are needed.
 func TestBackupIsIncremental(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes a large store")
@@ -371,7 +372,7 @@ func newValve(t *testing.T, to string, most int64) *valve {
 	return v
 }
 
-// TestBackupKilled kills the tool, and the server, in the middle of a backup.
+// TestBackupKilled kills the backup command in the middle of a backup, and then does the same to the server.
 func TestBackupKilled(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills processes")
@@ -492,7 +493,7 @@ func TestBackupDamage(t *testing.T) {
 	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "its content does not match the checksum in its last line")
 	damage(manifest, cut, "the manifest of backup "+made.ID+" is damaged", "it is cut short")
 
-	// A missing file is fetched again.
+	// The next backup fetches a missing file again.
 	require.NoError(t, os.Remove(largest))
 	source = start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	backup(t, binary, ps[0].client, repository)

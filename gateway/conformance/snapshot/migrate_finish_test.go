@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestFinishWhileLeasesEnd revokes a lease of the source at each step of finish, as a leader does when a lease
-// expires. finish must not count this as a write, but must count a client's deletion of a leased key.
+// TestFinishWhileLeasesEnd revokes a lease in the source at each step of "migrate finish", as a leader does when a
+// lease expires. The command must not count this as a write, but must count a client's deletion of a leased key.
 func TestFinishWhileLeasesEnd(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testLeasesEnd)
@@ -57,7 +57,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, "still written to")
 
-	// The running mirror copies a write after the last check of finish, and before the migration ends.
+	// Write to the source after the last check of "migrate finish", and let the running migration copy the write before
+	// it ends.
 	dst := client(t, to, "")
 	out, err = finish(map[string]func() error{"Finish": func() error {
 		put, err := source.Put(t.Context(), "copied", "1")
@@ -69,7 +70,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, `the last to "copied"`)
 
-	// A write and its compaction cause a second attempt.
+	// Write to the source and compact it, which forces a second attempt. "migrate finish" must still notice the write.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": func() error {
 		put, err := source.Put(t.Context(), "compacted", "1")
 		if err == nil {
@@ -93,8 +94,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
 }
 
-// TestFinishNeedsRoom migrates into quotas that are too small. The mirror warns while clients still use the
-// source, finish fails, and the migration continues after a restart with larger quotas.
+// TestFinishNeedsRoom migrates to a member whose quotas are too small. migrate must warn while clients still use the
+// source, and "migrate finish" must fail. The migration must continue after a restart with larger quotas.
 func TestFinishNeedsRoom(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -108,7 +109,7 @@ func TestFinishNeedsRoom(t *testing.T) {
 		m := newMigration(t, b, from[0].client, to[0].client)
 		kill, _ := m.start()
 		waitForText(t, m.output, " at revision 2")
-		// The released command relies on the member's refusal.
+		// Try the released version of the command too. It relies on the member to refuse the request.
 		for _, m.binary = range []string{b.pebbledash, released(t)} {
 			out, err := m.finish()
 			require.Error(t, err, out)

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
-// mirrorOnce runs the mirror until the destination has caught up, and then kills it.
+// mirrorOnce runs "pebbledash migrate" until the destination has caught up, and then kills it.
 func mirrorOnce(t *testing.T, b binaries, from, to string) {
 	t.Helper()
 	m := newMigration(t, b, from, to)
@@ -23,7 +23,8 @@ func mirrorOnce(t *testing.T, b binaries, from, to string) {
 	kill()
 }
 
-// TestMigrationRefusesRestoredSource rolls a key back by a restore that looks like a compaction.
+// TestMigrationRefusesRestoredSource restores the source from a snapshot, which rolls a key back but looks like a
+// compaction. migrate must refuse to continue.
 func TestMigrationRefusesRestoredSource(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -46,8 +47,9 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
-// TestMigrationGapSurvivesLateBatch delivers a late batch of a killed mirror, which uses the revision that was
-// planned for a gap's deletions. It also verifies a backup taken in the middle of the gap.
+// TestMigrationGapSurvivesLateBatch delivers a batch from a killed migrate process late, while the next process fills a
+// gap: revisions that the source has compacted. The batch takes the revision that was planned for the gap's deletions.
+// The test also verifies a backup taken while the gap is being filled.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

@@ -39,7 +39,7 @@ func (m *migration) finish() (string, error) {
 	return m.try(append([]string{"finish"}, m.flags...)...)
 }
 
-// eachSource runs a test of a migration from an etcd, and from a Pebbledash.
+// eachSource runs a migration test twice: with etcd as the source, and with Pebbledash as the source.
 func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to string)) {
 	t.Helper()
 	b := resolve(t)
@@ -54,9 +54,8 @@ func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to strin
 	}
 }
 
-// TestMigrationResumesAfterCompactions kills the mirror twice during its first copy, and once after it has caught
-// up. Each time the source changes keys that were copied, and compacts these changes away. Nothing is copied
-// twice.
+// TestMigrationResumesAfterCompactions kills migrate twice during its initial copy, and once after it has caught up.
+// Each time the source changes keys that were copied, and compacts these changes away. Nothing may be copied twice.
 func TestMigrationResumesAfterCompactions(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testResumes)
@@ -76,7 +75,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 		for _, name := range []string{"changed", "back", "back later", "deleted last"} {
 			do(t, source, clientv3.OpPut(key(round, name), "1"))
 		}
-		for i := range 12 { // more deletions than fit into one revision of a gap
+		for i := range 12 { // more deletions than migrate puts into one revision when it fills a gap
 			var puts []clientv3.Op
 			for j := range 100 {
 				puts = append(puts, clientv3.OpPut(key(round, fmt.Sprint("many/", i, "/", j)), "1"))
@@ -113,7 +112,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 			clientv3.OpDelete(key(round, "deleted last")))
 		_, err = source.Compact(t.Context(), revisionOf(t, source), clientv3.WithCompactPhysical())
 		require.NoError(t, err)
-		if round < rounds-1 { // In the end the source is compacted at its last revision.
+		if round < rounds-1 { // Skip this in the last round, so that the source ends compacted at its newest revision.
 			do(t, source, clientv3.OpPut(key(round, "back later"), "2"))
 		}
 	}
@@ -135,8 +134,8 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)
 }
 
-// TestSecondMigrationWaitsForTheCopy blocks the first copy while the source takes a write. A second mirror with
-// the same work directory waits, and neither mirror reports "in step" at the snapshot's revision.
+// TestSecondMigrationWaitsForTheCopy blocks the initial copy while the source takes a write. A second migrate process
+// with the same work directory must wait, and neither process may report "in step" at the snapshot's revision.
 func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)

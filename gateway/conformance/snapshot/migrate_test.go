@@ -43,7 +43,7 @@ func newMigration(t *testing.T, b binaries, from string, to ...string) *migratio
 	}
 }
 
-// start runs the migration until it is killed or done.
+// start runs "pebbledash migrate" in the background, until it is killed or exits.
 func (m *migration) start() (kill func(), done <-chan error) {
 	m.t.Helper()
 	log, err := os.OpenFile(m.output, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -227,7 +227,8 @@ func compact(t *testing.T, c *clientv3.Client, back int64) {
 	require.NoError(t, err)
 }
 
-// TestMigration migrates an etcd under writes to three members, while the command and a member are killed.
+// TestMigration migrates from an etcd that takes writes to three Pebbledash members. Meanwhile it kills the migrate
+// command and one member.
 func TestMigration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -266,7 +267,7 @@ func TestMigration(t *testing.T) {
 	compact(t, old, 100)
 	reached(t, clients[1], revisionOf(t, old)+300)
 	kill()
-	// Pretend that the mirror was killed after replaying the snapshot and before removing it.
+	// Pretend that migrate was killed after replaying the snapshot and before removing the snapshot's file.
 	now, err := old.Get(t.Context(), "\x00")
 	require.NoError(t, err)
 	left := fmt.Sprintf("pebbledash-migrate-%x.db", now.Header.ClusterId)
@@ -350,8 +351,8 @@ func TestMigrationIsRefused(t *testing.T) {
 	refused("this one has reached revision 3", m.flags...)
 }
 
-// TestMigrationKeepsLeases: no lease expires at the destination during a migration, and each has its full
-// TTL at the end.
+// TestMigrationKeepsLeases checks that no lease expires at the destination during a migration, and that each lease has
+// its full TTL at the end.
 func TestMigrationKeepsLeases(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two members")
@@ -395,8 +396,8 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	}
 }
 
-// TestMigrationOfLargeRevisions: a large deletion arrives in several messages while there is nothing else
-// to mirror. The source may be another Pebbledash.
+// TestMigrationOfLargeRevisions migrates a deletion so large that it arrives in several messages, and that no other
+// change follows. It runs with etcd and with Pebbledash as the source.
 func TestMigrationOfLargeRevisions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
@@ -408,7 +409,8 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
-			// Few, long keys: etcd's time to fragment a message grows with the square of its events.
+			// Use few but long keys, because the time that etcd needs to fragment a message grows with the square of
+			// the number of events.
 			const keys, atOnce = 3000, 100
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op

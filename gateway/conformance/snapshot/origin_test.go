@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// restoreCommands are command lines, without the flags that name the member.
+// restoreCommands holds command lines that restore a data directory. They lack the flags that name the member.
 type restoreCommands struct {
 	// laterBackup has one more write than backup. laterSnapshot has one more lease than snapshot, at the same
 	// revision.
@@ -46,7 +46,7 @@ func bumped(command []string, by int) []string {
 	return slices.Concat(command, []string{"--mark-compacted", fmt.Sprint("--bump-revision=", by)})
 }
 
-// byRelease returns command with its program replaced by that of c6eac26.
+// byRelease returns a copy of command that runs the release at commit c6eac26 instead of the current version.
 func byRelease(t *testing.T, command []string) []string {
 	t.Helper()
 	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
@@ -88,7 +88,8 @@ const (
 	refusalText = "restore all members from the same backup"
 )
 
-// requireRefusal waits until a member has logged that its origin is refused. It must not serve.
+// requireRefusal waits until s has logged a refusal because the members were restored from different data. s must not
+// serve.
 func requireRefusal(t *testing.T, s *server.Server) {
 	t.Helper()
 	log := waitForText(t, s.LogPath(), refusalText, readyText)
@@ -144,13 +145,14 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// The released version runs on data that the current version has restored, and sends no origin.
+	// The released version can run on data that the current version has restored. It does not tell other members where
+	// its data came from.
 	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
-// TestCorruptCheckSeesDifferentRestores upgrades a cluster that c6eac26 has formed from different backups. Its
-// members are compacted at different revisions.
+// TestCorruptCheckSeesDifferentRestores upgrades a cluster that the release at commit c6eac26 has formed from different
+// backups. The members are compacted at different revisions.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -164,7 +166,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			t.Parallel()
 			ps := places(t, 3)
 			dir := restoreEach(t, ps, commands...)
-			// Start the differing member last, so that it does not lead.
+			// Start the member with the different backup last, so that it does not become the leader.
 			startInOrder := func(binary string, args ...string) []*server.Server {
 				members := []*server.Server{begin(t, binary, dir, ps, 0, args...), begin(t, binary, dir, ps, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)

@@ -31,7 +31,7 @@ func relay(t *testing.T, url string, pass func(method string, size int) bool) st
 			return err
 		}
 		go func() {
-			var m emptypb.Empty // keeps all fields, as unknown ones
+			var m emptypb.Empty // an Empty keeps any message's fields as unknown fields, and so forwards them
 			for in.RecvMsg(&m) == nil {
 				if !pass(path.Base(method), proto.Size(&m)) || out.SendMsg(&m) != nil {
 					return

@@ -75,8 +75,8 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	}
 }
 
-// TestReleasedDataAfterKill kills a member of each released version and restarts it. It then does the same twice,
-// with the current version on the same data.
+// TestReleasedDataAfterKill kills a member of each released version three times, and checks its data after each
+// restart. The first restart runs the released version, and the other two run the current version.
 func TestReleasedDataAfterKill(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released versions")
@@ -99,10 +99,11 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	})
 }
 
-// manyKeys is enough for a bulk delete, which the current version uses once all members can read it.
+// manyKeys is enough keys to make their deletion a bulk delete. The current version writes bulk deletes once all
+// members can read them.
 const manyKeys = 6000
 
-// everyKind sends requests of all kinds, each as large as it may be.
+// everyKind sends requests of all kinds, each as large as the limits allow.
 func everyKind(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -238,8 +239,8 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 	require.Equal(t, []uint32{hashes[0], hashes[0], hashes[0]}, hashes)
 }
 
-// TestReleasedCommands runs the released version's commands against a current member, and the other way
-// round: backups, and a migration.
+// TestReleasedCommands runs the released version's backup and migrate commands against a current member, and the
+// current commands against a released member.
 func TestReleasedCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
@@ -257,7 +258,7 @@ func TestReleasedCommands(t *testing.T) {
 			repository := filepath.Join(t.TempDir(), "repository")
 			made := backup(t, c.command, from[0].client, repository, "--user=root:"+password)
 			require.Equal(t, look(t, from[0].client).Revision, made.Revision)
-			// Verify with the current version, which can read the backups of both.
+			// Verify with the current version, which can read backups made by either version.
 			run(t, today, "backup", "verify", "--repository="+repository)
 
 			m := newMigration(t, binaries{pebbledash: c.command}, from[0].client, to[0].client)

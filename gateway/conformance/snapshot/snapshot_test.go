@@ -26,7 +26,7 @@ const (
 	password = "secret"
 )
 
-// binaries are the programs of a round trip.
+// binaries holds the paths of the programs that the tests run.
 type binaries struct{ pebbledash, etcd, etcdctl, etcdutl string }
 
 func resolve(t *testing.T) binaries {
@@ -61,7 +61,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// place has the URLs of a member.
+// place holds the URLs of a member.
 type place struct{ client, peer string }
 
 func places(t *testing.T, n int) []place {
@@ -201,7 +201,7 @@ func addUsers(t *testing.T, c *clientv3.Client) {
 type seen struct {
 	Hash     uint32
 	Revision int64
-	// AtRevision has all keys at each revision, starting with the compacted revision.
+	// AtRevision lists all keys at each revision, starting with the compacted revision.
 	AtRevision []string
 	History    []string
 	Leases     []string
@@ -293,8 +293,8 @@ func same(t *testing.T, want, got seen, where string) {
 	require.Equal(t, want, got, where)
 }
 
-// TestRoundTrip restores etcd's snapshot into Pebbledash, and Pebbledash's snapshot into etcd and into three
-// members.
+// TestRoundTrip restores etcd's snapshot into Pebbledash. It then restores Pebbledash's snapshot into etcd, and into a
+// Pebbledash cluster of three members.
 func TestRoundTrip(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts six members")
@@ -362,8 +362,8 @@ func TestRoundTrip(t *testing.T) {
 	require.Equal(t, want.Revision+1, r.Header.Revision)
 }
 
-// TestLastMember recovers from one member of three, by a snapshot of it and by --force-new-cluster. All
-// data that the member had shown must survive.
+// TestLastMember recovers a cluster of three from its only surviving member, in two ways: from a snapshot of that
+// member, and with --force-new-cluster. All data that the member had served must survive.
 func TestLastMember(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")

@@ -39,8 +39,8 @@ func compactedBytes(t *testing.T, url string) float64 {
 	return n
 }
 
-// count returns the number of files in dir that match pattern and for which the function is returns true. The
-// function must close the file.
+// count returns the number of files in dir that match pattern and satisfy the given predicate. The predicate must close
+// the file.
 func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objstorage.Readable) bool) (n int) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -57,7 +57,7 @@ func count(t *testing.T, dir, pattern string, is func(*testing.T, vfs.File, objs
 	return n
 }
 
-// isPackedTable reports whether a table has blocks with the current compression.
+// isPackedTable reports whether an sstable has blocks that use the current version's compression.
 func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := sstable.NewReader(t.Context(), source, sstable.ReaderOptions{
@@ -70,7 +70,7 @@ func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	return strings.Contains(p.CompressionStats, sstable.FastestCompression.DataBlocks.String())
 }
 
-// arePackedValues reports whether a file of values has blocks with the current compression.
+// arePackedValues reports whether a blob file has blocks that use the current version's compression.
 func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})
@@ -82,8 +82,8 @@ func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool 
 	return block.CompressionIndicator(kind[0]).Algorithm() == sstable.FastestCompression.ValueBlocks.Algorithm
 }
 
-// TestReleasedReadsTables: while any member runs the released version, an upgraded member can return to
-// it, even after the current version has written and merged tables.
+// TestReleasedReadsTables checks that an upgraded member can be downgraded while any member still runs the released
+// version. This must work even after the current version has written and merged sstables.
 func TestReleasedReadsTables(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
